@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from enum import IntEnum
+from itertools import compress
 from typing import Final, Literal
 
 from sprawl.limits import SLOTS_COUNT
@@ -71,6 +72,7 @@ Slots = int
 """A bitmap with one bit per slot."""
 
 ALL_SLOTS: Final[Slots] = (1 << SLOTS_COUNT) - 1
+_BINARY_DIGITS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 def slots_of(slots: Iterable[int]) -> Slots:
@@ -79,6 +81,12 @@ def slots_of(slots: Iterable[int]) -> Slots:
     for slot in slots:
         bits[slot >> 3] |= 1 << (slot & 7)
     return int.from_bytes(bits, "little")
+
+
+def slot_numbers(slots: Slots) -> list[int]:
+    """Convert a bitmap to slot numbers, in ascending order."""
+    flags = f"{slots:b}".encode().translate(_BINARY_DIGITS)
+    return list(compress(range(SLOTS_COUNT), flags[::-1]))
 
 
 def slot_bits(slots: Slots) -> bytes:

@@ -4,13 +4,14 @@ Every node computes the same result, so a learner knows its slots without being 
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cache, lru_cache
+from functools import cache, cached_property, lru_cache
 from itertools import starmap
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sprawl._native import HashRing
 from sprawl.limits import REPLICAS_WANTED_COUNT, RING_WEIGHT, SLOTS_COUNT
+from sprawl.model import Slots, slots_of
 
 # No node is assigned more than 10% above its fair share, unless failure domains require it.
 _EPSILON_PERMILLE: Final = 100
@@ -50,6 +51,15 @@ class Placement:
             found = (slot for slot, target in enumerate(self.targets) if node_id in target)
             self._slots[node_id] = frozenset(found)
         return self._slots[node_id]
+
+    @cached_property
+    def by_replica(self) -> Mapping[str, Slots]:
+        """The slots that each node should replicate."""
+        found: dict[str, list[int]] = {}
+        for slot, target in enumerate(self.targets):
+            for name in target:
+                found.setdefault(name, []).append(slot)
+        return {name: slots_of(slots) for name, slots in found.items()}
 
     def target(self, slot: int, overrides: Mapping[int, str]) -> tuple[str, ...]:
         """Return a slot's replicas, starting with its leader in ``overrides`` if that is one."""

@@ -17,6 +17,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import placement_of
+from sprawl.cluster.slot_index import SlotEntry
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
     OFFSET_MAX,
@@ -131,9 +132,9 @@ class CopyStatus(msgspec.Struct, array_like=True):
 
 
 class Layout(NamedTuple):
-    """The ``replicas`` of each slot, the slots ``assigned`` to each node, and those ``stored`` here."""
+    """The slot ``entries``, the slots ``assigned`` to each node, and those ``stored`` here."""
 
-    replicas: Mapping[int, frozenset[str]]
+    entries: Sequence[SlotEntry]
     assigned: Mapping[str, Slots]
     stored: Slots
     is_placed: bool
@@ -141,18 +142,9 @@ class Layout(NamedTuple):
 
 def _layout_of(state: ClusterState) -> Layout:
     assert state.table is not None, "the cluster is not bootstrapped"
-    names = state.table.members
-    replicas: dict[int, frozenset[str]] = {}
-    assigned: dict[str, Slots] = {}
-    for (_, _, members, _), slots in state.table.groups():
-        nodes, bitmap = frozenset(names[at] for at in members), slots_of(slots)
-        replicas |= dict.fromkeys(slots, nodes)
-        for name in nodes:
-            assigned[name] = assigned.get(name, 0) | bitmap
+    entries, assigned = state.slot_index.entries, state.slot_index.by_replica
     target = slots_of(placement_of(state.placement).slots_of(state.node_id))
-    return Layout(
-        replicas, assigned, assigned.get(state.node_id, 0) | target, bool(state.placement)
-    )
+    return Layout(entries, assigned, assigned.get(state.node_id, 0) | target, bool(state.placement))
 
 
 _Request = _GetStatus | _Batches | _Stream | _PauseRepairs | _GetCleanOffsets
@@ -272,7 +264,7 @@ class SlotCopies:
         targets = placement_of(state.placement).targets
         indexes: dict[str, list[int]] = {}
         for at, (_, _, slot, _) in enumerate(wanted):
-            for name in layout.replicas[slot].union(targets[slot]) - {self._me}:
+            for name in {*layout.entries[slot].replicas, *targets[slot]} - {self._me}:
                 indexes.setdefault(name, []).append(at)
         offsets = [OFFSET_MAX] * len(wanted)
 
@@ -294,7 +286,8 @@ class SlotCopies:
         count, layout = await self.count_sole_copies(node_id), self.layout()
         if count or layout is None:
             return count
-        pairs = {one for one in layout.replicas.values() if len(one) == 2 and node_id in one}
+        replica_sets = {entry.replicas for entry in layout.entries}
+        pairs = {one for one in replica_sets if len(one) == 2 and node_id in one}
         for name in sorted(set[str]().union(*pairs) - {node_id}):
             if name == self._me:
                 self.pause_repairs()

@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final
 
-from sprawl._native import SlotTable
 from sprawl.cluster.links import Channel, Links
-from sprawl.model import ALL_SLOTS, Slots, slots_of
+from sprawl.cluster.slot_index import SlotIndex
+from sprawl.model import ALL_SLOTS, Slots
 
 
 class SubscriptionRpc:
@@ -26,9 +26,9 @@ class SubscriptionRpc:
         self._spawn: Final = spawn
         self._slots_by_leader: Mapping[str | None, Slots] = {None: ALL_SLOTS}
 
-    def apply_table(self, table: SlotTable) -> bool:
+    def apply_table(self, index: SlotIndex) -> bool:
         """Apply a new slot table. Return True if any slot's leader changed."""
-        before, self._slots_by_leader = self._slots_by_leader, led_by(table)
+        before, self._slots_by_leader = self._slots_by_leader, index.by_leader
         return self._slots_by_leader != before
 
     def led(self) -> Mapping[str | None, Slots]:
@@ -46,12 +46,3 @@ class SubscriptionRpc:
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Run ``work`` as a background task."""
         return self._spawn("delivery.parts", work)
-
-
-def led_by(table: SlotTable) -> dict[str | None, Slots]:
-    """Map each leader in ``table`` to a bitmap of its slots. Key None has the leaderless ones."""
-    led: dict[str | None, Slots] = {}
-    for (leader, *_), slots in table.groups():
-        node_id = None if leader is None else table.members[leader]
-        led[node_id] = led.get(node_id, 0) | slots_of(slots)
-    return led

@@ -71,7 +71,7 @@ class SurplusSlots:
             self._skipped_scans += 1
             return {}
         surplus = {
-            slot: (end, layout.replicas[slot])
+            slot: (end, frozenset(layout.entries[slot].replicas))
             for slot, end in self._log.kept_ends().items()
             if end and not kept >> slot & 1
         }

@@ -18,7 +18,7 @@ from sprawl.cluster.control.commands import Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
-from sprawl.model import short_id
+from sprawl.model import short_id, slot_numbers
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # The coordinator downloads, rewrites and uploads a segment, after the requests of other leaders.
@@ -277,14 +277,13 @@ class TieringRpc:
         The same object is returned until the Raft state changes.
         """
         if (state := self._state()) is not self._last_seen_state:
-            self._uploads = {}
-            if state.table is not None and state.table.leader_id(0) is not None:
-                for (leader, epoch, *_), slots in state.table.groups():
-                    if leader is not None:
-                        name = state.table.members[leader]
-                        self._uploads.setdefault(name, {}).update(dict.fromkeys(slots, epoch))
-            self._last_seen_state = state
-        return self._uploads.setdefault(node_id, {})
+            self._uploads, self._last_seen_state = {}, state
+        if node_id not in self._uploads:
+            index = state.slot_index
+            has_coordinator = state.table is not None and state.table.leader_id(0) is not None
+            led = slot_numbers(index.by_leader.get(node_id, 0)) if has_coordinator else ()
+            self._uploads[node_id] = {slot: index.entries[slot].epoch for slot in led}
+        return self._uploads[node_id]
 
     async def grant_permit(self, epochs: BySlot, lasts: BySlot) -> tuple[int, BySlot]:
         """Request a permit from the coordinator to upload slots to the object store.

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import FEATURE_ENVELOPE_FLAGS, SUPPORTED_FEATURE_LEVEL
 from sprawl.cluster.placement import PlacedNode, placement_of
+from sprawl.cluster.slot_index import EMPTY_INDEX, SlotEntry, SlotIndex
 from sprawl.limits import SLOTS_COUNT
+from sprawl.model import slot_numbers
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable
@@ -85,9 +87,14 @@ class ClusterView:
     first_epoch: int = 1
     """The epoch of every slot while there is no table."""
     assigned_broker_ids: Mapping[str, int] = field(default_factory=dict)
-    _slot_views: dict[int, SlotView] = field(
+    slot_index: SlotIndex = field(default=EMPTY_INDEX, repr=False, compare=False)
+    """The index of ``table``. An index of another table is brought up to date."""
+    _slot_views: dict[SlotEntry, SlotView] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "slot_index", self.slot_index.with_table(self.table))
 
     @property
     def node_ids(self) -> list[str]:
@@ -129,24 +136,19 @@ class ClusterView:
         if self.table is None:
             alone = tuple(self.node_ids) if self.leader_id else ()
             return [SlotView(self.leader_id, self.first_epoch, alone, alone)] * len(numbers)
-        if not self._slot_views:
-            self._slot_views.update(self._build_slot_views(self.table))
-        return [self._slot_views[number] for number in numbers]
+        entries, views = [self.slot_index.entries[number] for number in numbers], self._slot_views
+        if missing := set(entries).difference(views):
+            # The table lists a dead replica until it is replaced.
+            gone = self._gone_node_ids()
+            for entry in missing:
+                leader, epoch, replicas, in_sync = entry
+                synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
+                living = tuple(name for name in synced if name not in gone)
+                views[entry] = SlotView(leader, epoch, replicas, living)
+        return [views[entry] for entry in entries]
 
-    def _build_slot_views(self, table: "SlotTable") -> dict[int, SlotView]:
-        names = table.members
-        # The table lists a dead replica until it is replaced.
-        gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
-        held: dict[int, SlotView] = {}
-        # Handle identical slots together: this blocks the event loop, and every client requests all
-        # slots.
-        for (leader, epoch, indexes, in_sync), equal in table.groups():
-            replicas = tuple(names[at] for at in indexes)
-            synced = (name for bit, name in enumerate(replicas) if in_sync >> bit & 1)
-            living = tuple(name for name in synced if name not in gone)
-            slot = SlotView(None if leader is None else names[leader], epoch, replicas, living)
-            held |= dict.fromkeys(equal, slot)
-        return held
+    def _gone_node_ids(self) -> set[str]:
+        return {one.node_id for one in self.members if one.liveness in ("dead", "left")}
 
     def slot_counts(self) -> tuple[Counter[str | None], Counter[str]]:
         """Count the slots that each node leads (key None: leaderless) and that each replicates."""
@@ -155,44 +157,46 @@ class ClusterView:
             leads[self.leader_id] = SLOTS_COUNT
             held.update(dict.fromkeys(self.node_ids if self.leader_id else (), SLOTS_COUNT))
             return leads, held
-        names = self.table.members
-        for (leader, _, indexes, _), equal in self.table.groups():
-            leads[None if leader is None else names[leader]] += len(equal)
-            for at in indexes:
-                held[names[at]] += len(equal)
+        index = self.slot_index
+        leads.update({name: slots.bit_count() for name, slots in index.by_leader.items()})
+        held.update({name: slots.bit_count() for name, slots in index.by_replica.items()})
         return leads, held
 
     def preferred_counts(self) -> Counter[str | None]:
         """Count the slots that prefer each node as their leader. Slot 0 counts for its leader."""
         if self.table is None or not self.placement:
             return self.slot_counts()[0]
-        counts = Counter([self.table.leader_id(0)])
-        groups = placement_of(self.placement).by_target(
-            range(1, SLOTS_COUNT), self.leader_overrides
-        )
-        for target, slots in groups.items():
-            counts[target[0]] += len(slots)
-        return counts
+        placement, overrides = placement_of(self.placement), self.leader_overrides
+        leaders: list[str | None] = [target[0] for target in placement.targets]
+        for slot in overrides:
+            leaders[slot] = placement.target(slot, overrides)[0]
+        leaders[0] = self.table.leader_id(0)
+        return Counter(leaders)
 
     def reassignment(self) -> Reassignment:
         """Compare the slot table with the placement."""
-        pending = under_replicated = 0
+        index, placement = self.slot_index, placement_of(self.placement)
         incoming, outgoing = Counter[str](), Counter[str]()
         if self.table is None:
-            return Reassignment(pending, under_replicated, incoming, outgoing)
-        names, placement = self.table.members, placement_of(self.placement)
-        gone = {one.node_id for one in self.members if one.liveness in ("dead", "left")}
-        for (_, _, indexes, _), equal in self.table.groups():
-            replicas = {names[at] for at in indexes}
-            for target, slots in placement.by_target(equal).items():
-                wanted = set(target or replicas)
-                if len(replicas - gone) < len(wanted):
-                    under_replicated += len(slots)
-                if wanted != replicas:
-                    pending += len(slots)
-                    incoming.update(dict.fromkeys(wanted - replicas, len(slots)))
-                    outgoing.update(dict.fromkeys(replicas - wanted, len(slots)))
-        return Reassignment(pending, under_replicated, incoming, outgoing)
+            return Reassignment(0, 0, incoming, outgoing)
+        targets, gone = placement.by_replica or index.by_replica, self._gone_node_ids()
+        pending = 0
+        at_risk = sum(
+            slots for count, slots in index.by_replica_count.items() if count < placement.copies
+        )
+        for name in sorted({*targets, *index.by_replica}):
+            wanted, assigned = targets.get(name, 0), index.by_replica.get(name, 0)
+            pending |= wanted ^ assigned
+            incoming[name] = (wanted & ~assigned).bit_count()
+            outgoing[name] = (assigned & ~wanted).bit_count()
+            if name in gone:
+                at_risk |= assigned
+        under_replicated = sum(
+            len(slots)
+            for entry, slots in index.group_by_entry(slot_numbers(at_risk)).items()
+            if len(set(entry.replicas) - gone) < (placement.copies or len(entry.replicas))
+        )
+        return Reassignment(pending.bit_count(), under_replicated, +incoming, +outgoing)
 
     def count(self, liveness: Liveness) -> int:
         """Return the number of members in the given gossip state."""

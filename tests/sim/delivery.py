@@ -16,6 +16,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Links
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.cluster.reads.service import ReadService
+from sprawl.cluster.slot_index import SlotIndex
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.delivery import ownership, record_feed
 from sprawl.delivery.groups.offsets import Groups
@@ -177,10 +178,10 @@ class Delivery:
 
     # --- Stand-in for the replication driver ---
 
-    def learn(self, table: SlotTable) -> None:
-        if table is not self._table:
-            self._table = table
-            if self._leaders.apply_table(table):
+    def learn(self, index: SlotIndex) -> None:
+        if index.table is not self._table:
+            self._table = index.table
+            if self._leaders.apply_table(index):
                 self._doubt()
 
     def down(self, peer: str) -> None:

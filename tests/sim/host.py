@@ -289,9 +289,9 @@ class Host(ReplicaNode):
             }
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
             if self.delivery is not None:
-                self.delivery.learn(self.state.table)
+                self.delivery.learn(self.state.slot_index)
             self.replicator.update(
-                self.state.table,
+                self.state.slot_index,
                 self.state.leader_id,
                 dead | self._gone,
                 draining,

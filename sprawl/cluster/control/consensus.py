@@ -344,6 +344,7 @@ class Consensus:
                 "cluster_id": metadata.cluster_id,
                 "members": MappingProxyType(metadata.members),
                 "table": table,
+                "slot_index": last.slot_index.with_table(table, metadata.slots),
                 "feature_level": metadata.feature_level,
                 "keys": metadata.keys,
                 "placement": metadata.placement,

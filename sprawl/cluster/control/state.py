@@ -12,6 +12,7 @@ from typing import Final
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Member, SigningKey
 from sprawl.cluster.placement import PlacedNode
+from sprawl.cluster.slot_index import EMPTY_INDEX, SlotIndex
 
 _NO_MEMBERS: Final[Mapping[str, Member]] = MappingProxyType({})
 
@@ -41,6 +42,11 @@ class ClusterState:
     force_removed: tuple[str, ...] = ()
     broker_ids: Mapping[str, int] = field(default_factory=dict)
     leader_overrides: Mapping[int, str] = field(default_factory=dict)
+    slot_index: SlotIndex = field(default=EMPTY_INDEX, repr=False, compare=False)
+    """The index of ``table``. An index of another table is brought up to date."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "slot_index", self.slot_index.with_table(self.table))
 
     @property
     def is_leader(self) -> bool:
@@ -50,19 +56,12 @@ class ClusterState:
     @cached_property
     def leaders(self) -> frozenset[str | None]:
         """The set of slot leaders' ids. It contains None if any slot is leaderless."""
-        if self.table is None:
-            return frozenset()
-        names = self.table.members
-        found = {entry[0] for entry, _ in self.table.groups()}
-        return frozenset(None if leader is None else names[leader] for leader in found)
+        return frozenset(self.slot_index.by_leader)
 
     @cached_property
     def storage_nodes(self) -> frozenset[str]:
         """The storage nodes, which are those that are a replica of at least one slot."""
-        if self.table is None:
-            return frozenset()
-        names = self.table.members
-        return frozenset(names[at] for entry, _ in self.table.groups() for at in entry[2])
+        return frozenset(self.slot_index.by_replica)
 
     @property
     def others(self) -> frozenset[str]:

@@ -597,6 +597,7 @@ class Cluster:
                 cluster_id=state.cluster_id,
                 term=state.term,
                 table=state.table,
+                slot_index=state.slot_index,
                 placement=state.placement,
                 assigned_broker_ids=state.broker_ids,
                 leader_overrides=state.leader_overrides,

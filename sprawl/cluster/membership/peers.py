@@ -110,10 +110,7 @@ class Peers:
 
     def address(self, member: Member) -> Address:
         """Return the member's gossip address if it is alive, or else its registered address."""
-        for known in self._gossip_members():
-            if known.node_id == member.node_id and known.state == "alive":
-                return known.address
-        return member.host, member.port
+        return self._live_addresses().get(member.node_id, (member.host, member.port))
 
     def is_alive_elsewhere(self, member: Member) -> bool:
         """Return True if gossip knows a live node with the member's id at another address."""
@@ -145,7 +142,12 @@ class Peers:
     def _gossip_members(self) -> tuple[GossipMember, ...]:
         return self._gossip.members() if self._gossip else ()
 
+    def _live_addresses(self) -> dict[str, Address]:
+        return {m.node_id: m.address for m in self._gossip_members() if m.state == "alive"}
+
     def _connect(self, members: Iterable[Member]) -> None:
+        addresses = self._live_addresses()
         for member in members:
             if member.node_id != self._node_id:
-                self._links.connect(member.node_id, self.address(member))
+                registered = member.host, member.port
+                self._links.connect(member.node_id, addresses.get(member.node_id, registered))

@@ -11,6 +11,7 @@ from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.replication.leadership.connectivity import encode_link_report, relays
+from sprawl.limits import SLOTS_COUNT
 
 
 class Router:
@@ -48,9 +49,8 @@ class Router:
         excluded = unroutable_nodes(self._disconnected, self._unresponsive, self._forwarding.relays)
         indexes = {index for index, node_id in enumerate(table.members) if node_id in excluded}
         if indexes:
-            groups = table.groups()
-            slots = [slot for (leader, *_), led in groups if leader in indexes for slot in led]
-            table = table.without_leaders(slots)
+            leaders = enumerate(map(table.leader, range(SLOTS_COUNT)))
+            table = table.without_leaders([slot for slot, leader in leaders if leader in indexes])
         self._engine.set_slots(self._with_stand_ins(table) if self._substitute_leaders else table)
 
     def set_stand_ins(self, node_ids: frozenset[str]) -> None:
@@ -144,5 +144,5 @@ class Router:
         table = self._table
         if table is not None and node_id in table.members:
             index = table.member(node_id)
-            if any(leader == index for (leader, *_), _ in table.groups()):
+            if index in map(table.leader, range(SLOTS_COUNT)):
                 self.set_table(table)

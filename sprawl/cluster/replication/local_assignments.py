@@ -1,19 +1,20 @@
 """Summarizes a slot table from the point of view of one node.
 
-Slots with identical entries are processed as a group, to keep the cost on the event loop low.
+Each summary is derived from the previous one. It visits the leaderless slots, and the slots of this
+node only if they have changed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
-from typing import Final, NamedTuple, Self
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import NamedTuple, Self
 
-from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import SlotPlan
 from sprawl.cluster.placement import NO_OVERRIDES, PlacedNode, Placement, placement_of
 from sprawl.cluster.replication.failover import Vacancy
+from sprawl.cluster.slot_index import BOTH_IN_SYNC, EMPTY_INDEX, SlotIndex
 from sprawl.limits import REPLICAS_WANTED_COUNT
-
-_BOTH: Final = 0b11
+from sprawl.model import Slots, slot_numbers
 
 
 class SlotGroup(NamedTuple):
@@ -30,11 +31,6 @@ class SlotGroup(NamedTuple):
         in_sync = tuple(name for at, name in enumerate(self.replicas) if self.in_sync >> at & 1)
         return SlotPlan(slot, self.epoch, self.leader, self.replicas, in_sync)
 
-    @property
-    def is_pair_in_sync(self) -> bool:
-        """Whether there are two replicas and both received every acknowledged entry."""
-        return len(self.replicas) == 2 and self.in_sync == _BOTH
-
 
 class LedSlots(NamedTuple):
     """Slots led by this node that have the same table entry and the same target replicas."""
@@ -44,12 +40,12 @@ class LedSlots(NamedTuple):
     slots: list[int]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Assignments:
     """Slot leaders and replicas, indexed for the node ``me``."""
 
     me: str
-    groups: tuple[SlotGroup, ...] = ()
+    index: SlotIndex = EMPTY_INDEX
     members: frozenset[str] = frozenset()
     coordinator: str | None = None
     """The leader of slot 0."""
@@ -81,77 +77,88 @@ class Assignments:
     promotable: Mapping[str, list[int]] = field(default_factory=dict)
     """For each learner, the led slots that it can join without replacing this node."""
     _led_groups: Mapping[int, SlotGroup] = field(default_factory=dict)
+    _leader_overrides: Mapping[int, str] = field(default_factory=dict)
 
-    @classmethod
-    def of(
-        cls,
-        table: SlotTable,
-        me: str,
+    def with_table(
+        self,
+        index: SlotIndex,
         placed: tuple[PlacedNode, ...] = (),
         leader_overrides: Mapping[int, str] = NO_OVERRIDES,
     ) -> Self:
-        """Build the summary of ``table`` and the ``placed`` storage nodes, for the node ``me``."""
-        names = table.members
-        groups = tuple(
-            SlotGroup(
-                frozenset(slots),
-                None if leader is None else names[leader],
-                epoch,
-                tuple([names[at] for at in replicas]),
-                in_sync,
-            )
-            for (leader, epoch, replicas, in_sync), slots in table.groups()
-        )
-        first = groups[0]
-        assigned = [group for group in groups if me in group.replicas]
-        led: dict[int, int] = {}
+        """Return the summary of another slot table and its ``placed`` storage nodes."""
+        assert index.table is not None, "assignments are derived from a slot table"
+        me, before = self.me, self.index
+        placement = placement_of(placed or tuple(map(PlacedNode, sorted(index.by_replica))))
+        assigned, unreplicated = index.by_replica.get(me, 0), index.by_replica_count.get(1, 0)
+        stored, learning = self.stored, self.learning
+        if placement is not self.placement or assigned != before.by_replica.get(me, 0):
+            wanted, replicated = placement.slots_of(me), frozenset(slot_numbers(assigned))
+            stored, learning = wanted | replicated, wanted - replicated
         vacancies: dict[int, Vacancy] = {}
-        for group in groups:
-            if group.leader is None:
-                vacancy = Vacancy(group.epoch, group.replicas, tuple(group.plan(0).in_sync))
-                vacancies |= dict.fromkeys(group.slots, vacancy)
-            elif group.leader == me:
-                led |= dict.fromkeys(group.slots, group.epoch)
-        storage_nodes = frozenset[str]().union(*(group.replicas for group in groups))
-        placement = placement_of(placed or tuple(map(PlacedNode, sorted(storage_nodes))))
-        replicated = frozenset[int]().union(*(group.slots for group in assigned))
-        led_by_target = tuple(
-            LedSlots(group, *item)
-            for group in assigned
-            if group.leader == me
-            for item in placement.by_target(group.slots, leader_overrides).items()
-        )
-        return cls(
-            me,
-            groups,
-            frozenset(names),
-            coordinator=first.leader,
-            storage_nodes=storage_nodes,
+        for group in _group_slots(index, index.by_leader.get(None, 0)):
+            vacancy = Vacancy(group.epoch, group.replicas, tuple(group.plan(0).in_sync))
+            vacancies |= dict.fromkeys(group.slots, vacancy)
+        is_redundant = placement.copies > 1 and not assigned & ~index.redundant
+        return replace(
+            self._with_led_slots(index, placement, leader_overrides),
+            index=index,
+            members=frozenset(index.table.members),
+            coordinator=index.entries[0].leader,
+            storage_nodes=frozenset(index.by_replica),
             placement=placement,
             is_placed=bool(placed),
-            stored=replicated | placement.slots_of(me),
-            learning=placement.slots_of(me) - replicated,
-            led_by_target=led_by_target,
-            promotable=_promotable_slots_by_learner(led_by_target, me),
-            _led_groups={slot: group for group, _, slots in led_by_target for slot in slots},
-            has_single_leader=all(group.leader == first.leader for group in groups)
-            and not vacancies,
-            copies=min(len(group.replicas) for group in groups),
-            is_redundant=all(map(_is_redundant, assigned)) and placement.copies > 1
-            if assigned
-            else None,
+            stored=stored,
+            learning=learning,
+            has_single_leader=len(index.by_leader) == 1 and not vacancies,
+            copies=min(index.by_replica_count),
+            is_redundant=is_redundant if assigned else None,
             replaceable_leaders=frozenset(
-                group.leader for group in groups if group.leader and len(group.replicas) > 1
+                name for name, slots in index.by_leader.items() if name and slots & ~unreplicated
             ),
-            led=led,
             vacancies=vacancies,
+        )
+
+    def _with_led_slots(
+        self, index: SlotIndex, placement: Placement, overrides: Mapping[int, str]
+    ) -> Self:
+        """Update only the fields that describe the slots that this node leads."""
+        slots = index.by_leader.get(self.me, 0)
+        if (
+            placement is self.placement
+            and overrides == self._leader_overrides
+            and slots == self.index.by_leader.get(self.me, 0)
+            and self.led.keys().isdisjoint(index.changed_since(self.index))
+        ):
+            return self
+        groups = _group_slots(index, slots)
+        led_by_target = tuple(
+            LedSlots(group, *item)
+            for group in groups
+            for item in placement.by_target(group.slots, overrides).items()
+        )
+        return replace(
+            self,
+            led={slot: group.epoch for group in groups for slot in group.slots},
+            led_by_target=led_by_target,
+            promotable=_promotable_slots_by_learner(led_by_target, self.me),
             unsynced_pairs=tuple(
-                (slot, group.epoch, _BOTH)
+                (slot, group.epoch, BOTH_IN_SYNC)
                 for group in groups
-                if group.leader == me and len(group.replicas) == 2 and group.in_sync != _BOTH
+                if len(group.replicas) == 2 and group.in_sync != BOTH_IN_SYNC
                 for slot in sorted(group.slots)
             ),
+            _led_groups={slot: group for group in groups for slot in group.slots},
+            _leader_overrides=overrides,
         )
+
+    @cached_property
+    def groups(self) -> list[SlotGroup]:
+        """All slots by table entry. This takes milliseconds in a large cluster."""
+        return _group_slots(self.index, sum(self.index.by_leader.values()))
+
+    def groups_led_by(self, node_id: str) -> list[SlotGroup]:
+        """Return the slots that a node leads, by table entry."""
+        return _group_slots(self.index, self.index.by_leader.get(node_id, 0))
 
     def current_plans(self, slots: Iterable[int]) -> Iterator[tuple[SlotPlan, list[int]]]:
         """Group led ``slots`` by table entry, and yield each entry as a plan with its slots."""
@@ -182,6 +189,11 @@ class Assignments:
         return self.me in nodes and len(nodes) > 1
 
 
+def _group_slots(index: SlotIndex, slots: Slots) -> list[SlotGroup]:
+    groups = index.group_by_entry(slot_numbers(slots))
+    return [SlotGroup(frozenset(equal), *entry) for entry, equal in groups.items()]
+
+
 def _promotable_slots_by_learner(led: Iterable[LedSlots], me: str) -> dict[str, list[int]]:
     """Return the slots that each learner can join next."""
     found: dict[str, list[int]] = {}
@@ -191,8 +203,3 @@ def _promotable_slots_by_learner(led: Iterable[LedSlots], me: str) -> dict[str, 
             if name not in group.replicas:
                 found.setdefault(name, []).extend(slots)
     return dict(sorted(found.items()))
-
-
-def _is_redundant(group: SlotGroup) -> bool:
-    # The second of two replicas may have been added before it caught up.
-    return len(group.replicas) > 2 or group.is_pair_in_sync

@@ -12,6 +12,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.streams import PeerStreams
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
+from sprawl.model import Slots, slot_numbers, slots_of
 
 _HEADERS: Final = tuple(bytes([1, kind]) for kind in range(12, 16))
 # A leader keeps a request until it can respond, so retries are only a safety net.
@@ -39,7 +40,8 @@ class MetadataBroadcast:
         self._effects = effects
         self._streams = streams
         self._now_ns = now_ns
-        # The slots to subscribe to, by leader.
+        # The slots to subscribe to, by leader, as bitmaps and as lists.
+        self._wanted_bitmaps: dict[str, Slots] = {}
         self._wanted_slots_by_leader: dict[str, list[int]] = {}
         # Whether a request lacked credit, or may have covered only some of its slots.
         self._may_have_unsent = False
@@ -47,14 +49,16 @@ class MetadataBroadcast:
     def roles_changed(self) -> None:
         """Subscribe to the current leaders. A node that stores every slot needs no broadcast."""
         context = self._context
-        self._wanted_slots_by_leader = {}
-        groups, stored = context.assignments.groups, context.assignments.stored
-        if context.installing or not all(group.slots <= stored for group in groups):
-            for group in groups:
-                is_replica = context.me in group.replicas
-                slots = group.slots & context.installing if is_replica else group.slots
-                if group.leader is not None:
-                    self._wanted_slots_by_leader.setdefault(group.leader, []).extend(sorted(slots))
+        index, wanted = context.assignments.index, {}
+        if context.installing or len(context.assignments.stored) < len(index.entries):
+            complete = index.by_replica.get(context.me, 0) & ~slots_of(context.installing)
+            wanted = {name: slots & ~complete for name, slots in index.by_leader.items() if name}
+        before, self._wanted_bitmaps = self._wanted_bitmaps, wanted
+        lists = self._wanted_slots_by_leader
+        self._wanted_slots_by_leader = {
+            name: lists[name] if slots == before.get(name) else slot_numbers(slots)
+            for name, slots in wanted.items()
+        }
         for node_id in context.connected:
             self.subscribe(node_id)
 

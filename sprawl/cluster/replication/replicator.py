@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from sprawl import limits
-from sprawl._native import Replicas, SlotTable
+from sprawl._native import Replicas
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication.barrier import Barrier, is_barrier_message
 from sprawl.cluster.replication.context import Context
@@ -35,7 +35,6 @@ from sprawl.cluster.replication.leadership.preferred_leaders import PreferredLea
 from sprawl.cluster.replication.leadership.proposals import Proposals
 from sprawl.cluster.replication.leadership.replica_placement import ReplicaPlacement
 from sprawl.cluster.replication.leadership.transfers import Transfers
-from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.messages import (
     FETCH_HEADER,
     SNAPSHOT_NOTICE_HEADER,
@@ -49,6 +48,7 @@ from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.serving import ServedSlots
 from sprawl.cluster.replication.snapshot_receiver import SnapshotReceiver
 from sprawl.cluster.replication.streams import PeerStreams
+from sprawl.cluster.slot_index import SlotIndex
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -193,7 +193,7 @@ class Replicator:
 
     def update(
         self,
-        table: SlotTable,
+        index: SlotIndex,
         raft_leader: str | None,
         dead: Collection[str],
         draining: Collection[str] = (),
@@ -207,14 +207,15 @@ class Replicator:
         ``link_reports`` maps each live node to the peers that it cannot reach. ``stalled`` lists
         the nodes that report a stalled disk or a wrong clock. ``placed`` is Raft's placement.
         """
-        context = self.context
+        context, table = self.context, index.table
+        assert table is not None, "the cluster is not bootstrapped"
         context.raft_leader, context.voters = raft_leader, frozenset(voters)
         self._absent.mark_seen(link_reports or ())
         context.dead, context.draining = frozenset(dead) | self._absent.overdue, frozenset(draining)
         context.link_reports, context.stalled = link_reports or {}, frozenset(stalled)
         if context.table is None or table.table_epoch != context.table.table_epoch:
             context.table, context.placed = table, placed
-            self._apply_slot_table(table)
+            self._apply_slot_table(index)
         if context.is_active:
             self._elections.advance()
 
@@ -224,7 +225,8 @@ class Replicator:
         if context.table is None or overrides == context.leader_overrides:
             return
         context.leader_overrides = overrides
-        context.assignments = Assignments.of(context.table, context.me, context.placed, overrides)
+        before = context.assignments
+        context.assignments = before.with_table(before.index, context.placed, overrides)
         if context.is_active and context.is_participating:
             # The creation of a topic waits for these transfers.
             self._transfers.end_pause()
@@ -235,7 +237,7 @@ class Replicator:
         context = self.context
         context.is_metadata_current = True
         if context.is_rejoining and context.table is not None:
-            self._apply_slot_table(context.table)
+            self._apply_slot_table(context.assignments.index)
             self._elections.advance()
 
     def prefer_leaders(self, node_ids: frozenset[str]) -> None:
@@ -372,14 +374,14 @@ class Replicator:
             self._placement.mark_pairs_in_sync()
         self.leadership.tick_consolidation(retry=retry)
 
-    def _apply_slot_table(self, table: SlotTable) -> None:
+    def _apply_slot_table(self, index: SlotIndex) -> None:
         """Update all components for a slot table.
 
         Routes are published before roles are applied, so that the log knows the new epochs first.
         """
         context, served = self.context, self._served
-        assignments = context.assignments = Assignments.of(
-            table, context.me, context.placed, context.leader_overrides
+        assignments = context.assignments = context.assignments.with_table(
+            index, context.placed, context.leader_overrides
         )
         context.table_age_ticks = 0
         self._elections.table_changed()
@@ -388,7 +390,8 @@ class Replicator:
             if assignments.coordinator == context.me:
                 served.continue_as_coordinator()
         if not context.is_active:
-            self._effects.route(table)
+            assert index.table is not None, "routes are derived from a slot table"
+            self._effects.route(index.table)
             return
         served.drop_lost_slots()
         if context.is_rejoining:

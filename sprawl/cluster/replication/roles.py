@@ -1,12 +1,14 @@
 """Tells the native log which slots to lead and which to follow."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import cache
 from typing import Final, Literal, NamedTuple
 
 from sprawl._native import Replicas
 from sprawl.cluster.replication.context import Context
-from sprawl.cluster.replication.local_assignments import SlotGroup
+from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.reassignment import quorum_members
+from sprawl.cluster.slot_index import SlotEntry
 
 
 class _Role(NamedTuple):
@@ -22,6 +24,29 @@ _IDLE: Final = _Role("idle")
 _UNASSIGNED: Final = _Role("unassigned")
 
 
+class _Inputs(NamedTuple):
+    """Everything that roles depend on. ``idle`` slots are neither led nor followed."""
+
+    assignments: Assignments
+    incoming: Mapping[int, str]
+    idle: frozenset[int] = frozenset()
+    fetchers: frozenset[str] = frozenset()
+
+    def changed_since(self, earlier: "_Inputs") -> set[int]:
+        """Return the slots whose role or epoch may have changed."""
+        new, old = self.assignments, earlier.assignments
+        slots = set(new.index.changed_since(old.index))
+        slots |= self.idle ^ earlier.idle
+        slots.update(slot for slot, _ in self.incoming.items() ^ earlier.incoming.items())
+        if new.placement is not old.placement:
+            slots |= new.stored | old.stored
+        elif fetchers := self.fetchers ^ earlier.fetchers:
+            for group, target, led in new.led_by_target:
+                if fetchers.intersection(target).difference(group.replicas):
+                    slots.update(led)
+        return slots
+
+
 class SlotRoles:
     """Derives this node's role in every slot, and passes the changes to the log."""
 
@@ -31,8 +56,9 @@ class SlotRoles:
         self._now_ns = now_ns
         self.fetchers: set[str] = set()
         """Peers that have requested entries over their current connection."""
-        # Slots by epoch and role, as last passed to the log.
-        self._applied_slots_by_epoch_and_role: dict[tuple[int, _Role], frozenset[int]] = {}
+        # Each slot's epoch and role as last passed to the log, and what they were derived from.
+        self._applied: dict[int, tuple[int, _Role]] = {}
+        self._inputs = _Inputs(Assignments(context.me), {})
         self._incoming: dict[int, str] = {}
 
     def add_fetcher(self, node_id: str) -> None:
@@ -53,29 +79,25 @@ class SlotRoles:
 
     def newly_led(self) -> set[int]:
         """Return the slots that this node leads in an epoch that the log has not started yet."""
-        led: dict[int, set[int]] = {}
-        for (epoch, role), slots in self._applied_slots_by_epoch_and_role.items():
-            if role.kind == "lead":
-                led.setdefault(epoch, set()).update(slots)
         new: set[int] = set()
-        for group in self._context.assignments.groups:
-            if group.leader == self._context.me:
-                new |= group.slots - led.get(group.epoch, set())
+        for slot, epoch in self._context.assignments.led.items():
+            applied = self._applied.get(slot)
+            if applied is None or applied[0] != epoch or applied[1].kind != "lead":
+                new.add(slot)
         return new
 
     def apply(self) -> None:
         """Update the log for every slot whose role or epoch has changed."""
-        before, self._applied_slots_by_epoch_and_role = (
-            self._applied_slots_by_epoch_and_role,
-            self._current_roles(),
-        )
+        context, before = self._context, self._inputs
+        idle = context.assignments.stored if context.is_repairing else frozenset(context.installing)
+        self._inputs = _Inputs(context.assignments, self._incoming, idle, frozenset(self.fetchers))
         changed: dict[_Role, list[tuple[int, int]]] = {}
-        for (epoch, role), slots in self._applied_slots_by_epoch_and_role.items():
-            new = slots - before.get((epoch, role), frozenset())
-            if new:
-                changed.setdefault(role, []).extend((slot, epoch) for slot in sorted(new))
+        for slot, epoch, role in self._derive_roles(sorted(self._inputs.changed_since(before))):
+            if self._applied.get(slot) != (epoch, role):
+                self._applied[slot] = epoch, role
+                changed.setdefault(role, []).append((slot, epoch))
         now_ns = self._now_ns()
-        for role, slot_epochs in changed.items():
+        for role, slot_epochs in sorted(changed.items(), key=lambda item: item[0].kind == "lead"):
             if role.kind == "lead":
                 self._log.lead(slot_epochs, role.followers, now_ns)
             elif role.kind == "follow":
@@ -85,35 +107,29 @@ class SlotRoles:
             else:
                 self._log.unassign(slot_epochs, now_ns)
 
-    def _current_roles(self) -> dict[tuple[int, _Role], frozenset[int]]:
-        context, assignments = self._context, self._context.assignments
-        roles: dict[tuple[int, _Role], set[int]] = {}
-        for slots, leader, epoch, _, _ in assignments.groups:
-            if leader == context.me:
-                continue
-            if stored := slots & assignments.stored:
-                role = _IDLE if leader is None else _Role("follow", context.peer_number(leader))
-                roles.setdefault((epoch, role), set()).update(stored)
-            if len(stored) < len(slots):
-                roles.setdefault((epoch, _UNASSIGNED), set()).update(slots - stored)
-        for group, target, led in assignments.led_by_target:
-            by_incoming: dict[str, list[int]] = {}
-            for slot in led:
-                by_incoming.setdefault(self._incoming.get(slot, ""), []).append(slot)
-            for incoming, same in by_incoming.items():
-                role = self._leader_role(group, target, incoming)
-                roles.setdefault((group.epoch, role), set()).update(same)
-        idle = assignments.stored if context.is_repairing else context.installing
-        for (epoch, role), members in list(roles.items()) if idle else ():
-            if role.kind in ("lead", "follow"):
-                roles.setdefault((epoch, _IDLE), set()).update(members & idle)
-                members.difference_update(idle)
-        return {key: frozenset(slots) for key, slots in roles.items()}
+    def _derive_roles(self, slots: Iterable[int]) -> Iterator[tuple[int, int, _Role]]:
+        """Yield each slot with its epoch and this node's role."""
+        context = self._context
+        assignments, incoming, idle, _ = self._inputs
+        entries, targets = assignments.index.entries, assignments.placement.targets
+        leader_role = cache(self._leader_role)
+        follower_role = cache(lambda leader: _Role("follow", context.peer_number(leader)))
+        for slot in slots:
+            entry = entries[slot]
+            if slot not in assignments.stored:
+                role = _UNASSIGNED
+            elif entry.leader is None or slot in idle:
+                role = _IDLE
+            elif entry.leader == context.me:
+                role = leader_role(entry, targets[slot], incoming.get(slot, ""))
+            else:
+                role = follower_role(entry.leader)
+            yield slot, entry.epoch, role
 
-    def _leader_role(self, group: SlotGroup, target: tuple[str, ...], incoming: str) -> _Role:
+    def _leader_role(self, entry: SlotEntry, target: tuple[str, ...], incoming: str) -> _Role:
         """Return the role for led slots. ``incoming`` is the learner being promoted, or empty."""
         me, number = self._context.me, self._context.peer_number
-        names = {*group.replicas, *self.fetchers.intersection(target), incoming} - {me, ""}
-        quorum = quorum_members(group.replicas, incoming)
+        names = {*entry.replicas, *self.fetchers.intersection(target), incoming} - {me, ""}
+        quorum = quorum_members(entry.replicas, incoming)
         followers = [(number(name), name in quorum) for name in sorted(names)]
         return _Role("lead", followers=tuple(followers))

@@ -265,8 +265,13 @@ class World:
     def learn(self, name: str) -> None:
         state = self._machine.state
         table = SlotTable(state.nodes, state.slots, state.table_epoch)
-        self.nodes[name].replicator.update(
-            table, self.raft_leader, self.dead, self.draining, placed=state.placement
+        replicator = self.nodes[name].replicator
+        replicator.update(
+            replicator.context.assignments.index.with_table(table, state.slots),
+            self.raft_leader,
+            self.dead,
+            self.draining,
+            placed=state.placement,
         )
 
     def connect(self, one: str, other: str) -> None:

@@ -28,7 +28,8 @@ async def test_removal_pauses_repairs_on_the_remaining_replica(asked):
         for name in states
     }
     context = Context("b", is_rejoining=False)
-    context.assignments, context.connected = Assignments.of(states["b"].table, "b"), {"a": 0}
+    context.assignments = Assignments("b").with_table(states["b"].slot_index)
+    context.connected = {"a": 0}
     sources = SnapshotSources(context, log)
     copies["b"].pause_repairs = sources.pause_repairs
 

@@ -28,16 +28,17 @@ def is_replicated(state: ClusterState, expected: set[str]) -> bool:
     """
     if state.table is None:
         return False
-    names = state.table.members
-    replica_sets = [{names[index] for index in entry[2]} for entry, _ in state.table.groups()]
+    index = state.slot_index
     placement = placement_of(state.placement)
     if placement.is_sharded and placement.copies < REPLICAS_WANTED_COUNT:
         # The processes of one or two hosts.
-        return expected <= placement.node_ids and min(map(len, replica_sets)) >= placement.copies
-    return all(
-        len(nodes) >= REPLICAS_WANTED_COUNT or expected.issubset(nodes)
-        for nodes in (*replica_sets, state.voters)
+        return expected <= placement.node_ids and min(index.by_replica_count) >= placement.copies
+    undersized = sum(
+        slots for count, slots in index.by_replica_count.items() if count < REPLICAS_WANTED_COUNT
     )
+    if any(undersized & ~index.by_replica.get(name, 0) for name in expected):
+        return False
+    return len(state.voters) >= REPLICAS_WANTED_COUNT or expected <= state.voters
 
 
 async def wait_for_replicas(

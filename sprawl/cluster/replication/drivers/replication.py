@@ -203,10 +203,10 @@ class Replication:
         }
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
-            if is_new and self._subscription_rpc.apply_table(state.table):
+            if is_new and self._subscription_rpc.apply_table(state.slot_index):
                 self._suspend_retention()
             self._replicator.update(
-                state.table,
+                state.slot_index,
                 state.leader_id,
                 dead,
                 self._draining_node_ids(),

@@ -77,11 +77,10 @@ class Elections:
         loses a tied election.
         """
         plans = []
-        for group in self._context.assignments.groups:
-            if group.leader == node_id:
-                order = (*(name for name in group.replicas if name != node_id), node_id)
-                in_sync = group.plan(0).in_sync
-                plans += [SlotPlan(slot, group.epoch, None, order, in_sync) for slot in group.slots]
+        for group in self._context.assignments.groups_led_by(node_id):
+            order = (*(name for name in group.replicas if name != node_id), node_id)
+            in_sync = group.plan(0).in_sync
+            plans += [SlotPlan(slot, group.epoch, None, order, in_sync) for slot in group.slots]
         self._proposals.submit(change_slots(plans))
 
     def advance(self) -> None:

@@ -1,6 +1,6 @@
 """Decides which nodes are fit to lead slots, from their connectivity and disk health."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable
 
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.leadership.connectivity import LinkMonitor
@@ -53,25 +53,27 @@ class NodeHealth:
         """
         if not self.links.unreachable and not any(self._context.link_reports.values()):
             return set()
+        leaders = self._replica_sets(
+            filter(self.unreachable_from, self._context.assignments.storage_nodes)
+        )
         return {
             *self.links.lost,
             *filter(self._is_unreachable_for_all, self.links.unreachable),
-            *(name for name, replicas in self._leaders() if self._is_in_minority(name, replicas)),
+            *(name for name, replicas in leaders if self._is_in_minority(name, replicas)),
         }
 
     def stalled_leaders(self) -> set[str]:
         """Return the leaders with a stalled disk or wrong clock whose replicas could take over."""
-        if not self._context.stalled:
-            return set()
         return {
             name
-            for name, replicas in self._leaders()
-            if name in self._context.stalled and self.has_healthy_majority(replicas)
+            for name, replicas in self._replica_sets(self._context.stalled)
+            if self.has_healthy_majority(replicas)
         }
 
-    def _leaders(self) -> Iterator[tuple[str, tuple[str, ...]]]:
-        groups = self._context.assignments.groups
-        return ((group.leader, group.replicas) for group in groups if group.leader)
+    def _replica_sets(self, leaders: Iterable[str]) -> set[tuple[str, tuple[str, ...]]]:
+        """Pair each of ``leaders`` with the replicas of the slots that it leads."""
+        groups_led_by = self._context.assignments.groups_led_by
+        return {(name, group.replicas) for name in leaders for group in groups_led_by(name)}
 
     def _is_unreachable_for_all(self, node_id: str) -> bool:
         """Return whether no other connected storage node reaches a node either.

@@ -64,15 +64,13 @@ class Leadership:
         is_storage_node = target in context.assignments.storage_nodes
         if table is None or not self._served.is_coordinator or not is_storage_node:
             return
-        target_index = table.member(target)
-        entries = table.entries()
-        by_leader: dict[int, list[tuple[int, int]]] = {}
+        by_leader: dict[str, list[tuple[int, int]]] = {}
         for slot in slots:
-            leader, epoch, _, _ = entries[slot]
-            if leader is not None and leader != target_index:
+            leader, epoch, _, _ = context.assignments.index.entries[slot]
+            if leader is not None and leader != target:
                 by_leader.setdefault(leader, []).append((slot, epoch))
         for leader, slot_epochs in by_leader.items():
-            for node_id in (target, table.members[leader]):
+            for node_id in (target, leader):
                 if node_id == context.me:
                     self.handle_transfer_request(target, slot_epochs)
                 else:
@@ -147,10 +145,10 @@ class Leadership:
             better = better or links.fully_connected(reports, candidates)
             if better is not None:
                 self._effects.transfer_raft_leadership(better)
-        leaders = alive & {group.leader for group in context.assignments.groups}
+        leaders = alive & context.assignments.index.by_leader.keys()
         if self._served.is_coordinator and unreachable & leaders:
             # The coordinator must reach every slot leader.
-            replicas = context.assignments.groups[0].replicas
+            replicas = context.assignments.index.entries[0].replicas
             options = self._health.transfer_candidates().intersection(replicas)
             better = links.better_connected(reports, options, leaders)
             if better is not None:

@@ -35,8 +35,9 @@ class Changing(World):
         state = self._machine.state
         names = [node or f"free place {at}" for at, node in enumerate(state.nodes)]
         table = SlotTable(names, state.slots, state.table_epoch)
-        self.nodes[name].replicator.update(
-            table,
+        replicator = self.nodes[name].replicator
+        replicator.update(
+            replicator.context.assignments.index.with_table(table, state.slots),
             self.raft_leader,
             self.dead,
             self.draining,
