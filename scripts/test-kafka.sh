@@ -11,4 +11,4 @@ scripts/minio.sh build >/dev/null
 "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \
   -r requirements/streams.lock -r requirements/readers.lock
 # shellcheck disable=SC2086 # T holds several options
-SPRAWL_TESTS=all SPRAWL_REQUIRE=all WORKERS=${WORKERS:-2} parallel_pytest tests/kafka tests/streams -m 'not unstable' ${T:-}
+SPRAWL_TESTS=all SPRAWL_REQUIRE=all WORKERS=${WORKERS:-2} parallel_pytest tests/kafka tests/streams ${T:-}

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Runs the long tests on a build with assertions. SHARD selects one shard of tests/shards.py, by
-# name or by number from 1; by default all run, even after one fails. SHARD=unstable runs the tests
-# with known failures, which no other shard has. T passes options to pytest.
+# name or by number from 1; by default all run, even after one fails. T passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-checked} SPRAWL_TESTS=long SPRAWL_FAULTS=short
@@ -10,22 +9,16 @@ scripts/setup.sh dev
 names=$("$VENV/bin/python" -m tests.shards)
 case ${SHARD:-all} in
 all) selected=$names ;;
-unstable) selected=unstable ;;
 *) selected=$(awk -v wanted="$SHARD" 'NR == wanted || $0 == wanted' <<<"$names") ;;
 esac
 [ -n "$selected" ] || die "there is no shard \"$SHARD\"; use one of these names or numbers:" "$(nl <<<"$names")"
 build_test_programs
 
 run_shard() { # NAME
-  if [ "$1" = unstable ]; then
-    # shellcheck disable=SC2086 # T holds several options
-    WORKERS=0 parallel_pytest -m unstable ${T:-}
-    return
-  fi
   local pytest=parallel_pytest
   case $1 in failover-faults | cluster-faults) pytest=fault_pytest ;; esac
   # shellcheck disable=SC2046,SC2086 # several files and options
-  $pytest -m 'not unstable' -o tmp_path_retention_policy=failed \
+  $pytest -o tmp_path_retention_policy=failed \
     $("$VENV/bin/python" -m tests.shards "$1") ${T:-} || return
   if [ "$1" = simulation ]; then
     "$VENV/bin/python" -m tests.sim --first "${FIRST:-100}" --seeds "${SEEDS:-200}" &&

@@ -77,7 +77,6 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", f"needs(*names): requires these of: {', '.join(FINDERS)}")
     config.addinivalue_line("markers", "medium: runs in CI, not in make test")
     config.addinivalue_line("markers", "long: runs in make test-long, not in make test")
-    config.addinivalue_line("markers", "unstable: has a known failure; runs in a shard of its own")
     config.addinivalue_line("markers", "single_leader: the first of the nodes leads every slot")
     config.addinivalue_line("markers", "no_failover: the nodes have long election timeouts")
     if "PYTEST_XDIST_WORKER" not in os.environ:

@@ -48,7 +48,6 @@ def test_six_nodes_write_three_copies_evenly(nodes):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.unstable  # The nodes do not settle on two CPUs.
 def test_24_nodes_all_lead_accept_publishes_and_serve_reads(nodes):
     cluster, values = start_sharded(nodes, 6), [f"m{number:03}" for number in range(240)]
     # Starting all at once overloads a small machine, so that heartbeats time out.

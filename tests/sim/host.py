@@ -280,6 +280,7 @@ class Host(ReplicaNode):
 
     def learn(self) -> None:
         """Pass the current metadata and gossip state to the replicator."""
+        self.consensus.set_live_peers(frozenset(self.links) - self._stuck, self._monotone_ns())
         self.log.takes_quorum = self.state.feature_level >= FEATURE_QUORUM
         if self.state.table is not None:
             members = self.world.nodes[self.name].swim.members()

@@ -192,6 +192,8 @@ class World(Net):
         # Shorten these delays to fit in a run.
         planner.JANITOR_LATE_S, planner.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
+        # Members advertise an older level, so lower the requirement in half of the runs.
+        consensus.FEATURE_QUIESCENCE = FEATURE_SHARDING + seed % 2  # type: ignore[attr-defined,misc]
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
         # In half of the runs, a replica is replaced after a few seconds offline.
         limits.REPLICA_REPLACE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]

@@ -30,6 +30,7 @@ from sprawl.cluster.control.wire import (
     PreVoteRequest,
     PreVoteResponse,
     Propose,
+    Quiesced,
     TakeOver,
     Vote,
     VoteRequest,
@@ -66,6 +67,7 @@ FRAMES: tuple[Frame, ...] = (
     TakeOver(5),
     PreVoteRequest(5, 6, 4),
     PreVoteResponse(5, 5, is_granted=True),
+    Quiesced(5, 8),
 )
 LOAD: Final = Load(
     uptime_s=1.0,

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.control.commands import FEATURE_QUIESCENCE
 from sprawl.cluster.control.engine import Engine, Timing
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.snapshot import load_snapshot
@@ -36,6 +37,8 @@ _RESEND_NS: Final = SECOND_NS // 2
 # How long a leader holds back proposals during a leadership transfer.
 _TRANSFER_NS: Final = SECOND_NS // 4
 _FULL_RETRY_NS: Final = SECOND_NS
+# The tick interval while a proposal or a write to a full disk may have to be retried.
+_RETRY_TICK_S: Final = 0.1
 _REPORT_NS: Final = 60 * SECOND_NS
 _HAS_LEADER: Final = "a majority of the voters can be reached again: repeat the request"
 
@@ -89,6 +92,7 @@ class Consensus:
         self._full_until_ns: int | None = None
         self._invalid_frame_count = 0
         self._report_at_ns = now_ns
+        self._live_peers: frozenset[str] = frozenset()
         self._revision = -1
         self._wanted_revision = -1
         self._wanted_names: tuple[frozenset[str], frozenset[str]] = frozenset(), frozenset()
@@ -136,7 +140,19 @@ class Consensus:
     @property
     def idle_s(self) -> float:
         """The time for which this node needs no tick, unless it receives a frame or a proposal."""
-        return 0.0 if self._pending else self._engine.idle_s
+        if self._full_until_ns is not None:
+            return _RETRY_TICK_S
+        return min(self._engine.idle_s, _RETRY_TICK_S) if self._pending else self._engine.idle_s
+
+    def set_live_peers(self, node_ids: frozenset[str], now_ns: int) -> None:
+        """Set the peers that respond on their links, with which Raft may quiesce.
+
+        The caller must report a failure promptly, because Raft takes seconds to notice it.
+        """
+        self._now_ns, self._live_peers = now_ns, node_ids
+        levels = (member.feature_level for member in self._machine.state.members.values())
+        is_supported = min(levels, default=0) >= FEATURE_QUIESCENCE
+        self._engine.set_live_peers(node_ids if is_supported else frozenset(), now_ns)
 
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
         """Handle a peer's frame. Malformed frames are counted and dropped."""
@@ -232,6 +248,9 @@ class Consensus:
         if self._full_until_ns is None:
             self._send_pending()
             self._engine.tick(now_ns)
+            if self._revision != self._machine.revision:
+                # The feature levels of the members may have changed.
+                self.set_live_peers(self._live_peers, now_ns)
             self._engine.match_voters(*self._desired_voters_and_members())
             if self._journal.file_bytes > CONTROL_JOURNAL_BYTES_COMPACT:
                 self._engine.compact()

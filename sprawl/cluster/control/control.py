@@ -11,6 +11,7 @@ import logging
 import queue
 import shutil
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import Random
@@ -48,7 +49,7 @@ class Control:
     waits until one of ``voters`` proposes its ``Join``. Existing state on disk overrides both.
 
     ``send(node_id, body)`` may drop frames, but must not duplicate or alter them. ``rng`` generates
-    idempotency keys, so every start needs a new seed. ``on_change`` receives each new state, and
+    idempotency keys, so every start needs a new seed. ``on_change`` receives the latest state, and
     ``on_failed`` is called once if a fatal error stops Raft.
     """
 
@@ -78,6 +79,8 @@ class Control:
         self._bootstrap = bootstrap
         self._voters = (node_id,) if bootstrap is not None else tuple(voters)
         self._inbox: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
+        self._outbox: deque[Output] = deque()
+        self._live_peers: frozenset[str] = frozenset()
         self._proposals: dict[bytes, asyncio.Future[Outcome]] = {}
         self._watchers: list[tuple[Callable[[ClusterState], bool], asyncio.Future[None]]] = []
         self._failure: SprawlError | None = None
@@ -123,6 +126,14 @@ class Control:
         if self._inbox.qsize() < CONTROL_INBOX_MAX:
             self._inbox.put(
                 lambda consensus: consensus.receive(node_id, body, self._clock.monotonic_ns())
+            )
+
+    def set_live_peers(self, node_ids: frozenset[str]) -> None:
+        """Set the peers that respond on their links, with which Raft may quiesce."""
+        if node_ids != self._live_peers:
+            self._live_peers = node_ids
+            self._inbox.put(
+                lambda consensus: consensus.set_live_peers(node_ids, self._clock.monotonic_ns())
             )
 
     async def propose(self, command: Command, timeout_s: float = CONTROL_TIMEOUT_S) -> Outcome:
@@ -257,12 +268,18 @@ class Control:
         except Timeout:
             return default
 
-    def _deliver_output(self, output: Output) -> None:
-        for node_id, body in output.frames:
-            self._send(node_id, body)
-        if output.state is not None:
-            self._publish_state(output.state)
-        for key, outcome in output.outcomes:
+    def _deliver_outputs(self) -> None:
+        """Deliver all queued output. An event loop that is behind skips to the latest state."""
+        state, outcomes = None, list[tuple[bytes, Outcome]]()
+        for _ in range(len(self._outbox)):
+            output = self._outbox.popleft()
+            for node_id, body in output.frames:
+                self._send(node_id, body)
+            state = output.state or state
+            outcomes += output.outcomes
+        if state is not None:
+            self._publish_state(state)
+        for key, outcome in outcomes:
             if key in self._proposals:
                 _resolve(self._proposals[key], outcome)
 
@@ -331,7 +348,8 @@ class Control:
                 output = consensus.take()
                 is_more = output.is_more
                 if output.frames or output.outcomes or output.state is not None:
-                    self._call_on_event_loop(self._deliver_output, output)
+                    self._outbox.append(output)
+                    self._call_on_event_loop(self._deliver_outputs)
                 if not is_open and self._opened is not None:
                     is_open = True
                     self._call_on_event_loop(functools.partial(_resolve, self._opened, None))

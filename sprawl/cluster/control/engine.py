@@ -6,7 +6,9 @@ deviations from Raft; each workaround has a test. See Ongaro 2014, chapters 3, 4
 """
 
 from collections.abc import Callable, Iterable
+from collections.abc import Set as AbstractSet
 from functools import cache, lru_cache
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any, Final, Protocol
@@ -16,6 +18,7 @@ from msgspec import Struct, structs
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.journal import Entry, Journal
 from sprawl.cluster.control.pysyncobj_adapters import Guards, Poller, Snapshots, Transport, own_copy
+from sprawl.cluster.control.quiescence import Quiescence
 from sprawl.cluster.control.snapshot import Snapshot
 from sprawl.cluster.control.wire import (
     MEMBERSHIP,
@@ -29,6 +32,7 @@ from sprawl.cluster.control.wire import (
     PreVoteRequest,
     PreVoteResponse,
     Propose,
+    Quiesced,
     Vote,
     VoteRequest,
     to_engine,
@@ -48,6 +52,10 @@ _COMPACT_S: Final = 3_600
 _TICK_S: Final = 10.0
 # A voter that misses this many heartbeats is considered unresponsive.
 _SILENT_HEARTBEATS: Final = 3
+# The election timeout doubles up to this many times while elections fail.
+_DOUBLINGS_MAX: Final = 2
+# When a peer stops being live, at least this part of a timeout remains for it to reconnect.
+_RECONNECT_FRACTIONS: Final = (0.2, 0.7)
 
 
 class Timing(Struct, frozen=True):
@@ -98,6 +106,13 @@ class Engine:
         self._rng = rng
         self._now_s = now_ns / SECOND_NS
         self._leader_heard_s = -1e9
+        self._last_led_term = journal.getCurrentTerm()
+        self._live_peers: frozenset[str] = frozenset()
+        self._quiescence = Quiescence(timing.heartbeat_s)
+        # The leader whose liveness has extended the election deadline, and the regular deadline.
+        self._monitored_leader: str | None = None
+        self._regular_deadline_s = 0.0
+        self._responded_s: dict[str, float] = {}
         self._pre_vote_at_s = 0.0
         self._pre_votes: set[str] = set()
         self._votes: set[str] = set()
@@ -195,12 +210,26 @@ class Engine:
             self._known_voters = frozenset(names | {self.node_id} if self._is_voter else names)
         return self._known_voters
 
+    def set_live_peers(self, node_ids: frozenset[str], now_ns: int) -> None:
+        """Set the peers that a failure detector reports as live, whose timeouts are longer."""
+        self._now_s = now_ns / SECOND_NS
+        lost, self._live_peers = self._live_peers - node_ids, node_ids
+        heard_s = self._raft._SyncObj__lastResponseTime  # noqa: SLF001
+        earliest_s = self._now_s - (1 - _RECONNECT_FRACTIONS[0]) * self._timing.fallback_s
+        for name in lost:
+            self._quiescence.wake(name)
+            if name in heard_s:
+                regular_s = max(self._responded_s.get(name, self._now_s), earliest_s)
+                heard_s[name] = min(heard_s[name], regular_s)
+        self._check_monitored_leader()
+
     def tick(self, now_ns: int) -> None:
         """Run elections and heartbeats, send proposals and apply committed entries."""
         self._now_s = now_ns / SECOND_NS
         if self._is_due():
             self._tick_at_s = self._now_s + _TICK_S
             self._raft.doTick(0.0)
+            self._check_monitored_leader()
             # Proposals stay queued until there is a leader.
             self._has_proposals = self._raft._getLeader() is None  # noqa: SLF001
 
@@ -210,7 +239,7 @@ class Engine:
         if self._is_due():
             return 0.0
         if self._is_raft_leader():
-            return float(self._raft._SyncObj__newAppendEntriesTime - self._now_s)  # noqa: SLF001
+            return self._leader_deadline_s() - self._now_s
         return float(self._raft._SyncObj__raftElectionDeadline - self._now_s)  # noqa: SLF001
 
     def _is_due(self) -> bool:
@@ -224,14 +253,18 @@ class Engine:
             return True
         if not self._is_raft_leader():
             return bool(raft._SyncObj__raftElectionDeadline < now_s)  # noqa: SLF001
-        if now_s > raft._SyncObj__newAppendEntriesTime:  # noqa: SLF001
+        if now_s >= self._leader_deadline_s():
             return True
-        if self._journal[-1][1] > committed and self._has_majority(committed + 1):
-            return True
-        # The leader may have to step down if a voter has been silent.
-        heard_s = raft._SyncObj__lastResponseTime  # noqa: SLF001
-        silent_s = now_s - self._timing.fallback_s
-        return any(heard_s[node] <= silent_s for node in raft._SyncObj__otherNodes)  # noqa: SLF001
+        return self._journal[-1][1] > committed and self._has_majority(committed + 1)
+
+    def _leader_deadline_s(self) -> float:
+        """Return when this leader must next send heartbeats, or step down without a majority."""
+        raft = self._raft
+        idle_until_s = self._quiescence.idle_until_s(raft._SyncObj__connectedNodes)  # noqa: SLF001
+        heartbeat_s = max(raft._SyncObj__newAppendEntriesTime, idle_until_s)  # noqa: SLF001
+        heard_s = sorted(map(raft._SyncObj__lastResponseTime.get, raft._SyncObj__otherNodes))  # noqa: SLF001
+        majority_heard_s = heard_s[len(heard_s) // 2] if heard_s else inf
+        return float(min(heartbeat_s, majority_heard_s + self._timing.fallback_s))
 
     def _has_majority(self, index: int) -> bool:
         """Return whether a majority, counting this leader, has the entry at ``index``."""
@@ -289,14 +322,13 @@ class Engine:
     def _responsive_voters(self) -> frozenset[str]:
         """Return this leader and the voters that have responded to it recently."""
         raft = self._raft
-        heard_s = raft._SyncObj__lastResponseTime  # noqa: SLF001
-        # The library resets all response times on election, so also require a match index.
+        # Only a response in this term sets a match index.
         matched = raft._SyncObj__raftMatchIndex  # noqa: SLF001
         silent_s = self._now_s - _SILENT_HEARTBEATS * self._timing.heartbeat_s
         others = {
             str(node.id)
             for node in raft.otherNodes
-            if heard_s[node] > silent_s and matched[node] > 0
+            if matched[node] > 0 and self._responded_s[node] > silent_s
         }
         return frozenset(others | {self.node_id})
 
@@ -328,42 +360,100 @@ class Engine:
         self._now_s = now_ns / SECOND_NS
         match frame:
             case Append() | Install():
-                if frame.term < self.term:
-                    # The library would not respond, so a deposed leader would miss the new term.
-                    self.send(node_id, Appended(self.term, 2, is_reset=False, is_success=False))
-                    return
-                self._leader_heard_s = self._now_s
-                self._pre_votes.clear()
-                if isinstance(frame, Append):
-                    frame = self._without_known(frame)
-                else:
-                    # Until the snapshot is installed, the log may end in uncommitted entries that
-                    # the library would apply.
-                    frame = structs.replace(frame, commit_index=0)
+                self._handle_append(node_id, frame)
             case Appended():
-                response = self._checked_response(node_id, frame)
-                if response is None:
-                    return
-                frame = response
+                self._handle_response(node_id, frame)
+            case Quiesced(term, index):
+                response = Appended(term, index + 1, is_reset=False, is_success=True)
+                self._handle_response(node_id, response)
+                if node_id in self._live_peers:
+                    self._quiescence.quiesce(node_id, (term, index))
             case PreVoteRequest():
                 self._handle_pre_vote(node_id, frame)
-                return
             case PreVoteResponse():
                 self._count_pre_vote(node_id, frame)
-                return
             case VoteRequest():
                 # The sender may have been removed, or added by an entry that has not arrived yet.
-                if node_id not in self.voters and self._has_live_leader():
-                    return
+                if node_id in self.voters or not self._has_live_leader():
+                    self._deliver(node_id, frame)
             case Vote():
-                if not self._is_first_vote(node_id, frame):
-                    return
+                if self._is_first_vote(node_id, frame):
+                    self._deliver(node_id, frame)
             case Propose():
-                if not self._is_raft_leader():
-                    return
-                self._has_proposals = True
+                if self._is_raft_leader():
+                    self._has_proposals = True
+                    self._deliver(node_id, frame)
+            case _:
+                self._deliver(node_id, frame)
+        self._check_monitored_leader()
+
+    def _deliver(self, node_id: str, frame: Frame) -> None:
         self._transport.deliver(self._node(node_id), to_engine(frame))
-        self._is_duplicate_append = False
+
+    def _handle_append(self, node_id: str, frame: Append | Install) -> None:
+        if frame.term < self.term:
+            # The library would not respond, so a deposed leader would miss the new term.
+            self.send(node_id, Appended(self.term, 2, is_reset=False, is_success=False))
+            return
+        self._leader_heard_s, self._last_led_term = self._now_s, frame.term
+        self._monitored_leader = None
+        self._pre_votes.clear()
+        if isinstance(frame, Append):
+            self._deliver(node_id, self._without_known(frame))
+            self._is_duplicate_append = False
+        else:
+            # Until the snapshot is installed, the log may end in uncommitted entries that the
+            # library would apply.
+            self._deliver(node_id, structs.replace(frame, commit_index=0))
+        if node_id in self._live_peers and not self._raft._SyncObj__transferInProgress:  # noqa: SLF001
+            self._monitor_leader(node_id)
+
+    def _monitor_leader(self, node_id: str) -> None:
+        """Extend the election deadline, and offer to quiesce in the response that is queued."""
+        raft = self._raft
+        self._monitored_leader = node_id
+        self._regular_deadline_s = raft._SyncObj__raftElectionDeadline  # noqa: SLF001
+        raft._SyncObj__raftElectionDeadline += self._quiescence.grace_s(is_voter=self._is_voter)  # noqa: SLF001
+        caught_up = Appended(self.term, raft.raftCommitIndex + 1, is_reset=False, is_success=True)
+        if self.frames[-1:] == [(node_id, caught_up)]:
+            self.frames[-1] = node_id, Quiesced(self.term, raft.raftCommitIndex)
+
+    def _check_monitored_leader(self) -> None:
+        """Return to the regular election timeout if the leader is not live or no longer leads."""
+        raft, leader = self._raft, self._monitored_leader
+        if leader is None or (leader in self._live_peers and leader == self.leader_id):
+            return
+        self._monitored_leader = None
+        if leader == self.leader_id:
+            # The leader may still consider this node live. Any other response ends quiescence.
+            self.send(leader, Appended(self.term, 2, is_reset=False, is_success=False))
+        if self.term == self._last_led_term:
+            wait_s = self._rng.uniform(*_RECONNECT_FRACTIONS) * self._timing.election_min_s
+        else:
+            wait_s = self.election_timeout_s()
+        deadline_s = max(self._regular_deadline_s, self._now_s + wait_s)
+        raft._SyncObj__raftElectionDeadline = min(raft._SyncObj__raftElectionDeadline, deadline_s)  # noqa: SLF001
+
+    def _handle_response(self, node_id: str, frame: Appended) -> None:
+        self._quiescence.wake(node_id)
+        response = self._checked_response(node_id, frame)
+        if response is None or not self._is_raft_leader():
+            return
+        next_indexes = self._raft._SyncObj__raftNextIndex  # noqa: SLF001
+        sent_until = next_indexes[node_id]
+        self._deliver(node_id, response)
+        if response.is_success:
+            # The library rewinds to the acknowledged index, and would send a slow follower the
+            # entries in flight again after each of its responses.
+            next_indexes[node_id] = max(next_indexes[node_id], sent_until)
+        self._responded_s[node_id] = self._now_s
+        self._postpone_step_down([node_id])
+
+    def _postpone_step_down(self, node_ids: Iterable[str]) -> None:
+        """Count the live peers among ``node_ids`` as responding until their grace period ends."""
+        until_s = self._now_s + self._quiescence.grace_s(is_voter=True)
+        for name in self._live_peers.intersection(node_ids):
+            self._raft._SyncObj__lastResponseTime[name] = until_s  # noqa: SLF001
 
     def send(self, node_id: str, frame: Frame) -> None:
         """Queue a frame, to be sent after the next journal sync."""
@@ -396,6 +486,23 @@ class Engine:
             for name in sorted(others | learners):
                 self.send(name, PreVoteRequest(self.term, last_index, last_term))
         return False
+
+    def start_append_round(self) -> AbstractSet[str]:
+        """Return the quiesced followers to leave out of a round of AppendEntries requests."""
+        if self._last_led_term != self.term:
+            self._last_led_term = self.term
+            self._postpone_step_down(self.voters)
+        position = self.term, self._journal[-1][1]
+        return self._quiescence.start_round(position, self.voters, self._now_s)
+
+    def election_timeout_s(self) -> float:
+        """Draw the next election timeout, which grows with each term that ends without a leader.
+
+        Voters that take longer than the timeout to sync a vote would otherwise never finish.
+        """
+        failed_terms = max(self._journal.getCurrentTerm() - self._last_led_term - 1, 0)
+        factor = 1 << min(failed_terms, _DOUBLINGS_MAX)
+        return factor * self._rng.uniform(self._timing.election_min_s, self._timing.election_max_s)
 
     def apply_entry(self, command: bytes) -> None:
         """Apply a committed entry. Raft has already used a voter change since it was appended."""
@@ -459,6 +566,8 @@ class Engine:
     def _has_live_leader(self) -> bool:
         """Return whether this node leads, or heard from a leader within the election timeout."""
         silent_s = self._now_s - self._leader_heard_s
+        if self._monitored_leader is not None:
+            silent_s -= self._quiescence.grace_s(is_voter=self._is_voter)
         return self._is_raft_leader() or silent_s < self._timing.election_min_s
 
     def _adopt_term(self, term: int) -> None:
@@ -469,10 +578,12 @@ class Engine:
         raft._SyncObj__raftLeader = None  # noqa: SLF001
 
     def _handle_pre_vote(self, node_id: str, frame: PreVoteRequest) -> None:
+        self._quiescence.wake(node_id)
         if frame.term >= self.term and self._raft._SyncObj__raftLeader == self._node(node_id):  # noqa: SLF001
             # The leader has stepped down. Without this, a node in the same minority would accept
             # publishes for another election timeout.
             self._raft._SyncObj__raftLeader = None  # noqa: SLF001
+            self._check_monitored_leader()
         _, last_index, last_term = self._journal[-1]
         is_behind = (frame.last_term, frame.last_index) < (last_term, last_index)
         is_granted = not self._has_live_leader() and not is_behind and frame.term >= self.term
@@ -578,6 +689,7 @@ class Engine:
             else:
                 raft._SyncObj__onReadonlyNodeDisconnected(node)  # noqa: SLF001
         for node in sorted(wanted & dropped | wanted - current, key=str):
+            self._quiescence.wake(node)
             raft._SyncObj__onReadonlyNodeConnected(node)  # noqa: SLF001
 
 

@@ -7,6 +7,7 @@ import importlib.util
 import logging
 import sys
 from collections.abc import Callable
+from collections.abc import Set as AbstractSet
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, Protocol
@@ -52,6 +53,12 @@ class EngineHooks(Protocol):
     def may_campaign(self) -> bool:
         """Run the pre-vote phase, and return True once a majority has granted it."""
 
+    def start_append_round(self) -> AbstractSet[str]:
+        """Return the quiesced followers to leave out of a round of AppendEntries requests."""
+
+    def election_timeout_s(self) -> float:
+        """Draw the next election timeout."""
+
     def apply_entry(self, command: bytes) -> None:
         """Apply a committed entry."""
 
@@ -88,6 +95,7 @@ class Guards:
     """Overrides private methods of ``SyncObj``, under their mangled names."""
 
     engine: EngineHooks
+    _SyncObj__connectedNodes: set[str]
 
     def __dir__(self) -> list[str]:
         # The library repeatedly scans all attributes for replicated methods, and we have none.
@@ -95,6 +103,15 @@ class Guards:
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
         return self.engine.may_campaign()
+
+    def _SyncObj__generateRaftTimeout(self) -> float:  # noqa: N802
+        return self.engine.election_timeout_s()
+
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
+        connected = self._SyncObj__connectedNodes
+        self._SyncObj__connectedNodes = connected - self.engine.start_append_round()
+        super()._SyncObj__sendAppendEntries()  # type: ignore[misc]
+        self._SyncObj__connectedNodes = connected
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:  # noqa: N802
         self.engine.apply_entry(command)

@@ -92,6 +92,16 @@ class PreVoteResponse(Struct, frozen=True, array_like=True, tag=9):
     is_granted: bool
 
 
+class Quiesced(Struct, frozen=True, array_like=True, tag=10):
+    """Replaces a successful ``Appended`` if the follower needs no regular heartbeats.
+
+    Its log matches and is committed up to ``index``, and it monitors the leader through their link.
+    """
+
+    term: _Number
+    index: _Number
+
+
 Frame = (
     VoteRequest
     | Vote
@@ -102,6 +112,7 @@ Frame = (
     | TakeOver
     | PreVoteRequest
     | PreVoteResponse
+    | Quiesced
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -162,7 +173,7 @@ def from_engine(message: dict[str, Any], term: int) -> Frame | None:
 
 
 def to_engine(frame: Frame) -> dict[str, Any]:
-    """Convert a frame to a PySyncObj message. Raise KeyError for pre-vote frames."""
+    """Convert a frame to a PySyncObj message. Raise KeyError if it has no equivalent."""
     match frame:
         case VoteRequest(term, last_index, last_term):
             return {

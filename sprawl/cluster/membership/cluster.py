@@ -563,6 +563,7 @@ class Cluster:
 
     def _apply_state(self, state: ClusterState) -> None:
         """Update every component after a change in the Raft state or in a peer's liveness."""
+        self._raft.update_liveness(self._monitor.stuck)
         if not self._lifecycle.is_serving or not state.members:
             return
         peers, router = self._peers, self._router

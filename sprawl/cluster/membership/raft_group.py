@@ -19,6 +19,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.interfaces import Log
 from sprawl.cluster.membership.join_protocol import JoinResponse, decode_response, encode
 from sprawl.cluster.membership.local_node import LocalNode
+from sprawl.cluster.membership.raft_liveness import RaftLiveness
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.store.filesystem import sync_folder
@@ -52,6 +53,7 @@ class RaftGroup:
         self._now_ns: Final = now_ns
         self._on_change: Final = on_change
         self._on_fatal: Final = on_fatal
+        self._liveness: Final = RaftLiveness()
         self._control: Control | None = None
         self._is_bootstrapping = False
 
@@ -78,6 +80,16 @@ class RaftGroup:
     async def propose(self, command: Command) -> Outcome:
         """Commit a command and return its outcome. Raises Unavailable or Timeout."""
         return await self.control.propose(command)
+
+    def update_liveness(self, stalled: frozenset[str]) -> None:
+        """Pass the state of the links to Raft.
+
+        A node with a ``stalled`` disk still responds to pings, so it gets the regular timeouts.
+        """
+        links = self._links
+        live = self._liveness.update(links.node_ids, links.unresponsive, self._clock.monotonic_ns())
+        if self._control is not None:
+            self._control.set_live_peers(live - stalled)
 
     async def open(self) -> None:
         """Resume the cluster recorded in the data directory, or bootstrap one if there is none."""

@@ -10,6 +10,10 @@ from sprawl.cluster.control import consensus, control, wire
 class _SlowReplay(consensus.Consensus):
     _waiting: ClassVar[deque[tuple[str, bytes]]] = deque()
 
+    @property
+    def idle_s(self) -> float:
+        return 0.0 if self._waiting else super().idle_s
+
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
         frame = wire.decode_frame(body)
         if not isinstance(frame, wire.Append) or len(frame.entries) < 2:

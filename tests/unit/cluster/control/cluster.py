@@ -12,6 +12,7 @@ from random import Random
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import (
+    FEATURE_QUIESCENCE,
     Command,
     CreateCluster,
     Join,
@@ -28,12 +29,12 @@ STEP_NS = 10_000_000
 VOTERS_SLOT = 4_095
 
 
-def member(node_id: str, boot_count: int = 1) -> Member:
-    return Member(node_id, "127.0.0.1", 7000 + ord(node_id[-1]), 8000, boot_count)
+def member(node_id: str, boot_count: int = 1, feature_level: int = 1) -> Member:
+    return Member(node_id, "127.0.0.1", 7000 + ord(node_id[-1]), 8000, boot_count, feature_level)
 
 
-def found(node_id: str) -> CreateCluster:
-    return CreateCluster("c" * 32, member(node_id), SigningKey(1, bytes(32)))
+def found(node_id: str, feature_level: int = 1) -> CreateCluster:
+    return CreateCluster("c" * 32, member(node_id, 1, feature_level), SigningKey(1, bytes(32)))
 
 
 def vote(*names: str, epoch: int = 1) -> Command:
@@ -102,14 +103,21 @@ class Cluster:
         self.nodes.pop(node_id).close()
         self._frames = deque(f for f in self._frames if node_id not in f[:2])
 
-    def form(self, *names: str) -> None:
+    def set_live(self, names: Iterable[str]) -> None:
+        """Tell every running node that exactly these nodes respond on their links."""
+        for node in self.nodes.values():
+            node.set_live_peers(frozenset(names), self.now_ns)
+
+    def form(self, *names: str, quiesces: bool = False) -> None:
         """Bootstrap the first node, join the others, and wait until the voters are stable."""
+        level = FEATURE_QUIESCENCE if quiesces else 1
         self.start(names[0], names[:1])
-        assert self.do(names[0], found(names[0])).is_ok
+        assert self.do(names[0], found(names[0], level)).is_ok
         for name in names[1:]:
             self.start(name, self.states[names[0]].voters)
-            assert self.do(names[0], Join(member(name))).is_ok
+            assert self.do(names[0], Join(member(name, 1, level))).is_ok
         assert self.do(names[0], vote(*names)).is_ok
+        self.set_live(names)
         count = (1, 2, 3, 3, 5)[min(5, len(names)) - 1]
         self.until(lambda: all(len(self.states[n].voters) == count for n in names))
 
