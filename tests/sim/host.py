@@ -280,6 +280,7 @@ class Host(ReplicaNode):
 
     def learn(self) -> None:
         """Pass the current metadata and gossip state to the replicator."""
+        self.consensus.set_live_peers(frozenset(self.links) - self._stuck, self._monotone_ns())
         self.log.takes_quorum = self.state.feature_level >= FEATURE_QUORUM
         if self.state.table is not None:
             members = self.world.nodes[self.name].swim.members()
@@ -289,9 +290,9 @@ class Host(ReplicaNode):
             }
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
             if self.delivery is not None:
-                self.delivery.learn(self.state.table)
+                self.delivery.learn(self.state.slot_index)
             self.replicator.update(
-                self.state.table,
+                self.state.slot_index,
                 self.state.leader_id,
                 dead | self._gone,
                 draining,

@@ -568,6 +568,7 @@ class Cluster:
 
     def _apply_state(self, state: ClusterState) -> None:
         """Update every component after a change in the Raft state or in a peer's liveness."""
+        self._raft.update_liveness(self._monitor.stuck)
         if not self._lifecycle.is_serving or not state.members:
             return
         peers, router = self._peers, self._router
@@ -602,6 +603,7 @@ class Cluster:
                 cluster_id=state.cluster_id,
                 term=state.term,
                 table=state.table,
+                slot_index=state.slot_index,
                 placement=state.placement,
                 assigned_broker_ids=state.broker_ids,
                 leader_overrides=state.leader_overrides,
