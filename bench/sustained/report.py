@@ -31,6 +31,7 @@ REMARKS = {
     "compiler_cpu_s": "{:.1f} s of CPU in the JIT compiler",
     "copy_mb_per_s": "copies at {:.0f} MB/s",
     "idle_percent": "{:.2f}% of a core per node",
+    "busiest_percent": "{:.2f}% on the busiest",
     "disk_limits": "{:.1f} times the disk limit",
     "throttled_s": "throttled for {:.1f} s",
     "fetched_share": "{:.2f} bytes downloaded per byte delivered",

@@ -95,6 +95,7 @@ class Replication:
         self._is_flushing = False
         # Consecutive ticks in a steady cluster without input or output.
         self._idle_ticks = 0
+        self._idle_wake_up: asyncio.Event | None = None
         # The peers that have been sent a message since the last flush.
         self._unflushed_peers: set[str] = set()
         self._is_flush_timer_set = False
@@ -123,8 +124,7 @@ class Replication:
         if self._storage.is_replica:
             await self._storage.become_replica(self._on_log_progress)
         while True:
-            interval_s = REPLICA_TICK_S if self._replicator.context.is_active else _INVITE_S
-            await asyncio.sleep(until_next_tick(interval_s))
+            await self._wait_for_tick()
             if self._replicator.context.is_active:
                 self._tick()
             else:
@@ -136,21 +136,32 @@ class Replication:
                 if self._inviting is None or self._inviting.done():
                     self._inviting = self._spawn("replication.invite", self._maintain())
 
-    def _tick(self) -> None:
-        """Tick the replicator, but only once a second while the cluster is idle.
+    async def _wait_for_tick(self) -> None:
+        """Wait for the next tick, which is only once a second while the cluster is idle.
 
         Failover does not wait for ticks, and every event that starts a timeout ends the idle state.
         """
+        if self._idle_ticks > REPLICA_IDLE_TICKS:
+            wake_up = self._idle_wake_up = asyncio.Event()
+            delay_s = until_next_tick(REPLICA_IDLE_TICK_INTERVAL * REPLICA_TICK_S)
+            timer = self._loop.call_later(delay_s, wake_up.set)
+            try:
+                await wake_up.wait()
+            finally:
+                timer.cancel()
+                self._idle_wake_up = None
+            if self._idle_ticks:
+                return
+        is_active = self._replicator.context.is_active
+        await asyncio.sleep(until_next_tick(REPLICA_TICK_S if is_active else _INVITE_S))
+
+    def _tick(self) -> None:
         replicator = self._replicator
         replicator.prefer_leaders(self._storage.bucket_failover_nodes)
-        self._idle_ticks += 1
-        is_idle = self._idle_ticks > REPLICA_IDLE_TICKS
-        if not is_idle or self._idle_ticks % REPLICA_IDLE_TICK_INTERVAL == 0:
-            if not replicator.is_steady:
-                self._idle_ticks = 0
-            self._catch_up.tick()
-            replicator.tick()
-            self._schedule_flush()
+        self._idle_ticks = self._idle_ticks + 1 if replicator.is_steady else 0
+        self._catch_up.tick()
+        replicator.tick()
+        self._schedule_flush()
         self._storage.ownership.tick()
 
     async def _maintain(self) -> None:
@@ -420,6 +431,8 @@ class Replication:
         self._send_pending(send_commits=True)
 
     def _send_pending(self, *, send_commits: bool) -> None:
+        if self._idle_wake_up is not None and not self._idle_ticks:
+            self._idle_wake_up.set()
         if self._replicator.flush(send_commits=send_commits):
             self._changed()
         # Otherwise the links would write after the next loop iteration has read more requests.
