@@ -205,6 +205,9 @@ class Host(ReplicaNode):
         if (state := self._due_states.pop(due_ns, None)) is not None:
             for name in sorted(self.state.members.keys() - state.members.keys()):
                 self.world.lose(name)
+            for name, known in self.state.members.items():
+                if state.members.get(name, known).boot_count != known.boot_count:
+                    self.replicator.preferred.node_restarted(name)
             self.state = state
             self.world.oracle.check_term(self)
             self.learn()

@@ -111,6 +111,7 @@ class State(Struct, array_like=True):
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(State)
 _GET_REPLICAS: Final = itemgetter(2)
+_SAMPLE_SLOTS_PER_NODE: Final = 8
 _INVALID_OUTCOME: Final = Outcome("invalid", "malformed or unsupported command")
 DEFECT: Final = Outcome(
     "invalid", "internal error while applying the command; see the log of any voter"
@@ -192,8 +193,13 @@ class Machine:
 
     def _assigned_nodes(self) -> list[str]:
         """Return the nodes that are a replica of any slot, by member index."""
-        indexes = set(chain.from_iterable(map(_GET_REPLICAS, self.state.slots)))
-        return [self.state.nodes[index] for index in sorted(indexes)]
+        nodes, slots = self.state.nodes, self.state.slots
+        # Slots are spread evenly, so the first few usually name every member.
+        for sample in (slots[: _SAMPLE_SLOTS_PER_NODE * len(nodes)], slots):
+            indexes = set(chain.from_iterable(map(_GET_REPLICAS, sample)))
+            if len(indexes) == len(self.state.members):
+                break
+        return [nodes[index] for index in sorted(indexes)]
 
     def _change_or_undo(self, command: Command) -> Outcome:
         """Run a handler, and roll back if it raises.

@@ -399,6 +399,7 @@ class Cluster:
                 on_not_listening=lambda _: self._reapply_raft_state(),
                 on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
                 on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
+                on_overdue=self._update_raft_liveness,
                 on_unresponsive=self._reapply_raft_state,
                 on_suspect=lambda node_id: self._peers.suspect(node_id),  # noqa: PLW0108
             ),
@@ -563,12 +564,15 @@ class Cluster:
         seeds += self._node.seeds
         self._membership_task = self._spawn("cluster.resync", self._resync.run(seeds))
 
+    def _update_raft_liveness(self) -> None:
+        self._raft.update_liveness(self._monitor.stuck)
+
     def _reapply_raft_state(self) -> None:
         self._apply_state(self._raft.state)
 
     def _apply_state(self, state: ClusterState) -> None:
         """Update every component after a change in the Raft state or in a peer's liveness."""
-        self._raft.update_liveness(self._monitor.stuck)
+        self._update_raft_liveness()
         if not self._lifecycle.is_serving or not state.members:
             return
         peers, router = self._peers, self._router

@@ -87,7 +87,7 @@ class RaftGroup:
         A node with a ``stalled`` disk still responds to pings, so it gets the regular timeouts.
         """
         links = self._links
-        live = self._liveness.update(links.node_ids, links.unresponsive, self._clock.monotonic_ns())
+        live = self._liveness.update(links.node_ids, links.overdue, self._clock.monotonic_ns())
         if self._control is not None:
             self._control.set_live_peers(live - stalled)
 

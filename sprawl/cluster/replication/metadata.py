@@ -11,6 +11,7 @@ from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.streams import PeerStreams
+from sprawl.cluster.slot_index import EMPTY_INDEX
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
 from sprawl.model import Slots, slot_numbers, slots_of
 
@@ -40,6 +41,7 @@ class MetadataBroadcast:
         self._effects = effects
         self._streams = streams
         self._now_ns = now_ns
+        self._index = EMPTY_INDEX
         # The slots to subscribe to, by leader, as bitmaps and as lists.
         self._wanted_bitmaps: dict[str, Slots] = {}
         self._wanted_slots_by_leader: dict[str, list[int]] = {}
@@ -59,8 +61,11 @@ class MetadataBroadcast:
             name: lists[name] if slots == before.get(name) else slot_numbers(slots)
             for name, slots in wanted.items()
         }
+        earlier, self._index = self._index, index
+        changed = {index.entries[slot].leader for slot in index.changed_since(earlier)}
         for node_id in context.connected:
-            self.subscribe(node_id)
+            if index is earlier or node_id in changed or wanted.get(node_id) != before.get(node_id):
+                self.subscribe(node_id)
 
     def subscribe(self, node_id: str, *, retry: bool = False) -> None:
         """Request the metadata of a connected peer's slots, unless it was requested before."""

@@ -201,6 +201,9 @@ class Replication:
         """
         if state.force_removed != self._state.force_removed and state.force_removed:
             self._expect_offset_reuse()
+        for name, known in self._state.members.items():
+            if state.members.get(name, known).boot_count != known.boot_count:
+                self._replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
         self._storage.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         self._storage.replicas.has_members_below_level_9 = any(

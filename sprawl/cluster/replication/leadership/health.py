@@ -1,9 +1,10 @@
 """Decides which nodes are fit to lead slots, from their connectivity and disk health."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.leadership.connectivity import LinkMonitor
+from sprawl.model import slot_numbers
 
 
 class NodeHealth:
@@ -53,27 +54,32 @@ class NodeHealth:
         """
         if not self.links.unreachable and not any(self._context.link_reports.values()):
             return set()
-        leaders = self._replica_sets(
-            filter(self.unreachable_from, self._context.assignments.storage_nodes)
-        )
         return {
             *self.links.lost,
             *filter(self._is_unreachable_for_all, self.links.unreachable),
-            *(name for name, replicas in leaders if self._is_in_minority(name, replicas)),
+            *filter(self._leads_from_minority, self._context.assignments.replaceable_leaders),
         }
 
     def stalled_leaders(self) -> set[str]:
         """Return the leaders with a stalled disk or wrong clock whose replicas could take over."""
+        groups_led_by = self._context.assignments.groups_led_by
         return {
             name
-            for name, replicas in self._replica_sets(self._context.stalled)
-            if self.has_healthy_majority(replicas)
+            for name in self._context.stalled
+            if any(self.has_healthy_majority(group.replicas) for group in groups_led_by(name))
         }
 
-    def _replica_sets(self, leaders: Iterable[str]) -> set[tuple[str, tuple[str, ...]]]:
-        """Pair each of ``leaders`` with the replicas of the slots that it leads."""
-        groups_led_by = self._context.assignments.groups_led_by
-        return {(name, group.replicas) for name in leaders for group in groups_led_by(name)}
+    def _leads_from_minority(self, leader: str) -> bool:
+        """Return whether ``_is_in_minority`` holds for any slot of a leader."""
+        index = self._context.assignments.index
+        # This runs on every gossip update, so visit only the slots that have lost two replicas.
+        lost_one = lost_two = 0
+        for name in self.unreachable_from(leader):
+            slots = index.by_replica.get(name, 0) & index.by_leader[leader]
+            lost_two |= lost_one & slots
+            lost_one |= slots
+        replica_sets = {index.entries[slot].replicas for slot in slot_numbers(lost_two)}
+        return any(self._is_in_minority(leader, replicas) for replicas in replica_sets)
 
     def _is_unreachable_for_all(self, node_id: str) -> bool:
         """Return whether no other connected storage node reaches a node either.

@@ -1,6 +1,7 @@
 """Spreads leadership at rest, by returning each slot to its preferred leader."""
 
 from collections.abc import Iterable
+from typing import Final
 
 from sprawl import limits
 from sprawl._native import Replicas
@@ -9,6 +10,11 @@ from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.leadership.health import NodeHealth
 from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.model import COORDINATOR_SLOT
+
+# The wait before slots return to a node doubles up to this many times while it keeps failing.
+_DOUBLINGS_MAX: Final = 3
+# Failovers further apart than twice the longest wait are unrelated.
+_RELATED_STEPS: Final = 2 << _DOUBLINGS_MAX
 
 
 class PreferredLeaders:
@@ -36,6 +42,20 @@ class PreferredLeaders:
         self._pinned_epoch_by_slot: dict[int, int] = {}
         # The tick until which each recently unfit node is given no slots.
         self._unfit_until_tick: dict[str, int] = {}
+        self._leaders: frozenset[str] = frozenset()
+        # Each node's number of repeated failovers, and the tick at which they are forgotten.
+        self._failovers: dict[str, tuple[int, int]] = {}
+
+    def node_restarted(self, node_id: str) -> None:
+        """Forget the failovers of a node's earlier process."""
+        if self._failovers.pop(node_id, None) and node_id in self._unfit_until_tick:
+            until_tick = self._context.ticks + limits.REPLICA_STEP_TICKS
+            self._unfit_until_tick[node_id] = min(self._unfit_until_tick[node_id], until_tick)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a node that was recently unfit is still given no slots."""
+        return max(self._unfit_until_tick.values(), default=0) > self._context.ticks
 
     def pin(self, slot_epochs: Iterable[tuple[int, int]]) -> None:
         """Keep slots that are being transferred here, for the epoch that follows the given one."""
@@ -75,11 +95,26 @@ class PreferredLeaders:
         context, health = self._context, self._health
         fit = health.transfer_candidates() - context.stalled - context.without_bucket
         fit = {name for name in fit if not health.is_partitioned(name)}
-        for name in context.assignments.storage_nodes - fit:
-            self._unfit_until_tick[name] = context.ticks + limits.REPLICA_STEP_TICKS
+        before, self._leaders = self._leaders, context.assignments.replaceable_leaders
+        for name in context.assignments.storage_nodes - fit - {context.me}:
+            is_deposed = name in before - self._leaders - context.draining
+            self._exclude_node(name, is_deposed=is_deposed)
         return {
             name
             for name in fit
             if self._unfit_until_tick.get(name, 0) <= context.ticks
             and not self._lag.is_backing_off(name)
         }
+
+    def _exclude_node(self, node_id: str, *, is_deposed: bool) -> None:
+        """Give an unfit node no slots for a while, and for longer after each failover.
+
+        An overloaded node recovers once it leads nothing, and would fail again with its slots.
+        """
+        ticks, step_ticks = self._context.ticks, limits.REPLICA_STEP_TICKS
+        count, expiry_tick = self._failovers.get(node_id, (0, 0))
+        count = (count if ticks < expiry_tick else 0) + is_deposed
+        if is_deposed:
+            self._failovers[node_id] = count, ticks + _RELATED_STEPS * step_ticks
+        doublings = min(max(count - 1, 0), _DOUBLINGS_MAX)
+        self._unfit_until_tick[node_id] = ticks + (step_ticks << doublings)
