@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import cycle
 from socket import socket
 from typing import Final
 
@@ -215,8 +216,9 @@ class EdgeServer:
         return port
 
     async def _run_tick_loop(self) -> None:
-        while True:
-            if self._broker.delivery.tick():
+        delivery = self._broker.delivery
+        for turn in cycle(range(round(1 / TICK_S))):
+            if (turn == 0 or not delivery.is_empty) and delivery.tick():
                 # Yield to other tasks.
                 await asyncio.sleep(0)
                 continue

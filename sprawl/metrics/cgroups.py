@@ -5,6 +5,7 @@ usage is read from the group that sets it. Limits are read on every call because
 at run time. Missing or unreadable files mean that there is no limit.
 """
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -12,6 +13,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 _PROC_SELF_PATH: Final = Path("/proc/self")
+_FILE_BYTES_MAX: Final = 16_384
 # ValueError also covers "max", which is how cgroup v2 spells "no limit".
 _NO_LIMIT: Final = (OSError, ValueError, KeyError)
 
@@ -77,7 +79,7 @@ class Cgroups:
     def _follow_membership(self) -> None:
         """Locate the groups again if the process was moved, as by ``cgclassify``."""
         with suppress(OSError):
-            if (membership := (self._process / "cgroup").read_bytes()) != self._membership:
+            if (membership := _read_bytes(f"{self._process}/cgroup")) != self._membership:
                 self._membership = membership
                 self._cpu, self._cpuacct, self._memory = (
                     _find_hierarchy(self._process, name) for name in ("cpu", "cpuacct", "memory")
@@ -85,10 +87,10 @@ class Cgroups:
 
     def _quota_cores(self, directory: Path) -> float:
         if self._cpu.is_v2:
-            quota, period = map(int, (directory / "cpu.max").read_bytes().split())
+            quota, period = map(int, _read_bytes(f"{directory}/cpu.max").split())
         else:
-            quota = _read_int(directory / "cpu.cfs_quota_us")
-            period = _read_int(directory / "cpu.cfs_period_us")
+            quota = _read_int(f"{directory}/cpu.cfs_quota_us")
+            period = _read_int(f"{directory}/cpu.cfs_period_us")
         return quota / period
 
     def _cpu_used_s(self, group: PurePosixPath) -> float:
@@ -133,8 +135,17 @@ def _mounts(process: Path, controller: str) -> Iterator[tuple[str, Path]]:
             yield root, Path(mount_point)
 
 
-def _read_int(path: Path) -> int:
-    return int(path.read_bytes())
+def _read_bytes(path: Path | str) -> bytes:
+    """Read a small file in a fraction of the time of ``Path.read_bytes``."""
+    handle = os.open(path, os.O_RDONLY)
+    try:
+        return os.read(handle, _FILE_BYTES_MAX)
+    finally:
+        os.close(handle)
+
+
+def _read_int(path: Path | str) -> int:
+    return int(_read_bytes(path))
 
 
 def _read_stats(path: Path) -> dict[str, int]:

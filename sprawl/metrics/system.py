@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import psutil
 
@@ -21,6 +21,19 @@ from sprawl.metrics.registry import SystemSample
 # least _TREND_POINTS percentage points.
 _TREND_SAMPLES: Final = 30
 _TREND_POINTS: Final = 1.0
+# A node without client traffic and below this utilization reads the slow gauges less often.
+_IDLE_PERCENT: Final = 3
+_IDLE_GAUGES_NS: Final = 5 * SECOND_NS
+
+
+class _SlowGauges(NamedTuple):
+    """The figures that take most of a sample's time."""
+
+    memory_ratio: float
+    disk_percent: float
+    network_bytes_per_s: float
+    heap_objects: int
+    open_files: int
 
 
 class GcClock:
@@ -61,7 +74,10 @@ class SystemLoad:
         gc.callbacks.append(self._gc)
         self._capacity = Capacity()
         self._at_ns = clock.monotonic_ns()
-        self._messages, self._traffic_bytes = self._read_counters()
+        self._messages, self._client_bytes = self._read_counters()
+        self._peer_bytes = link_bytes()
+        self._gauges: _SlowGauges | None = None
+        self._gauges_at_ns = self._at_ns - SECOND_NS
         self._network_bytes = _network_bytes()
         self._gc_ns = 0
         self._cpu_seconds = time.process_time()
@@ -84,15 +100,13 @@ class SystemLoad:
             gc.callbacks.remove(self._gc)
 
     def _sample(self, elapsed_s: float) -> SystemSample:
-        (messages, traffic_bytes), network_bytes = self._read_counters(), _network_bytes()
-        received, moved = messages - self._messages, network_bytes - self._network_bytes
-        served = traffic_bytes - self._traffic_bytes
+        (messages, client_bytes), peer_bytes = self._read_counters(), self._link_bytes()
+        received, served = messages - self._messages, client_bytes - self._client_bytes
+        traffic_bytes = served + peer_bytes - self._peer_bytes
+        self._messages, self._client_bytes, self._peer_bytes = messages, client_bytes, peer_bytes
         gc_ns = self._gc.total_ns - self._gc_ns
-        self._messages, self._network_bytes = messages, network_bytes
-        self._traffic_bytes = traffic_bytes
         self._gc_ns = self._gc.total_ns
         cpu_percent = self._capacity.cpu_percent(elapsed_s)
-        memory_ratio = self._capacity.memory_ratio()
         memory = self._process.memory_info()
         cpu_seconds, loop_seconds = time.process_time(), time.thread_time()
         loop_s, self._loop_seconds = loop_seconds - self._loop_seconds, loop_seconds
@@ -100,31 +114,42 @@ class SystemLoad:
         utilization = max(loop_s, used_s / self._capacity.cpus_count) * 100 / elapsed_s
         if self._capacity.quota_cores:
             utilization = max(utilization, cpu_percent)
+        gauges = self._read_gauges(is_idle=not (received or served) and utilization < _IDLE_PERCENT)
         return SystemSample(
             cpu_percent=cpu_percent,
-            memory_ratio=memory_ratio,
-            disk_percent=psutil.disk_usage(self._directory).percent,
-            network_bytes_per_s=max(moved, 0) / elapsed_s,
-            traffic_bytes_per_s=max(served, 0) / elapsed_s,
+            **gauges._asdict(),
+            traffic_bytes_per_s=max(traffic_bytes, 0) / elapsed_s,
             message_rate=max(received, 0) / elapsed_s,
             cpu_trend=self._cpu_trend.after(cpu_percent),
-            memory_trend=self._memory_trend.after(memory_ratio * 100),
+            memory_trend=self._memory_trend.after(gauges.memory_ratio * 100),
             gc_cpu_fraction=min(gc_ns / SECOND_NS / elapsed_s, 1.0),
             tasks_count=self._task_count() + threading.active_count(),
-            heap_objects=sys.getallocatedblocks(),
             allocated_bytes=memory.vms,
             resident_bytes=memory.rss,
-            open_files=_open_files(),
             cpu_seconds=cpu_seconds,
             process_cpu_percent=round(100 * used_s / elapsed_s, 1),
             utilization_percent=round(min(utilization, 100.0), 1),
         )
 
+    def _read_gauges(self, *, is_idle: bool) -> _SlowGauges:
+        age_ns = self._at_ns - self._gauges_at_ns
+        if self._gauges is None or not is_idle or age_ns >= _IDLE_GAUGES_NS:
+            before, self._network_bytes = self._network_bytes, _network_bytes()
+            elapsed_s, self._gauges_at_ns = max(age_ns / SECOND_NS, 1e-3), self._at_ns
+            self._gauges = _SlowGauges(
+                memory_ratio=self._capacity.memory_ratio(),
+                disk_percent=psutil.disk_usage(self._directory).percent,
+                network_bytes_per_s=max(self._network_bytes - before, 0) / elapsed_s,
+                heap_objects=sys.getallocatedblocks(),
+                open_files=_open_files(),
+            )
+        return self._gauges
+
     def _read_counters(self) -> tuple[int, int]:
-        """Return the total messages received and the total bytes of client and peer traffic."""
+        """Return the total messages received and the total bytes of client traffic."""
         counters = self._counters()
         traffic_bytes = counters.get("bytes_in", 0) + counters.get("bytes_out", 0)
-        return counters.get("messages_received", 0), traffic_bytes + self._link_bytes()
+        return counters.get("messages_received", 0), traffic_bytes
 
 
 class Trend:

@@ -40,7 +40,7 @@ class Node:
         self.name = member.node_id
         self.sent: Counter[str] = Counter()
         self.phase_ns = rng.randrange(_HEARTBEAT_NS)
-        self.swim = Swim(member, timing=LAN, rng=rng, now_ns=self.phase_ns)
+        self.swim = Swim(member, timing=LAN, rng=rng, now_ns=self.phase_ns, has_heartbeats=True)
         self.heartbeats = Heartbeats(self.name)
         self.loads = LoadGossip(self.name, 1, rng)
         self.loads.publish(IDLE, None)
@@ -195,7 +195,7 @@ class IdleCluster:
             event()
         self.now_ns = end_ns
 
-    def count_messages(self, seconds: float = 10) -> tuple[Counter[str], Counter[str]]:
+    def count_messages(self, seconds: float = 30) -> tuple[Counter[str], Counter[str]]:
         """Return the messages sent per second by protocol: the mean of the others, and the leader's."""
         for node in self.nodes.values():
             node.sent.clear()

@@ -21,8 +21,8 @@ def block(cluster, senders, receivers, *, udp=True):
 
 @pytest.mark.parametrize("count", [10, 100])
 def test_messages_per_node_do_not_depend_on_the_size(count):
-    member, leader = IdleCluster(count).count_messages()
-    assert member.total() < 12
+    member, leader = IdleCluster(count).count_messages(10)
+    assert member.total() < 9
     assert leader.total() < 25 + 3 * count
 
 
@@ -78,5 +78,5 @@ def test_rates_reach_the_coordinator_first_and_the_others_by_gossip():
     last.loads.publish(IDLE, rates)
     cluster.run(1.21)
     assert decode_rates(cluster.nodes[LEADER].loads.reports[last.name].rates) == rates
-    assert cluster.count_messages()[0].total() < 12
+    assert cluster.count_messages(10)[0].total() < 9
     assert all(decode_rates(node.loads.reports[last.name].rates) == rates for node in others)

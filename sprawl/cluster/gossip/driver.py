@@ -114,6 +114,7 @@ class Gossip:
             timing=timing or LAN,
             rng=rng,
             now_ns=clock.monotonic_ns(),
+            has_heartbeats=links is not None,
         )
         self._has_fixed_timing: Final = timing is not None
         self._report_numbers: Final = itertools.count()

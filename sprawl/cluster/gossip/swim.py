@@ -67,7 +67,10 @@ class Effects:
 
 
 class Swim:
-    """One node's protocol state: probing, dissemination and full-state exchange."""
+    """One node's protocol state: probing, dissemination and full-state exchange.
+
+    ``has_heartbeats`` means that link heartbeats report failures through ``accuse``.
+    """
 
     def __init__(
         self,
@@ -78,6 +81,7 @@ class Swim:
         timing: GossipTiming,
         rng: Random,
         now_ns: int,
+        has_heartbeats: bool = False,
     ) -> None:
         self.cluster_id = cluster_id
         """This node's cluster id; empty until it is set or learned from a peer."""
@@ -98,6 +102,9 @@ class Swim:
         self._node_id_by_seed: dict[Address, str] = {}
         self._priority_probe_targets: list[str] = []
         self._round_probe_targets: list[str] = []
+        self._has_heartbeats: Final = has_heartbeats
+        # Whether the next probe was postponed because nothing indicated a failure.
+        self._is_quiet = False
         self._tries_count = 0
         self._probe_ns = now_ns
         self._broadcast_ns = now_ns
@@ -239,6 +246,9 @@ class Swim:
         stall_ns = now_ns - self.deadline_ns
         if stall_ns > self._timing.ack_timeout_ns:
             self._on_stall(stall_ns)
+        if self._is_quiet and self._roster.next_end_ns():
+            # Confirm the suspicion now.
+            self._probe_ns = now_ns
         if self.me.state != "left":
             self._end_probes(now_ns)
             self._end_relays(now_ns)
@@ -403,10 +413,17 @@ class Swim:
         for probe in self._probes.values():
             probe.end_ns += stall_ns
 
-    def _probe_next(self, now_ns: int) -> None:
+    def _schedule_probe(self, now_ns: int) -> None:
+        self._is_quiet = self._has_heartbeats and not (
+            self._health.score or self.is_alone or self._roster.next_end_ns()
+        )
         interval_ns = self._timing.probe_interval_ns
         late_ns = (now_ns - self.probe_phase_ns) % interval_ns
-        self._probe_ns = now_ns - late_ns + self._health.stretched(interval_ns)
+        count = self._timing.quiet_intervals_count if self._is_quiet else 1
+        self._probe_ns = now_ns - late_ns + count * self._health.stretched(interval_ns)
+
+    def _probe_next(self, now_ns: int) -> None:
+        self._schedule_probe(now_ns)
         target = self._next_target()
         if target is None:
             return
@@ -511,7 +528,8 @@ class Swim:
             self._tries_count = 0
             if not wanted:
                 # Check again with the next probe, instead of waking up for it.
-                wait_ns = min(wait_ns, self._probe_ns - now_ns)
+                probe_wait_ns = self._probe_ns - now_ns
+                wait_ns = probe_wait_ns if self._is_quiet else min(wait_ns, probe_wait_ns)
         self._rejoin_ns = now_ns + wait_ns
         for address in wanted:
             self.pull(address, now_ns, tries_count=1)

@@ -16,6 +16,8 @@ class GossipTiming:
     """The intervals and fan-outs of the gossip protocol.
 
     Attributes:
+        quiet_intervals_count: Probe intervals between probes while link heartbeats detect failures
+            and there is no sign of one.
         ack_timeout_ns: Time until a probe is retried through ``helpers_count`` other members.
         probe_timeout_ns: Time until a probe fails.
         suspicion_min_ns: Duration of a fully confirmed suspicion.
@@ -27,6 +29,7 @@ class GossipTiming:
     """
 
     probe_interval_ns: int = 400 * _MILLISECOND_NS
+    quiet_intervals_count: int = 3
     ack_timeout_ns: int = 200 * _MILLISECOND_NS
     probe_timeout_ns: int = 600 * _MILLISECOND_NS
     suspicion_min_ns: int = 2 * SECOND_NS

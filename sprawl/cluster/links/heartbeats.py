@@ -21,7 +21,7 @@ RECEIVED: Final = 1
 PONG: Final = 2
 IN_USE: Final = 4
 
-# The heartbeats for which a peer has typically been silent by the time gossip suspects it.
+# The silent intervals after which gossip suspects a peer.
 _SUSPICION_HEARTBEATS: Final = 2
 
 
@@ -119,7 +119,7 @@ class Heartbeats:
                 continue
             if self._has_timed_out(name, peer):
                 actions.close.append(name)
-            elif peer.unacked == LINK_UNACKED_HEARTBEATS_MAX and peer.silent:
+            elif peer.silent == _SUSPICION_HEARTBEATS + peer.presumed_missed:
                 actions.suspect.append(name)
         for name, presumed_missed in self._take_targets(waiting, activity).items():
             if name in activity and name not in actions.close:

@@ -295,6 +295,10 @@ class Cluster:
         """Record this node's message rates for leader balancing. Storage nodes gossip them."""
         self._monitor.report_rates(rates)
 
+    def on_routes_changed(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` after each change of the slot table that the engine routes by."""
+        self._router.on_change = callback
+
     def reports(self) -> Reports:
         """Return the members' most recent load reports without contacting them."""
         return self._monitor.latest()

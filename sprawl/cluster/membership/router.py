@@ -1,6 +1,6 @@
 """Keep the engine's routes in step with the slot table and with peer connectivity."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from sprawl._native import Engine, SlotTable
@@ -22,6 +22,8 @@ class Router:
     ) -> None:
         self.table_epoch = 0
         """The epoch of the latest committed slot table, sent with each forwarding stream."""
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after the engine has received a slot table."""
         self._engine: Final = engine
         self._forwarding: Final = forwarding
         self._links: Final = links
@@ -52,6 +54,7 @@ class Router:
             leaders = enumerate(map(table.leader, range(SLOTS_COUNT)))
             table = table.without_leaders([slot for slot, leader in leaders if leader in indexes])
         self._engine.set_slots(self._with_stand_ins(table) if self._substitute_leaders else table)
+        self.on_change()
 
     def set_stand_ins(self, node_ids: frozenset[str]) -> None:
         """Set the peers that may receive requests for slots whose leader this node cannot know.

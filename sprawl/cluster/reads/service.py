@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Final
 
 from sprawl.clock import until_next_tick
+from sprawl.cluster.idle_timer import IdleTimer
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import REQUEST, CountCommitted, Describe, Search, decode, encode
@@ -33,6 +34,7 @@ class ReadService:
     ) -> None:
         self._partitions: Final = partitions
         self._tasks: Final[set[asyncio.Task[None]]] = set()
+        self._idle_timer: Final = IdleTimer()
         self._watermarks: Final = Watermarks(
             partitions, listener, self._start_task, confirm_leadership
         )
@@ -49,16 +51,22 @@ class ReadService:
         listener.use_remote_reads(self._watermarks.send_requests, pages.fetch)
         partitions.native.enable(now_ns)
 
+    def routes_changed(self) -> None:
+        """Renew the watches at the next tick, even if the service is idle."""
+        self._idle_timer.interrupt()
+
     async def run(self, routing_changes: Callable[[], int]) -> None:
         """Renew watches periodically and when ``routing_changes()`` grows, until cancelled."""
         loop = asyncio.get_running_loop()
         changes, renew_s = 0, 0.0
         try:
             while True:
-                await asyncio.sleep(until_next_tick(_TICK_S))
-                if loop.time() < renew_s and changes == routing_changes():
-                    self._watermarks.retry_failed()
-                    continue
+                is_idle = not self._tasks and not self._watermarks.has_watches
+                if not (is_idle and await self._idle_timer.sleep(RENEW_INTERVAL_S)):
+                    await asyncio.sleep(until_next_tick(_TICK_S))
+                    if loop.time() < renew_s and changes == routing_changes():
+                        self._watermarks.retry_failed()
+                        continue
                 changes, renew_s = routing_changes(), loop.time() + RENEW_INTERVAL_S
                 self._notifier.expire()
                 self._watermarks.renew()
@@ -79,6 +87,7 @@ class ReadService:
         return encode(await partitions.local.read(request.targets))
 
     def _start_task(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
+        self._idle_timer.interrupt()
         task = asyncio.create_task(work, name="cluster.read")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -55,6 +55,11 @@ class Watermarks:
         self._node_by_watched_partition: dict[Key, str | None] = {}
         self._failed: set[Key] = set()
 
+    @property
+    def has_watches(self) -> bool:
+        """Whether any local reader waits for a remote partition."""
+        return bool(self._node_by_watched_partition)
+
     def send_requests(self) -> None:
         """Send the requests that the engine queued during this tick."""
         if (requests := self._native.take_requests()) is None:

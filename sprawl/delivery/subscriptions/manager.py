@@ -441,6 +441,14 @@ class Subscriptions:
             "subscriptions_near_loss": self.losses.at_risk_count,
         }
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether this node has no subscription or shard, so that one tick a second suffices."""
+        scheduler, table = self.scheduler, self.table
+        return not (
+            table.by_name or table.loaded_subscriptions or scheduler.busy or scheduler.active
+        )
+
     def tick(self) -> bool:
         """Run a bounded amount of maintenance. Call ten times a second.
 

@@ -181,6 +181,7 @@ class LazyCluster:
                 self.confirm_leadership,
                 view.now_ns(),
             )
+            self._cluster.on_routes_changed(reads.routes_changed)
             self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
             backups = self._storage.backups
             backups.relay = self._cluster.backup_rpc(backups.leader.handle)

@@ -69,3 +69,18 @@ def test_utilization(tmp_path, monkeypatch, loop_s, cpu_percent, quota_cores, ex
     clock.advance(SECOND_NS)
     used_s = loop_s
     assert load.sample().utilization_percent == expected
+
+
+def test_idle_node_reads_slow_gauges_every_five_seconds(tmp_path, monkeypatch) -> None:
+    clock, counters, ratios = ManualClock(), {}, iter((0.1, 0.2, 0.3))
+    for name in ("thread_time", "process_time"):
+        monkeypatch.setattr(time, name, lambda: 0)
+    monkeypatch.setattr(Capacity, "quota_cores", None)
+    monkeypatch.setattr(Capacity, "memory_ratio", lambda _: next(ratios))
+    load = SystemLoad(clock, str(tmp_path), lambda: counters, lambda: 0, lambda: 0)
+    load.close()
+    for expected in (0.1, 0.1, 0.1, 0.1, 0.2):
+        clock.advance(SECOND_NS)
+        assert load.sample().memory_ratio == expected
+    counters["bytes_in"] = 1
+    assert load.sample().memory_ratio == 0.3

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from sprawl.clock import until_next_tick
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Barrier, Boot, Member
@@ -150,7 +151,7 @@ class Registration:
             if may_be_removed and await self.is_removed():
                 self._on_fatal(removed_error(self._node.directory))
                 return
-            await asyncio.sleep(_RETRY_S)
+            await asyncio.sleep(until_next_tick(_RETRY_S))
             now_s = asyncio.get_running_loop().time()
             missing = missing_voters(self._raft.state, self._links.node_ids)
             if missing and self._throttle.should_log("missing", missing, now_s):

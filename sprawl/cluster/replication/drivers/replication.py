@@ -20,6 +20,7 @@ from sprawl.cluster.control.commands import (
     SetFeatureLevel,
 )
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.cluster.idle_timer import IdleTimer
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.links import Spawn
 from sprawl.cluster.replication.drivers.admission import Admission
@@ -95,7 +96,7 @@ class Replication:
         self._is_flushing = False
         # Consecutive ticks in a steady cluster without input or output.
         self._idle_ticks = 0
-        self._idle_wake_up: asyncio.Event | None = None
+        self._idle_timer: Final = IdleTimer()
         # The peers that have been sent a message since the last flush.
         self._unflushed_peers: set[str] = set()
         self._is_flush_timer_set = False
@@ -141,17 +142,9 @@ class Replication:
 
         Failover does not wait for ticks, and every event that starts a timeout ends the idle state.
         """
-        if self._idle_ticks > REPLICA_IDLE_TICKS:
-            wake_up = self._idle_wake_up = asyncio.Event()
-            delay_s = until_next_tick(REPLICA_IDLE_TICK_INTERVAL * REPLICA_TICK_S)
-            timer = self._loop.call_later(delay_s, wake_up.set)
-            try:
-                await wake_up.wait()
-            finally:
-                timer.cancel()
-                self._idle_wake_up = None
-            if self._idle_ticks:
-                return
+        is_idle = self._idle_ticks > REPLICA_IDLE_TICKS
+        if is_idle and await self._idle_timer.sleep(REPLICA_IDLE_TICK_INTERVAL * REPLICA_TICK_S):
+            return
         is_active = self._replicator.context.is_active
         await asyncio.sleep(until_next_tick(REPLICA_TICK_S if is_active else _INVITE_S))
 
@@ -434,8 +427,8 @@ class Replication:
         self._send_pending(send_commits=True)
 
     def _send_pending(self, *, send_commits: bool) -> None:
-        if self._idle_wake_up is not None and not self._idle_ticks:
-            self._idle_wake_up.set()
+        if not self._idle_ticks:
+            self._idle_timer.interrupt()
         if self._replicator.flush(send_commits=send_commits):
             self._changed()
         # Otherwise the links would write after the next loop iteration has read more requests.
