@@ -8,9 +8,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import cycle
 from socket import socket
-from typing import Final
+from typing import Any, Final
 
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
@@ -30,9 +29,11 @@ from sprawl.edge.transport.loopback import loopback_connector
 from sprawl.edge.transport.probe_reserve import ProbeReserve
 from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.edge.transport.tls_handshakes import TlsAcceptor
+from sprawl.idle_timer import IdleTimer
 from sprawl.limits import (
     HEALTH_CONNECTIONS_MAX,
     HEARTBEAT_S,
+    LINK_HEARTBEAT_S,
     LISTEN_BACKLOG_MAX,
 )
 from sprawl.security import LocalAddresses
@@ -40,6 +41,8 @@ from sprawl.security.principal import Principal
 
 TICK_S: Final = 0.1
 """Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""
+# The interval without connections and subscriptions. It shares the wake-ups of link heartbeats.
+_IDLE_TICK_S: Final = LINK_HEARTBEAT_S
 
 _log: Final = logging.getLogger("sprawl.edge")
 
@@ -74,6 +77,7 @@ class EdgeServer:
             HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
         )
         self._probe_reserve = ProbeReserve(lambda: bytes(status_of(view).body), view.now_ns)
+        self._idle_timer = IdleTimer()
         self._ports: list[_Port] = []
         self._periodic_tasks: list[asyncio.Task[None]] = []
 
@@ -209,22 +213,32 @@ class EdgeServer:
             guards = HealthPortGuards(
                 self._guard_factory, requires_client=self._certificate.requires_client
             )
-        listener.use_guards(guards.new_guard)
+
+        def on_connection(*arguments: Any) -> Any:
+            self._idle_timer.interrupt()
+            return guards.new_guard(*arguments)
+
+        listener.use_guards(on_connection)
         dispatcher.attach(listener)
         port = _Port(listener, dispatcher)
         self._ports.append(port)
         return port
 
     async def _run_tick_loop(self) -> None:
-        delivery = self._broker.delivery
-        for turn in cycle(range(round(1 / TICK_S))):
-            if (turn == 0 or not delivery.is_empty) and delivery.tick():
+        while True:
+            if self._broker.delivery.tick():
                 # Yield to other tasks.
                 await asyncio.sleep(0)
                 continue
             for port in self._ports:
                 port.listener.tick()
-            await asyncio.sleep(until_next_tick(TICK_S))
+            if not (self._is_idle() and await self._idle_timer.sleep(_IDLE_TICK_S)):
+                await asyncio.sleep(until_next_tick(TICK_S))
+
+    def _is_idle(self) -> bool:
+        if self.connections_count or any(port.listener.connections_count for port in self._ports):
+            return False
+        return self._broker.delivery.is_empty
 
     async def _keep_alive(self) -> None:
         while True:

@@ -194,6 +194,9 @@ class Delivery:
         if self._is_succeeding:
             self.ownership.suspend_retention()
 
+    def routes_changed(self) -> None:
+        self._reads.routes_changed()
+
     def lead(self, led: frozenset[int]) -> None:
         self.loop.within(lambda: self.ownership.lead(led))
         if not self._is_succeeding:

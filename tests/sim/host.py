@@ -399,6 +399,8 @@ class Host(ReplicaNode):
     def route(self, table: FewSlots) -> None:
         self.table = table
         self.engine.set_slots(table.native)
+        if self.delivery is not None:
+            self.delivery.routes_changed()
         context = self.replicator.context
         if context.is_active and (context.is_metadata_current or not context.is_rejoining):
             self.unassigned |= {*range(len(table.entries()))} - context.assignments.stored

@@ -443,7 +443,7 @@ class Subscriptions:
 
     @property
     def is_empty(self) -> bool:
-        """Whether this node has no subscription or shard, so that one tick a second suffices."""
+        """Whether this node has no subscription or shard, so that it needs fewer ticks."""
         scheduler, table = self.scheduler, self.table
         return not (
             table.by_name or table.loaded_subscriptions or scheduler.busy or scheduler.active

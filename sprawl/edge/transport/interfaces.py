@@ -318,6 +318,10 @@ class Listener(Watcher, ReadListener, Protocol):
     def histograms(self) -> dict[str, tuple[list[int], int]]:
         """Return the latency of each stage as power-of-two bucket counts and a sum in ns."""
 
+    @property
+    def connections_count(self) -> int:
+        """The number of open connections, including forwarded ones."""
+
     def tick(self) -> None:
         """Run periodic work: heartbeats, long-poll timeouts and slow-request deadlines."""
 

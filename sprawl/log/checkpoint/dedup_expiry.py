@@ -25,6 +25,8 @@ _log: Final = logging.getLogger("sprawl.log")
 _FIRST_TRIM_AGE_NS: Final = 630 * SECOND_NS
 # No further checkpoint is trimmed in a round that has read this many values.
 _TRIMMED_VALUES_MAX: Final = 512
+# The pause after a round that found no checkpoint.
+_IDLE_NS: Final = 5 * SECOND_NS
 
 
 class DedupExpiry:
@@ -38,11 +40,16 @@ class DedupExpiry:
         self._committer: Final = committer
         self._run_in_pool: Final = run
         self._next_trim_age_ns: dict[DedupState, int] = {}
+        self._idle_until_ns = 0
 
     async def run(self, now_ns: int) -> None:
         """Run one round. Nothing else may rewrite checkpoints meanwhile."""
+        if now_ns < self._idle_until_ns:
+            return
         since_ns = self._engine.remembered_since(now_ns)
         checkpoints = await self._run_in_pool(self._list_checkpoints)
+        if not checkpoints:
+            self._idle_until_ns = now_ns + _IDLE_NS
         expired = [one for one in checkpoints if one.newest_ns < since_ns]
         if names := [name for one in expired for name in checkpoints.pop(one)]:
             await self._committer.put_states({}, names)

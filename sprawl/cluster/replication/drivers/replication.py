@@ -20,7 +20,6 @@ from sprawl.cluster.control.commands import (
     SetFeatureLevel,
 )
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.cluster.idle_timer import IdleTimer
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.links import Spawn
 from sprawl.cluster.replication.drivers.admission import Admission
@@ -41,6 +40,7 @@ from sprawl.errors import (
     LinkBroken,
     SprawlError,
 )
+from sprawl.idle_timer import IdleTimer
 from sprawl.limits import REPLICA_IDLE_TICK_INTERVAL, REPLICA_IDLE_TICKS, REPLICA_TICK_S
 from sprawl.model import short_id
 
