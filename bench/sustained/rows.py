@@ -339,13 +339,13 @@ ROWS = {
         Row(
             "idle-cluster",
             "the CPU use of each of four nodes without traffic",
-            {"sprawl": Side(partial(idle.measure, 4), "nothing is published")},
+            {"sprawl": Side(idle.four_nodes, "nothing is published")},
             unit="% of a core",
         ),
         Row(
             "idle-cluster-24",
             "the CPU use of each of 24 nodes without traffic",
-            {"sprawl": Side(partial(idle.measure, 24), "nothing is published")},
+            {"sprawl": Side(partial(idle.many_nodes, 24), "nothing is published")},
             unit="% of a core",
         ),
     )
