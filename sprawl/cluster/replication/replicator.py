@@ -170,7 +170,7 @@ class Replicator:
             or self._transfers.is_running
             or self.proposals.is_pending
             or self.barrier.is_waiting
-            or self.preferred.is_waiting
+            or self.preferred.is_backing_off
             or not self.lag.is_steady
             or self._log.awaited_bytes
         )

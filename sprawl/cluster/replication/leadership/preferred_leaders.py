@@ -53,9 +53,10 @@ class PreferredLeaders:
             self._unfit_until_tick[node_id] = min(self._unfit_until_tick[node_id], until_tick)
 
     @property
-    def is_waiting(self) -> bool:
-        """Whether a node that was recently unfit is still given no slots."""
-        return max(self._unfit_until_tick.values(), default=0) > self._context.ticks
+    def is_backing_off(self) -> bool:
+        """Whether a node that failed repeatedly is still given no slots."""
+        repeated = (name for name, (count, _) in self._failovers.items() if count > 1)
+        return any(self._unfit_until_tick[name] > self._context.ticks for name in repeated)
 
     def pin(self, slot_epochs: Iterable[tuple[int, int]]) -> None:
         """Keep slots that are being transferred here, for the epoch that follows the given one."""

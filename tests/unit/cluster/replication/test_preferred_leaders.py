@@ -27,9 +27,9 @@ def test_the_wait_doubles_with_each_failover_until_a_restart_or_a_stable_period(
             preferred.node_restarted("b")
         failed_tick = context.ticks
         while not is_fit("ac", "bc"):
-            assert preferred.is_waiting
+            assert preferred.is_backing_off or context.ticks == failed_tick
             context.ticks += limits.REPLICA_STEP_TICKS
-        assert not preferred.is_waiting
+        assert not preferred.is_backing_off
         return (context.ticks - failed_tick) // limits.REPLICA_STEP_TICKS
 
     assert [steps_after_failover() for _ in range(6)] == [1, 2, 4, 8, 8, 8]
