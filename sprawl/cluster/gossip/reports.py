@@ -1,5 +1,6 @@
 """Store each member's latest status report for ``GOSSIP_REPORT_S``.
 
+They carry rates to and from members that lack ``sprawl.cluster.load_gossip``.
 Reports do not affect liveness, so a node that can send but not receive is still declared dead.
 """
 

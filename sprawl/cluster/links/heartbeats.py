@@ -44,6 +44,14 @@ class _Peer:
     presumed_missed: int = 0
     has_short_timeout: bool = False
 
+    def record_ping(self, flags: int, presumed_missed: int) -> None:
+        if not self.unacked:
+            self.unacked = 1
+            if not flags & RECEIVED:
+                self.silent = max(self.silent, presumed_missed)
+        if not flags & PONG:
+            self.presumed_missed = max(self.presumed_missed, presumed_missed + 1 - self.unacked)
+
 
 class Heartbeats:
     """The failure detector of one node's links. It pings all until ``set_raft_roles`` is called."""
@@ -124,12 +132,7 @@ class Heartbeats:
         for name, presumed_missed in self._take_targets(waiting, activity).items():
             if name in activity and name not in actions.close:
                 actions.ping.append(name)
-                if not (peer := self._peers[name]).unacked:
-                    peer.unacked = 1
-                    if not activity[name] & PONG:
-                        peer.presumed_missed = presumed_missed
-                    if not activity[name] & RECEIVED:
-                        peer.silent = max(peer.silent, presumed_missed)
+                self._peers[name].record_ping(activity[name], presumed_missed)
         return actions
 
     def _record_activity(self, activity: Mapping[str, int], elapsed: int) -> dict[str, _Peer]:
@@ -172,7 +175,7 @@ class Heartbeats:
         else:
             targets[leader_id] = 0
         probes, self._probes = self._probes, {}
-        return targets | probes
+        return targets | {name: max(count, targets.get(name, 0)) for name, count in probes.items()}
 
     def _may_be_isolated(self) -> bool:
         return 2 * len(self._voters & self.overdue) >= len(self._voters)

@@ -179,7 +179,11 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
 
 @pytest.mark.medium
 @pytest.mark.parametrize("event", ["disconnect", "publish", "dead node", "draining node"])
-async def test_idle_node_skips_ticks_until_something_happens(event: str) -> None:
+async def test_idle_node_skips_ticks_until_something_happens(
+    event: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(driver, "REPLICA_TICK_S", 0.001)
+    monkeypatch.setattr(driver, "REPLICA_IDLE_TICK_INTERVAL", 10**7)
     node = await Node("a").start()
     replication = replication_of(
         node, is_replica=False, is_shared=True, become_coordinator=Mock(), on_replicated=Mock()
@@ -187,18 +191,22 @@ async def test_idle_node_skips_ticks_until_something_happens(event: str) -> None
     context = replication._replicator.context
     state = state_of(SlotTable(list("abc"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1))
 
-    def ticks_run(count: int) -> int:
+    async def runs_without_sleep(count: int) -> bool:
         before = context.ticks
-        for _ in range(count):
-            replication._tick()
-        return context.ticks - before
+        async with asyncio.timeout(60):
+            for _ in range(count):
+                await replication._wait_for_tick()
+                replication._tick()
+        return context.ticks - before == count
 
     try:
         replication.update(state, ())
         for name in "bc":
             replication.peer_connected(name)
-        assert ticks_run(REPLICA_IDLE_TICKS) == REPLICA_IDLE_TICKS
-        assert ticks_run(50) == 5
+        assert await runs_without_sleep(REPLICA_IDLE_TICKS + 1)
+        sleeping = spawn("sleep", replication._wait_for_tick())
+        await asyncio.wait([sleeping], timeout=0.05)
+        assert not sleeping.done()
         if event == "disconnect":
             replication.peer_disconnected("b")
         elif event == "publish":
@@ -212,7 +220,8 @@ async def test_idle_node_skips_ticks_until_something_happens(event: str) -> None
             members = {**state.members, "b": Member("b", "h", 1, 2, 1, state="draining")}
             replication.update(replace(state, members=members), ())
         # None of these conditions resolves, so their timeouts must keep running at full speed.
-        assert ticks_run(2 * REPLICA_IDLE_TICKS) == 2 * REPLICA_IDLE_TICKS
+        await until(sleeping.done)
+        assert await runs_without_sleep(2 * REPLICA_IDLE_TICKS)
     finally:
         await node.links.stop()
 
