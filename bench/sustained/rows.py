@@ -363,5 +363,11 @@ ROWS = {
             {"sprawl": Side(idle.four_nodes, "nothing is published")},
             unit="% of a core",
         ),
+        Row(
+            "idle-cluster-24",
+            "the CPU use of each of 24 nodes without traffic",
+            {"sprawl": Side(partial(idle.many_nodes, 24), "nothing is published")},
+            unit="% of a core",
+        ),
     )
 }

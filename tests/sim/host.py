@@ -205,6 +205,9 @@ class Host(ReplicaNode):
         if (state := self._due_states.pop(due_ns, None)) is not None:
             for name in sorted(self.state.members.keys() - state.members.keys()):
                 self.world.lose(name)
+            for name, known in self.state.members.items():
+                if state.members.get(name, known).boot_count != known.boot_count:
+                    self.replicator.preferred.node_restarted(name)
             self.state = state
             self.world.oracle.check_term(self)
             self.learn()
@@ -280,6 +283,7 @@ class Host(ReplicaNode):
 
     def learn(self) -> None:
         """Pass the current metadata and gossip state to the replicator."""
+        self.consensus.set_live_peers(frozenset(self.links) - self._stuck, self._monotone_ns())
         self.log.takes_quorum = self.state.feature_level >= FEATURE_QUORUM
         if self.state.table is not None:
             members = self.world.nodes[self.name].swim.members()
@@ -289,9 +293,9 @@ class Host(ReplicaNode):
             }
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
             if self.delivery is not None:
-                self.delivery.learn(self.state.table)
+                self.delivery.learn(self.state.slot_index)
             self.replicator.update(
-                self.state.table,
+                self.state.slot_index,
                 self.state.leader_id,
                 dead | self._gone,
                 draining,
@@ -395,6 +399,8 @@ class Host(ReplicaNode):
     def route(self, table: FewSlots) -> None:
         self.table = table
         self.engine.set_slots(table.native)
+        if self.delivery is not None:
+            self.delivery.routes_changed()
         context = self.replicator.context
         if context.is_active and (context.is_metadata_current or not context.is_rejoining):
             self.unassigned |= {*range(len(table.entries()))} - context.assignments.stored

@@ -56,6 +56,8 @@ FEATURE_EXTRA_HEADERS: Final = 9
 FEATURE_ENVELOPE_FLAGS: Final = 9
 # Progress pages, and the subscription options that 0.3.0 would drop.
 FEATURE_QUEUES: Final = 10
+# The Raft frame `Quiesced`.
+FEATURE_QUIESCENCE: Final = 10
 # The command `OverrideLeaders`.
 FEATURE_LEADER_OVERRIDES: Final = 10
 # The peer requests of `sprawlctl tier compact`.
@@ -72,6 +74,8 @@ FEATURE_TRANSACTION_WRITERS: Final = 10
 FEATURE_OFFSET_HISTORY: Final = 10
 # Leaders report the removed rows of segments, and prepare for a full pass over the bucket.
 FEATURE_BUCKET_RECLAIM: Final = 10
+# Members gossip load reports over their links.
+FEATURE_LOAD_GOSSIP: Final = 10
 # Members report their capacity to each other.
 FEATURE_CAPACITY_REPORTS: Final = 10
 # A member that joins is assigned a Kafka broker id.

@@ -1,6 +1,6 @@
 """Keep the engine's routes in step with the slot table and with peer connectivity."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from sprawl._native import Engine, SlotTable
@@ -11,6 +11,7 @@ from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.replication.leadership.connectivity import encode_link_report, relays
+from sprawl.limits import SLOTS_COUNT
 
 
 class Router:
@@ -21,6 +22,8 @@ class Router:
     ) -> None:
         self.table_epoch = 0
         """The epoch of the latest committed slot table, sent with each forwarding stream."""
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after the engine has received a slot table."""
         self._engine: Final = engine
         self._forwarding: Final = forwarding
         self._links: Final = links
@@ -48,10 +51,10 @@ class Router:
         excluded = unroutable_nodes(self._disconnected, self._unresponsive, self._forwarding.relays)
         indexes = {index for index, node_id in enumerate(table.members) if node_id in excluded}
         if indexes:
-            groups = table.groups()
-            slots = [slot for (leader, *_), led in groups if leader in indexes for slot in led]
-            table = table.without_leaders(slots)
+            leaders = enumerate(map(table.leader, range(SLOTS_COUNT)))
+            table = table.without_leaders([slot for slot, leader in leaders if leader in indexes])
         self._engine.set_slots(self._with_stand_ins(table) if self._substitute_leaders else table)
+        self.on_change()
 
     def set_stand_ins(self, node_ids: frozenset[str]) -> None:
         """Set the peers that may receive requests for slots whose leader this node cannot know.
@@ -121,7 +124,7 @@ class Router:
             self._refresh_if_leader(node_id)
 
     def update_latencies(self, loads: Mapping[str, Load]) -> None:
-        """Update the latencies by which replica reads are routed, from polled load reports."""
+        """Update the latencies by which replica reads are routed, from load reports."""
         stalled = frozenset(node_id for node_id, load in loads.items() if load.is_stuck)
         before, self._unable_to_lead = self._unable_to_lead, stalled
         if before != stalled and self._substitute_leaders and self._table is not None:
@@ -144,5 +147,5 @@ class Router:
         table = self._table
         if table is not None and node_id in table.members:
             index = table.member(node_id)
-            if any(leader == index for (leader, *_), _ in table.groups()):
+            if index in map(table.leader, range(SLOTS_COUNT)):
                 self.set_table(table)

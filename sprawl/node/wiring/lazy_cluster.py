@@ -12,6 +12,7 @@ from msgspec import structs
 
 from sprawl import limits
 from sprawl.broker.topics.lookup import listed_topics
+from sprawl.clock import until_next_tick
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
 from sprawl.cluster.load import Load, Reports
@@ -180,6 +181,7 @@ class LazyCluster:
                 self.confirm_leadership,
                 view.now_ns(),
             )
+            self._cluster.on_routes_changed(reads.routes_changed)
             self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
             backups = self._storage.backups
             backups.relay = self._cluster.backup_rpc(backups.leader.handle)
@@ -207,7 +209,7 @@ class LazyCluster:
         """Poll the secret file, since the tool that rotates it may be unable to send a signal."""
         last_error = ""
         while True:
-            await asyncio.sleep(_SECRETS_POLL_S)
+            await asyncio.sleep(until_next_tick(_SECRETS_POLL_S))
             try:
                 secrets = cluster_secrets(self._settings)
                 last_error = ""

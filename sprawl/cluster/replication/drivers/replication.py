@@ -40,6 +40,7 @@ from sprawl.errors import (
     LinkBroken,
     SprawlError,
 )
+from sprawl.idle_timer import IdleTimer
 from sprawl.limits import REPLICA_IDLE_TICK_INTERVAL, REPLICA_IDLE_TICKS, REPLICA_TICK_S
 from sprawl.model import short_id
 
@@ -95,6 +96,7 @@ class Replication:
         self._is_flushing = False
         # Consecutive ticks in a steady cluster without input or output.
         self._idle_ticks = 0
+        self._idle_timer: Final = IdleTimer()
         # The peers that have been sent a message since the last flush.
         self._unflushed_peers: set[str] = set()
         self._is_flush_timer_set = False
@@ -123,8 +125,7 @@ class Replication:
         if self._storage.is_replica:
             await self._storage.become_replica(self._on_log_progress)
         while True:
-            interval_s = REPLICA_TICK_S if self._replicator.context.is_active else _INVITE_S
-            await asyncio.sleep(until_next_tick(interval_s))
+            await self._wait_for_tick()
             if self._replicator.context.is_active:
                 self._tick()
             else:
@@ -136,21 +137,24 @@ class Replication:
                 if self._inviting is None or self._inviting.done():
                     self._inviting = self._spawn("replication.invite", self._maintain())
 
-    def _tick(self) -> None:
-        """Tick the replicator, but only once a second while the cluster is idle.
+    async def _wait_for_tick(self) -> None:
+        """Wait for the next tick, which is only once a second while the cluster is idle.
 
         Failover does not wait for ticks, and every event that starts a timeout ends the idle state.
         """
+        is_idle = self._idle_ticks > REPLICA_IDLE_TICKS
+        if is_idle and await self._idle_timer.sleep(REPLICA_IDLE_TICK_INTERVAL * REPLICA_TICK_S):
+            return
+        is_active = self._replicator.context.is_active
+        await asyncio.sleep(until_next_tick(REPLICA_TICK_S if is_active else _INVITE_S))
+
+    def _tick(self) -> None:
         replicator = self._replicator
         replicator.prefer_leaders(self._storage.bucket_failover_nodes)
-        self._idle_ticks += 1
-        is_idle = self._idle_ticks > REPLICA_IDLE_TICKS
-        if not is_idle or self._idle_ticks % REPLICA_IDLE_TICK_INTERVAL == 0:
-            if not replicator.is_steady:
-                self._idle_ticks = 0
-            self._catch_up.tick()
-            replicator.tick()
-            self._schedule_flush()
+        self._idle_ticks = self._idle_ticks + 1 if replicator.is_steady else 0
+        self._catch_up.tick()
+        replicator.tick()
+        self._schedule_flush()
         self._storage.ownership.tick()
 
     async def _maintain(self) -> None:
@@ -190,6 +194,9 @@ class Replication:
         """
         if state.force_removed != self._state.force_removed and state.force_removed:
             self._expect_offset_reuse()
+        for name, known in self._state.members.items():
+            if state.members.get(name, known).boot_count != known.boot_count:
+                self._replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
         self._storage.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
         self._storage.replicas.has_members_below_level_9 = any(
@@ -203,10 +210,10 @@ class Replication:
         }
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
-            if is_new and self._subscription_rpc.apply_table(state.table):
+            if is_new and self._subscription_rpc.apply_table(state.slot_index):
                 self._suspend_retention()
             self._replicator.update(
-                state.table,
+                state.slot_index,
                 state.leader_id,
                 dead,
                 self._draining_node_ids(),
@@ -420,6 +427,8 @@ class Replication:
         self._send_pending(send_commits=True)
 
     def _send_pending(self, *, send_commits: bool) -> None:
+        if not self._idle_ticks:
+            self._idle_timer.interrupt()
         if self._replicator.flush(send_commits=send_commits):
             self._changed()
         # Otherwise the links would write after the next loop iteration has read more requests.

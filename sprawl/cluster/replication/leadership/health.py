@@ -1,9 +1,10 @@
 """Decides which nodes are fit to lead slots, from their connectivity and disk health."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.leadership.connectivity import LinkMonitor
+from sprawl.model import slot_numbers
 
 
 class NodeHealth:
@@ -56,22 +57,29 @@ class NodeHealth:
         return {
             *self.links.lost,
             *filter(self._is_unreachable_for_all, self.links.unreachable),
-            *(name for name, replicas in self._leaders() if self._is_in_minority(name, replicas)),
+            *filter(self._leads_from_minority, self._context.assignments.replaceable_leaders),
         }
 
     def stalled_leaders(self) -> set[str]:
         """Return the leaders with a stalled disk or wrong clock whose replicas could take over."""
-        if not self._context.stalled:
-            return set()
+        groups_led_by = self._context.assignments.groups_led_by
         return {
             name
-            for name, replicas in self._leaders()
-            if name in self._context.stalled and self.has_healthy_majority(replicas)
+            for name in self._context.stalled
+            if any(self.has_healthy_majority(group.replicas) for group in groups_led_by(name))
         }
 
-    def _leaders(self) -> Iterator[tuple[str, tuple[str, ...]]]:
-        groups = self._context.assignments.groups
-        return ((group.leader, group.replicas) for group in groups if group.leader)
+    def _leads_from_minority(self, leader: str) -> bool:
+        """Return whether ``_is_in_minority`` holds for any slot of a leader."""
+        index = self._context.assignments.index
+        # This runs on every gossip update, so visit only the slots that have lost two replicas.
+        lost_one = lost_two = 0
+        for name in self.unreachable_from(leader):
+            slots = index.by_replica.get(name, 0) & index.by_leader[leader]
+            lost_two |= lost_one & slots
+            lost_one |= slots
+        replica_sets = {index.entries[slot].replicas for slot in slot_numbers(lost_two)}
+        return any(self._is_in_minority(leader, replicas) for replicas in replica_sets)
 
     def _is_unreachable_for_all(self, node_id: str) -> bool:
         """Return whether no other connected storage node reaches a node either.
