@@ -56,6 +56,7 @@ _SILENT_HEARTBEATS: Final = 3
 _DOUBLINGS_MAX: Final = 2
 # When a peer stops being live, at least this part of a timeout remains for it to reconnect.
 _RECONNECT_FRACTIONS: Final = (0.2, 0.7)
+_STEP_DOWN_FRACTION: Final = 0.4
 
 
 class Timing(Struct, frozen=True):
@@ -215,7 +216,7 @@ class Engine:
         self._now_s = now_ns / SECOND_NS
         lost, self._live_peers = self._live_peers - node_ids, node_ids
         heard_s = self._raft._SyncObj__lastResponseTime  # noqa: SLF001
-        earliest_s = self._now_s - (1 - _RECONNECT_FRACTIONS[0]) * self._timing.fallback_s
+        earliest_s = self._now_s - (1 - _STEP_DOWN_FRACTION) * self._timing.fallback_s
         for name in lost:
             self._quiescence.wake(name)
             if name in heard_s:

@@ -88,6 +88,9 @@ class RaftGroup:
         """
         links = self._links
         live = self._liveness.update(links.node_ids, links.overdue, self._clock.monotonic_ns())
+        if self.state.is_leader:
+            # The followers in its minority accept publishes until a partitioned leader steps down.
+            live -= links.overdue
         if self._control is not None:
             self._control.set_live_peers(live - stalled)
 
