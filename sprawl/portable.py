@@ -8,10 +8,14 @@ already use ``F_FULLFSYNC``. All functions block and raise OSError on failure.
 import errno
 import fcntl
 import os
+import socket
 import sys
 from functools import cache
 from pathlib import Path
 from typing import Final
+
+# ``socket`` lacks this option if Python was built with old Linux headers, as conda-forge's is.
+TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 
 _UNSUPPORTED_ERRNOS: Final = frozenset(
     {errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL}

@@ -47,6 +47,7 @@ from sprawl.limits import (
     LINK_REQUESTS_MAX,
     LINK_WRITE_BYTES_MAX,
 )
+from sprawl.portable import TCP_NOTSENT_LOWAT
 
 _REJECTION_LINGER_S: Final = 1.0
 """How long a rejected peer has to read the reason before the socket is reset."""
@@ -153,7 +154,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._timer = self._loop.call_later(LINK_HANDSHAKE_S, self._on_handshake_timeout)
         # Keep the kernel's send queue short, because urgent frames cannot overtake it.
         transport.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX
+            socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX
         )
         name = transport.get_extra_info("peername")
         if not name:

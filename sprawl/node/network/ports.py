@@ -19,6 +19,7 @@ from sprawl.limits import (
 )
 from sprawl.node.network.peer_settings import WILDCARDS, advertised_host
 from sprawl.node.network.port_owner import owner_line
+from sprawl.portable import TCP_NOTSENT_LOWAT
 from sprawl.settings import Settings
 from sprawl.settings.kafka_listeners import KafkaListener, kafka_listeners
 
@@ -156,7 +157,7 @@ def _listen(
             _bind(sock, family, address)
             # Inherited by connections. It stops the kernel from buffering megabytes for a stalled
             # client.
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
+            sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
             _enable_keepalive(sock)
             sock.listen(LISTEN_BACKLOG_MAX)
             sock.setblocking(False)

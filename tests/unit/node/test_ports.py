@@ -12,6 +12,7 @@ import pytest
 from sprawl.errors import StartError
 from sprawl.limits import KERNEL_UNSENT_BYTES_MAX
 from sprawl.node.network.ports import Ports, bind_ports
+from sprawl.portable import TCP_NOTSENT_LOWAT
 from sprawl.settings import load, parse_flags
 from tests.support.ports import free_ports
 
@@ -63,7 +64,7 @@ def test_connections_inherit_the_unsent_bytes_limit() -> None:
     (listening,) = ports.http
     listening.settimeout(10)
     with socket.create_connection(("127.0.0.1", http)), listening.accept()[0] as served:
-        unsent_max = served.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT)
+        unsent_max = served.getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT)
     ports.close()
     assert unsent_max == KERNEL_UNSENT_BYTES_MAX
 
