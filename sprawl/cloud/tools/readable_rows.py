@@ -17,6 +17,8 @@ from sprawl.cloud.tools.restore_topics import latest_topics
 _PRIVATE_PREFIX: Final = b"~redrive."
 # An upload that finished this long before the object was stored is assumed to be covered by it.
 _COMMIT_DELAY_NS: Final = 3600 * SECOND_NS
+# Nodes upload independently, so the last upload need not have the newest message.
+_LATEST_MANIFESTS_COUNT: Final = 16
 
 
 class ReadableRows(NamedTuple):
@@ -28,6 +30,8 @@ class ReadableRows(NamedTuple):
     """Current name of each topic that is neither deleted nor private, by id."""
     starts: dict[tuple[int, int], int]
     """Log start offsets above 0, by topic id and partition."""
+    newest_ns: int
+    """The newest append time in the latest uploads, or 0 if there are none."""
 
 
 def find_readable(bucket: Bucket) -> ReadableRows:
@@ -36,11 +40,14 @@ def find_readable(bucket: Bucket) -> ReadableRows:
     stored = {object_name(info.key): info for info in bucket.objects(DATA_PREFIX)}
     segments: list[ObjectInfo] = []
     manifests: dict[str, str] = {}
+    by_recency: list[tuple[str, int, str]] = []
     for info in bucket.manifests():
         parsed, name = parse_manifest_key(info.key), object_name(info.key)
         if parsed is not None and parsed[0] in builds and name in stored:
             segments.append(stored[name])
             manifests[parsed[0]] = info.key
+            day_prefix = info.key.rpartition("/")[0]
+            by_recency.append((day_prefix, builds[parsed[0]].modified_ns, info.key))
     metadata, stored_ns = _read_metadata(bucket)
     uncovered = []
     for name in sorted(manifests, key=lambda name: builds[name].modified_ns):
@@ -67,7 +74,13 @@ def find_readable(bucket: Bucket) -> ReadableRows:
         segments,
         {topic_id: topic.name.decode() for topic_id, topic in topics.items()},
         {partition: start for partition, start in starts.items() if start},
+        _newest_append_ns(bucket, [key for *_, key in sorted(by_recency)]),
     )
+
+
+def _newest_append_ns(bucket: Bucket, manifest_keys: list[str]) -> int:
+    latest = manifest_keys[-_LATEST_MANIFESTS_COUNT:]
+    return max((SegmentManifest(bucket.read(key)).newest_ns for key in latest), default=0)
 
 
 def _read_metadata(bucket: Bucket) -> tuple[BucketMetadata, int]:

@@ -19,9 +19,13 @@ from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import cluster_prefix
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
 from sprawl.cloud.tools.readable_rows import ReadableRows, find_readable
+from sprawl.cloud.tools.sql_json import rewrite_json_operands
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
 
+UPLOAD_ADVICE: Final = (
+    "nodes upload messages after -diskToCloudAge, or on `sprawlctl tier move --to cloud`"
+)
 _URL_SCHEME: Final = "sprawl"
 _RESTORED_INFIX: Final = "~restored-"
 _TIMESTAMP_ADVICE: Final = (
@@ -36,9 +40,11 @@ _MISSING_PACKAGES_MESSAGE: Final = (
 class Result:
     """The unique column names and rows of a query result."""
 
-    def __init__(self, cursor: Any) -> None:
+    def __init__(self, cursor: Any, names: Sequence[str], newest_ns: int) -> None:
         self._cursor = cursor
-        self.columns: Final = _unique_names([column[0] for column in cursor.description])
+        self.columns: Final = _unique_names(names)
+        # The newest append time in the bucket's latest uploads.
+        self.newest_ns: Final = newest_ns
 
     def rows(self) -> Iterator[Sequence[object]]:
         """Yield the rows in order, fetching a bounded number at a time."""
@@ -66,12 +72,19 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
     files, prefix = _Files(store, clock), cluster_prefix(cluster_id)
     files.add(prefix, readable.segments)
     if not readable.segments:
-        raise ObjectNotFound(f"cluster {cluster_id} has no segment yet")
+        raise ObjectNotFound(f"cluster {cluster_id} has no segment yet; {UPLOAD_ADVICE}")
     with tempfile.TemporaryDirectory() as folder, duckdb.connect() as connection:
         try:
             _configure_connection(connection, folder, files)
             _create_view(connection, prefix, readable, clock.now_ns())
-            yield Result(connection.execute(_only_select(duckdb, sql)))
+            statement = _only_select(duckdb, sql)
+            if rewritten := rewrite_json_operands(connection, sql):
+                # A column without an alias is named after the expression as the user wrote it.
+                names = connection.sql(sql).columns
+                connection.execute(rewritten)
+            else:
+                names = [column[0] for column in connection.execute(statement).description]
+            yield Result(connection, names, readable.newest_ns)
         except duckdb.Error as error:
             if files.failure is not None:
                 raise files.failure from error

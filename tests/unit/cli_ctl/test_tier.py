@@ -178,3 +178,14 @@ def test_query_keeps_columns_with_the_same_name(tmp_path: Path) -> None:
     assert tier(*command, "-o", "ndjson").stdout == '{"v":1,"v_2":2,"v_1":3,"v_3":4}\n'
     assert tier(*command).stdout.split() == ["V", "V_2", "V_1", "V_3", *"1234"]
     assert tier(*command, "-o", "raw").stdout == "1\n"
+
+
+@pytest.mark.medium
+@pytest.mark.needs("duckdb")
+def test_query_reads_json_fields_and_reports_the_newest_message(tmp_path: Path) -> None:
+    source = "--from", filled(tmp_path).url
+    query = """select v->>'a', 2 as n, 3 as n from (select encode('{"a":1}') as v)"""
+    rows = json.loads(tier("query", query, *source, "-o=json").stdout)
+    assert rows == [{"(v ->> 'a')": "1", "n": 2, "n_1": 3}]
+    newest = json.loads(tier("verify", *source, "-o=json").stdout)["newest"]
+    assert f"has messages up to {newest[:19]}Z;" in tier("query", query, *source).stderr

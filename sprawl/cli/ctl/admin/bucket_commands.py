@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 from urllib.parse import unquote
@@ -20,7 +20,7 @@ from sprawl._native import __version__
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.runner import CommandExit
-from sprawl.clock import SystemClock, rfc3339
+from sprawl.clock import SECOND_NS, SystemClock, rfc3339
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.credential_settings import AuthOptions
 from sprawl.cloud.store.location import StoreLocation, parse_location
@@ -164,6 +164,9 @@ def show_rows(source: Source, query: str, output: str) -> None:
                     out.rows([row], output)
         else:
             out.rows(list(rows), output)
+    newest = datetime.fromtimestamp(found.newest_ns // SECOND_NS, UTC)
+    print_note = out.print_stderr if output == "table" else out.print_hint
+    print_note(f"the bucket has messages up to {_to_json(newest)}; {sql.UPLOAD_ADVICE}")
 
 
 def _format_times(row: Mapping[str, Any]) -> dict[str, object]:

@@ -218,6 +218,7 @@ def query(sql: str, output: str, **bucket: Any) -> None:
 
     Requires DuckDB: run pip install '.[sql]' in a checkout. Bytes are shown as text if they are
     valid UTF-8, otherwise as {"base64": …}. Quote "offset", which is an SQL keyword.
+    value->>'name' is a field of a JSON payload. The view has only messages that have been uploaded.
     """
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_rows
 

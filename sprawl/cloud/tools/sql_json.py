@@ -1,0 +1,73 @@
+"""Make DuckDB's JSON operators, functions and casts parse BLOB operands, such as ``value``.
+
+DuckDB converts a BLOB to a JSON string of escaped bytes, so ``value->>'name'`` would be NULL. That
+cast cannot be replaced, and ``value`` must stay a BLOB for binary payloads. Each JSON operand in the
+query's syntax tree is therefore wrapped in a macro that parses a BLOB as JSON text.
+"""
+
+import json
+from collections.abc import Iterator
+from typing import Any, Final
+
+# Macros with typed overloads would be shorter, but DuckDB 2.0 cannot bind them in a lateral join.
+_CREATE_MACROS: Final = """
+    create macro _blob_text(x) as ltrim(decode(try_cast(x as blob), 'replace'), chr(65279));
+    create macro _blob_json(x) as try_cast(_blob_text(x) as json);
+    create macro _as_text(x) as if(typeof(x) = 'BLOB', _blob_text(x), x::varchar);
+    create macro _as_json(x) as if(typeof(x) = 'BLOB', _blob_json(x), x::json);
+    create macro _try_json(x) as if(typeof(x) = 'BLOB', _blob_json(x), try_cast(x as json));
+"""
+_LIST_JSON_FUNCTIONS: Final = (
+    "select function_name from duckdb_functions() where parameter_types[1] = 'JSON'"
+    " union select unnest(['json', 'json_group_structure'])"  # Macros have no parameter types.
+)
+
+
+def rewrite_json_operands(connection: Any, sql: str) -> str | None:
+    """Return the rewritten SELECT and define its macros, or return None if it has no JSON operand."""
+    if "->" not in sql and "json" not in sql.lower():
+        return None
+    functions = {name for (name,) in connection.execute(_LIST_JSON_FUNCTIONS).fetchall()}
+    tree = _parse(connection, sql)
+    # The `->` operator is parsed as a lambda. Its result is JSON already.
+    operands = [
+        (operand, macro)
+        for operand, macro in _find_operands(tree, functions)
+        if operand["class"] not in {"CONSTANT", "LAMBDA"}
+    ]
+    if not operands:
+        return None
+    for operand, macro in operands:
+        (call,) = _parse(connection, f"select {macro}(0)")["statements"][0]["node"]["select_list"]
+        argument = call["arguments"][0] | {"expression": operand.copy()}
+        operand.clear()
+        operand.update(call, arguments=[argument])
+    connection.execute(_CREATE_MACROS)
+    return str(
+        connection.execute("select json_deserialize_sql(?)", [json.dumps(tree)]).fetchone()[0]
+    )
+
+
+def _parse(connection: Any, sql: str) -> Any:
+    return json.loads(connection.execute("select json_serialize_sql(?)", [sql]).fetchone()[0])
+
+
+def _find_operands(node: Any, functions: set[str]) -> Iterator[tuple[dict[str, Any], str]]:
+    """Yield each expression that is used as a JSON document, and the macro that converts it."""
+    match node:
+        case {"class": "LAMBDA", "syntax_type": "SINGLE_ARROW", "lhs": operand}:
+            yield operand, "_as_json"
+            # `a->b->>c` is parsed as `a->(b->>c)`, but `b` is a path, not a document.
+            if node["expr"].get("function_name") == "->>":
+                node = [operand, node["expr"]["arguments"]]
+        case {"class": "FUNCTION", "function_name": name, "arguments": [first, *_]}:
+            if name.lower() in functions:
+                yield (
+                    first["expression"],
+                    "_as_text" if name.lower() == "json_valid" else "_as_json",
+                )
+        case {"class": "CAST", "type_expr": {"type_name": name}} if name.lower() == "json":
+            yield node["child"], "_try_json" if node["try_cast"] else "_as_json"
+    if isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            yield from _find_operands(child, functions)

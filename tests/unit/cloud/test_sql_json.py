@@ -1,0 +1,59 @@
+"""JSON operators and functions on the binary columns of ``tier query``."""
+
+import pytest
+
+from sprawl.cloud.tools.sql_json import rewrite_json_operands
+
+pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.medium]
+
+EVENT = '{"customer":"Zoë","total":"1.5","items":[{"sku":7}]}'.encode()
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("select value->>'customer' from m", ["Zoë"]),
+        ("select m.value->'items'->0->>'sku' from m", ["7"]),
+        ("select (value->'items')->>'$[0].sku' from m", ["7"]),
+        ("select value->>'$.items[0].sku' from m; -- comment", ["7"]),
+        ("select sum((value->>'total')::decimal(18, 2)) from m", [1.5]),
+        ("select count(*) from m where value::json is null", [4]),
+        ("select n from m where n < 9 and value->>'customer' = 'Zoë'", [0]),
+        ("select n from m where n < 9 and (value->'items'->0->>'sku') = '7'", [0]),
+        ("select count(*) from m where not json_valid(value)", [3]),
+        ("select count(try_cast(try(decode(value)) as json)) from m", [1]),
+        ("select t from m, (select value->>'total' as t)", ["1.5"]),
+        ("select {'a': n}::json->>'a' from m where n = 0", ["0"]),
+        ("select value->'items'->n->>'sku' from m", ["7"]),
+        (
+            "select value->>'total' from m group by value->>'total' order by value->>'total'",
+            ["1.5"],
+        ),
+        ("select value->>'total', count(*) from m group by all", ["1.5"]),
+        ("select arg_min(value, n)->>'customer' from m", ["Zoë"]),
+        ("select lag(value) over (order by n)->>'customer' from m", ["Zoë"]),
+        ("select (select value->>'customer') from m", ["Zoë"]),
+        (
+            "with e as (select value v from m) select JSON_EXTRACT_STRING(v, 'total') from e",
+            ["1.5"],
+        ),
+        ("select (value::json).total from m", ['"1.5"']),
+        ("select json_keys(value)[1] from m", ["customer"]),
+        ("select e.value->>'sku' from m, json_each(m.value, '$.items') e", ["7"]),
+        ("select unnest(value->'$.items[*]')->>'sku' from m", ["7"]),
+        ("select list_transform([value], lambda v: v->>'total')[1] from m", ["1.5"]),
+        ("select try(decode(value)::json)->>'customer' from m", ["Zoë"]),
+        ("select decode(value)->'items'->0->>'sku' from m where n = 0", ["7"]),
+        ("select t from (select value::json as j, j->>'total' as t from m)", ["1.5"]),
+    ],
+)
+def test_blobs_are_parsed_as_json(query, expected):
+    import duckdb
+
+    with duckdb.connect() as connection:
+        connection.execute(
+            "create table m as select unnest(?::blob[]) as value, unnest(range(5)) as n",
+            [[EVENT, b"\xff", b"text", b"", None]],
+        )
+        rows = connection.execute(rewrite_json_operands(connection, query)).fetchall()
+    assert [row[0] for row in rows if row[0] is not None] == expected
