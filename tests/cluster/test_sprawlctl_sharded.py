@@ -65,3 +65,38 @@ def test_every_node_accepts_event_files_and_lists_the_whole_backlog(nodes, spraw
     # The list stays complete while an owner is down.
     cluster[3].kill()
     assert list(counters(cluster[0])) == names
+
+
+@pytest.mark.long
+@pytest.mark.no_failover
+def test_every_node_shows_the_last_messages_of_an_import(nodes, sprawlctl):
+    cluster = start_sharded(nodes, 4)
+
+    def ctl(node, *arguments, stdin=b""):
+        done = sprawlctl("-n", node.url, *arguments, stdin=stdin)
+        assert done.status == 0, done.err
+        return done.out
+
+    def publish(keys):
+        sheet = "id;note\r\n" + "".join(f'{key};"a\nb"\r\n' for key in keys)
+        ctl(cluster[1], "pub", "shop.users", "--csv", "--key-field=id", "-q", stdin=sheet.encode())
+
+    def last_keys(node, topic):
+        messages = json.loads(ctl(node, "sub", topic, "--last=20", "-e", "-o=json"))
+        return sorted(int(message["key"]) for message in messages)
+
+    def expect(keys):
+        for node in cluster:
+            until(lambda node=node: last_keys(node, "shop.users") == keys)
+            until(lambda node=node: last_keys(node, "shop.*") == keys)
+
+    ctl(cluster[0], "topic", "create", "shop.users", "--partitions=12", "--cleanup-policy=compact")
+    publish(range(100, 700))
+    publish(range(20))
+    expect(list(range(20)))
+    publish([0, 1, 2] * 300)
+    ctl(cluster[0], "tier", "compact")
+    expect(list(range(20)))
+    ctl(cluster[0], "topic", "purge", "shop.users", "--yes")
+    publish([5, 6])
+    expect([5, 6])

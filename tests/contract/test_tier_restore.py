@@ -80,6 +80,9 @@ def test_uploaded_messages_are_restored_and_rest_is_a_gap(
         assert f"offsets 3 to {2 + LOST_OFFSETS} of partition 0 (damaged)" in done.stderr
         done = sub(new, "b", "--skip-gaps")
         assert (done.returncode, len(done.stdout.splitlines()), done.stderr) == (0, 4, "")
+        last = ctl_offline({}, "sub", "b", "-n", new.url, "--last=3", "-e", "-o=ndjson")
+        assert last.stdout.splitlines() == done.stdout.splitlines()[1:]
+        assert (last.returncode, last.stderr) == (0, "warning: skipped lost offsets in b/0\n")
 
 
 @pytest.mark.long

@@ -17,10 +17,14 @@ class LineSplitter:
     """Removes line ends and a leading byte order mark.
 
     A lone CR ends a line if ``splits_at_cr`` is set, or if the input has no LF where its first line
-    could end. Input marked as UTF-16 or UTF-32 is converted to UTF-8. All other bytes are preserved.
+    could end. Input marked as UTF-16 or UTF-32 is converted to UTF-8, as is unmarked input if
+    ``encoding`` is set. All other bytes are preserved.
     """
 
-    def __init__(self, line_bytes_max: int, *, splits_at_cr: bool = False) -> None:
+    def __init__(
+        self, line_bytes_max: int, *, splits_at_cr: bool = False, encoding: str | None = None
+    ) -> None:
+        self._encoding = encoding
         # None until the first LF, the end of the input or the line limit.
         self._splits_at_cr: bool | None = splits_at_cr or None
         self._ended_with_cr = False
@@ -41,7 +45,7 @@ class LineSplitter:
         An empty chunk marks the end of the input.
 
         Raises:
-            UnicodeError: The input is not valid in the encoding that its mark declares.
+            UnicodeError: The input is not valid in its encoding.
         """
         *lines, rest = self._convert_cr(self._decode(chunk), is_final=not chunk).split(b"\n")
         if lines:
@@ -81,6 +85,6 @@ class LineSplitter:
             self._possible_bom = None
             mark = next(filter(chunk.startswith, _ENCODING_BY_BOM), b"")
             chunk = chunk.removeprefix(mark)
-            if encoding := _ENCODING_BY_BOM.get(mark):
+            if encoding := _ENCODING_BY_BOM.get(mark, self._encoding):
                 self._decoder = codecs.getincrementaldecoder(encoding)()
         return chunk if self._decoder is None else self._decoder.decode(chunk, is_final).encode()

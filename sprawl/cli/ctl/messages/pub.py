@@ -12,8 +12,11 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import Duration, WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.messages.csv_parser import CsvParser
+from sprawl.cli.ctl.messages.line_parsers import KeyedEventParser, LineParser, MessageObjectParser
 from sprawl.cli.ctl.messages.message_json import batch_advice
-from sprawl.cli.ctl.messages.pub_lines import LinePublisher, ReceiptPrinter, receipt_row
+from sprawl.cli.ctl.messages.pub_lines import LinePublisher
+from sprawl.cli.ctl.messages.receipts import ReceiptPrinter, receipt_row
 from sprawl.client import Client, Outgoing
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption
@@ -38,6 +41,24 @@ header_option: Final = click.option(
     metavar="'NAME: VALUE'",
     help="Message header, also as NAME=VALUE; repeatable.",
 )
+
+
+def _parse_delimiter(text: str) -> str:
+    if text.lower() in {"tab", r"\t"}:
+        return "\t"
+    if len(text) != 1 or text in '"\r\n':
+        raise click.BadParameter(
+            f"{text!r} is not a delimiter; use a character such as ';', or tab"
+        )
+    return text
+
+
+def _parse_encoding(name: str) -> str:
+    try:
+        "a".encode(name)
+    except (LookupError, UnicodeError):
+        raise click.BadParameter(f"{name!r} is not a text encoding, such as cp1252") from None
+    return name
 
 
 @click.command()
@@ -72,6 +93,33 @@ header_option: Final = click.option(
     is_flag=True,
     help="Like --lines, but each line is a message object, as `sub -o ndjson` prints it.",
 )
+@click.option("--csv", is_flag=True, help="Publish each CSV row of stdin as a JSON object.")
+@click.option(
+    "--key-field",
+    metavar="NAME",
+    help="Take the key from this CSV column or, with --lines, JSON field, such as user.id.",
+)
+@click.option(
+    "--delimiter",
+    type=_parse_delimiter,
+    metavar="CHAR",
+    help="CSV delimiter, or tab. Detected by default.",
+)
+@click.option(
+    "--header-line",
+    type=click.IntRange(1),
+    help="Line of the CSV header. Earlier lines are ignored.",
+)
+@click.option(
+    "--encoding",
+    type=_parse_encoding,
+    metavar="NAME",
+    help="Convert lines from this encoding, such as cp1252, to UTF-8.",
+)
+@click.option("--dry-run", is_flag=True, help="Parse the lines without publishing them.")
+@click.option(
+    "-q", "--quiet", is_flag=True, help="Print no receipts. Line input shows progress and a total."
+)
 @click.option("--tombstone", is_flag=True, help="Publish a null value, which deletes --key.")
 @encrypt_option
 @output_option
@@ -92,19 +140,33 @@ def pub(
     count: int | None,
     lines: bool,
     ndjson: bool,
+    csv: bool,
+    key_field: str | None,
+    delimiter: str | None,
+    header_line: int | None,
+    encoding: str | None,
+    dry_run: bool,
+    quiet: bool,
     tombstone: bool,
     encryption: Encryption | None,
     output: str,
 ) -> None:
     """Publish PAYLOAD (or stdin, when it is - or missing) to TOPIC.
 
-    Use --lines for a file with one event per line. With --ndjson, a line's key, headers and other
-    fields take precedence over the options.
+    Use --lines for a file with one event per line, and --csv for a spreadsheet. With --ndjson, a
+    line's key, headers and other fields take precedence over the options.
     """
-    if lines and ndjson:
-        raise click.UsageError("give either --lines or --ndjson")
-    line_flag = "--ndjson" if ndjson else "--lines"
-    lines = lines or ndjson
+    if lines + ndjson + csv > 1:
+        raise click.UsageError("give only one of --lines, --ndjson and --csv")
+    if key_field is not None and (key is not None or not (lines or csv)):
+        raise click.UsageError("--key-field needs --lines or --csv, and takes no --key")
+    if (delimiter or header_line) and not csv:
+        raise click.UsageError("--delimiter and --header-line need --csv")
+    line_flag = "--csv" if csv else "--ndjson" if ndjson else "--lines"
+    lines = lines or ndjson or csv
+    if (encoding or dry_run) and not lines:
+        raise click.UsageError("--encoding and --dry-run need --lines, --ndjson or --csv")
+    form = None if quiet or dry_run else output
     fields = {field: os.fsencode(value) for field, value in unique_headers(headers).items()}
     raw_key = None if key is None else os.fsencode(key)
     if lines and (
@@ -135,12 +197,12 @@ def pub(
                 if_match=if_match,
                 tombstone=tombstone,
             )
-            if count is None:
+            if count is None and not quiet:
                 out.record(receipt_row(await publish()), output)
                 return 0
-            printer = ReceiptPrinter(output)
+            printer = ReceiptPrinter(form)
             try:
-                for _ in range(count):
+                for _ in range(count or 1):
                     printer.show([await publish()])
             finally:
                 printer.end()
@@ -154,9 +216,20 @@ def pub(
             content_type=content_type,
             ttl_s=ttl,
         )
+        parser: LineParser
+        if csv:
+            parser = CsvParser(
+                template, key_field=key_field, delimiter=delimiter, header_line=header_line
+            )
+        elif key_field is not None:
+            parser = KeyedEventParser(template, key_field)
+        else:
+            parser = MessageObjectParser(template) if ndjson else LineParser(template)
         async with Client(nodes, encryption=encryption) as client:
             producer = client.producer(durability=durability)
-            publisher = LinePublisher(producer, topic, template, output, has_objects=ndjson)
+            publisher = LinePublisher(
+                producer, topic, parser, form, encoding=encoding, is_dry_run=dry_run
+            )
             return await publisher.run(sys.stdin.fileno())
 
     if lines:

@@ -1,4 +1,4 @@
-"""``sprawlctl pub --lines`` and ``--ndjson``: publish lines as they arrive and print their receipts.
+"""``sprawlctl pub --lines``, ``--ndjson`` and ``--csv``: publish records as they arrive.
 
 Every line that is read is either acknowledged or reported on standard error. An oversize or invalid
 line is skipped. Any other failure stops the command, because it would affect the following
@@ -9,46 +9,47 @@ import asyncio
 import os
 import select
 import signal
-from codecs import BOM_UTF8
 from contextlib import suppress
 from typing import Final
 
-import click
-
-from sprawl.cli.ctl.common import exits, output
-from sprawl.cli.ctl.common.runner import discard_stdout
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.messages.line_parsers import InputError, InputRecord, LineParser
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
-from sprawl.cli.ctl.messages.message_json import is_printed_message, parse_message
-from sprawl.client import Delivery, Outgoing, Producer, Receipt, bounds
+from sprawl.cli.ctl.messages.pub_progress import Progress
+from sprawl.cli.ctl.messages.receipts import ReceiptPrinter
+from sprawl.client import Delivery, Outgoing, Producer, bounds
 from sprawl.errors import InvalidRequest, SprawlError, TooLarge
-from sprawl.limits import BODY_BYTES_MAX, PAYLOAD_BYTES_MAX
+from sprawl.limits import PAYLOAD_BYTES_MAX
 
 _CHUNK_BYTES: Final = 1024 * 1024
-_OBJECT_EXAMPLE: Final = '{"key":"k","payload":"text"}'
-_PRINTED_MESSAGES_WARNING: Final = (
-    "warning: the input looks like the output of `sub -o ndjson`, and --lines stores each whole "
-    "line as a payload; use --ndjson to keep the original payloads, keys and headers"
-)
 
 
 class LinePublisher:
-    """Publishes the lines of one input, each with the key and headers of ``template``.
-
-    With ``has_objects``, each line is a message object whose fields override the template.
-    """
+    """Publishes the records of one input. If ``form`` is None, progress replaces the receipts."""
 
     def __init__(
-        self, producer: Producer, topic: str, template: Outgoing, form: str, *, has_objects: bool
+        self,
+        producer: Producer,
+        topic: str,
+        parser: LineParser,
+        form: str | None,
+        *,
+        encoding: str | None,
+        is_dry_run: bool,
     ) -> None:
-        self._has_objects = has_objects
-        # Escapes make an object larger than its payload.
-        self._line_bytes_max = BODY_BYTES_MAX if has_objects else PAYLOAD_BYTES_MAX
-        self._has_valid_object = False
         self._producer = producer
         self._topic = topic
-        self._template = template
+        self._parser = parser
+        self._splitter = LineSplitter(
+            parser.line_bytes_max, splits_at_cr=parser.splits_at_cr, encoding=encoding
+        )
         self._printer = ReceiptPrinter(form)
-        self._lines_count = 0
+        self._progress = Progress(topic, is_dry_run=is_dry_run)
+        self._is_quiet = form is None
+        self._is_dry_run = is_dry_run
+        # The last line that was passed to the producer or reported as skipped.
+        self._last_handled_line = 0
+        self._stop_reason: str | None = None
         self._exit_status = exits.OK
         self._is_interrupted = False
         self._wakeup = asyncio.Event()
@@ -68,12 +69,26 @@ class LinePublisher:
             with suppress(TimeoutError):
                 async with self._deadline:
                     await self._publish_input(descriptor)
+        except InputError as error:
+            self._stop_reason, self._exit_status = str(error), exits.FAILED
         finally:
             for number in signals:
                 loop.remove_signal_handler(number)
             await self._producer.close()
             self._printer.end()
+        self._print_summary()
         return exits.INTERRUPTED if self._is_interrupted else self._exit_status
+
+    def _print_summary(self) -> None:
+        summary = self._progress.summarize()
+        if reason := self._stop_reason or ("interrupted" if self._is_interrupted else None):
+            if not self._last_handled_line or self._is_dry_run:
+                summary = "nothing was published"
+            else:
+                summary += f"; nothing after line {self._last_handled_line} was sent"
+            self._progress.print_line(f"sprawlctl: {reason} ({summary})")
+        elif self._is_quiet or self._progress.skipped_count:
+            self._progress.print_line(summary)
 
     def _interrupt(self) -> None:
         """Allow time to finish the lines already received. A second signal stops at once."""
@@ -84,28 +99,37 @@ class LinePublisher:
         self._wakeup.set()
 
     async def _publish_input(self, descriptor: int) -> None:
-        splitter = LineSplitter(self._line_bytes_max, splits_at_cr=self._has_objects)
         while await self._wait_readable(descriptor):
             # After an interrupt, read once more to empty the pipe.
             is_last = self._is_interrupted
             chunk = os.read(descriptor, _CHUNK_BYTES)
             if not chunk and is_last:
                 break  # The writer was interrupted too, possibly in the middle of a line.
-            try:
-                lines = splitter.feed(chunk)
-            except UnicodeError as error:
-                raise click.ClickException(
-                    f"input after line {self._lines_count} does not match its byte order mark "
-                    f"and was not published: {error}"
-                ) from error
-            if not await self._publish(lines) or not chunk:
+            await self._publish(self._parse(chunk))
+            if self._stop_reason is not None:
                 return
+            if not chunk:
+                self._parser.finish()
+                return
+            if self._is_quiet:
+                self._progress.update(descriptor)
             if is_last:
                 break
-        if splitter.has_partial_line:
-            output.print_stderr(
-                f"sprawlctl: line {self._lines_count + 1} is incomplete and was not published"
+        if self._splitter.has_partial_line or self._parser.has_partial_record:
+            self._progress.print_line(
+                f"sprawlctl: line {self._parser.lines_count + 1} is incomplete and was not published"
             )
+
+    def _parse(self, chunk: bytes) -> list[InputRecord]:
+        """Parse a whole chunk before any of it is sent, so that a wrong format is found early."""
+        try:
+            lines = self._splitter.feed(chunk)
+        except UnicodeError as error:
+            raise InputError(
+                f"input after line {self._parser.lines_count} does not match its byte order mark "
+                f"or --encoding: {error}"
+            ) from error
+        return list(self._parser.parse(lines))
 
     async def _wait_readable(self, descriptor: int) -> bool:
         """Wait for input. Return False if there is none and the command was interrupted."""
@@ -123,62 +147,48 @@ class LinePublisher:
                 loop.remove_reader(descriptor)
         return True
 
-    async def _publish(self, lines: list[bytes | None]) -> bool:
-        """Publish lines and report their results. Return whether to continue."""
+    async def _publish(self, records: list[InputRecord]) -> None:
+        """Publish records and report their results."""
         deliveries: dict[int, Delivery] = {}
-        first = self._lines_count + 1
-        self._lines_count += len(lines)
         try:
-            for number, line in enumerate(lines, first):
-                if line is None:
-                    self._skip_line(number, f"it exceeds the limit of {self._line_bytes_max} bytes")
-                elif not self._has_objects:
-                    if number == 1 and is_printed_message(line):
-                        output.print_stderr(_PRINTED_MESSAGES_WARNING)
-                    deliveries[number] = await self._send(line, self._template)
-                elif (delivery := await self._send_object(number, line)) is not None:
+            for number, last_line, result in records:
+                if isinstance(result, str):
+                    self._skip_line(number, result)
+                elif self._is_dry_run:
+                    self._progress.published_count += 1
+                elif (delivery := await self._send(number, result)) is not None:
                     deliveries[number] = delivery
+                self._last_handled_line = last_line
             with suppress(SprawlError):  # Reported per line below.
                 await self._producer.flush()
         except asyncio.CancelledError:
             await self._producer.close()
             self._report_deliveries(deliveries)
             raise
-        return self._report_deliveries(deliveries)
+        self._report_deliveries(deliveries)
 
-    async def _send_object(self, number: int, line: bytes) -> Delivery | None:
-        """Send the message that a line describes. Return None for a blank or invalid line."""
-        # Concatenated files can have a byte order mark on any line.
-        if not (line := line.removeprefix(BOM_UTF8).strip()):
-            return None
+    async def _send(self, number: int, message: Outgoing) -> Delivery | None:
+        """Pass a message to the producer. Return None if it is invalid."""
         try:
-            message = parse_message(line, self._template)
-            self._has_valid_object = True
-            return await self._send(message.data, message)
+            return await self._producer.publish(
+                self._topic,
+                message.data,
+                key=message.key,
+                headers=message.headers,
+                content_type=message.content_type,
+                ttl_s=message.ttl_s,
+                idempotency_key=message.idempotency_key,
+                tombstone=message.tombstone,
+            )
         except (InvalidRequest, TooLarge) as error:
-            if not self._has_valid_object:
-                # The input probably has another format, so every line would fail.
-                detail = (
-                    f"line {number} is not a message object such as {_OBJECT_EXAMPLE}, so nothing "
-                    f"was published: {error.detail}; use --lines to publish each line as it is"
-                )
-                raise InvalidRequest(detail, code=error.code) from None
+            template = self._parser.template
+            is_default = message.key is template.key and message.headers is template.headers
+            if is_default and len(message.data or b"") <= PAYLOAD_BYTES_MAX:
+                raise  # An option is invalid, so every line would fail.
             self._skip_line(number, error.detail)
             return None
 
-    async def _send(self, data: bytes | str | None, metadata: Outgoing) -> Delivery:
-        return await self._producer.publish(
-            self._topic,
-            data,
-            key=metadata.key,
-            headers=metadata.headers,
-            content_type=metadata.content_type,
-            ttl_s=metadata.ttl_s,
-            idempotency_key=metadata.idempotency_key,
-            tombstone=metadata.tombstone,
-        )
-
-    def _report_deliveries(self, deliveries: dict[int, Delivery]) -> bool:
+    def _report_deliveries(self, deliveries: dict[int, Delivery]) -> None:
         receipts = []
         failures = []
         for number, delivery in deliveries.items():
@@ -190,74 +200,18 @@ class LinePublisher:
             else:
                 failures.append((number, error))
         self._printer.show(receipts)
+        duplicates_count = sum(receipt.is_duplicate for receipt in receipts)
+        self._progress.duplicates_count += duplicates_count
+        self._progress.published_count += len(receipts) - duplicates_count
         if failures:
             number, error = failures[0]
-            output.print_stderr(
-                f"sprawlctl: stopped with {len(failures)} unacknowledged line(s), "
+            self._stop_reason = (
+                f"stopped with {len(failures)} unacknowledged line(s), "
                 f"starting at line {number}: {error.detail}"
             )
             self._exit_status = exits.status_of(error)
-        return not failures
 
     def _skip_line(self, number: int, reason: str) -> None:
-        output.print_stderr(f"sprawlctl: line {number} was not published: {reason}")
+        self._progress.print_line(f"sprawlctl: line {number} was not published: {reason}")
+        self._progress.skipped_count += 1
         self._exit_status = exits.FAILED
-
-
-class ReceiptPrinter:
-    """Prints receipts incrementally, so that endless input needs bounded memory."""
-
-    def __init__(self, form: str) -> None:
-        self._form = form
-        self._has_output = False
-        self._column_widths: list[int] = []
-
-    def show(self, receipts: list[Receipt]) -> None:
-        """Print the next receipts."""
-        if not receipts:
-            return
-        rows = [receipt_row(receipt) for receipt in receipts]
-        if self._form == "json":
-            _write(("," if self._has_output else "[") + output.encoded(rows)[1:-1])
-        elif self._form == "ndjson":
-            _write("".join(f"{output.encoded(row)}\n" for row in rows))
-        elif self._form == "raw":
-            _write("".join(f"{receipt.id}\n" for receipt in receipts))
-        else:
-            _write(self._print_table_rows(rows))
-        self._has_output = True
-
-    def end(self) -> None:
-        """Close the JSON array, if any."""
-        if self._form == "json":
-            _write("]\n" if self._has_output else "[]\n")
-
-    def _print_table_rows(self, rows: list[dict[str, object]]) -> str:
-        for row in rows:
-            row["duplicate"] = "yes" if row["duplicate"] else "no"
-        cells = [list(map(str, row.values())) for row in rows]
-        if not self._has_output:
-            cells.insert(0, [name.upper() for name in rows[0]])
-            self._column_widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-        return "".join(
-            "  ".join(map(str.ljust, row, self._column_widths)).rstrip() + "\n" for row in cells
-        )
-
-
-def _write(text: str) -> None:
-    try:
-        click.echo(text, nl=False)
-    except BrokenPipeError:
-        discard_stdout()  # Keep publishing when the receipts are piped into `head`.
-
-
-def receipt_row(receipt: Receipt) -> dict[str, object]:
-    """Convert a receipt to an output row."""
-    return {
-        "id": receipt.id,
-        "topic": receipt.topic,
-        "partition": receipt.partition,
-        "offset": receipt.offset,
-        "durability": receipt.reached,
-        "duplicate": receipt.is_duplicate,
-    }

@@ -14,6 +14,7 @@ from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import Range, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.messages.last_messages import read_last
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.client import Client, Message
 from sprawl.client.encryption import Encryption
@@ -33,6 +34,11 @@ _TOPIC_POLL_S: Final = 0.25
     default="latest",
     show_default=True,
     help="earliest, latest, offset:N, -10m, @2026-01-01T00:00:00Z or cursor:C.",
+)
+@click.option(
+    "--last",
+    type=click.IntRange(1, 1_000_000),
+    help="Start with this many of the newest messages, counted across partitions.",
 )
 @click.option("-e", "--end", is_flag=True, help="Exit at the current end of the topic.")
 @click.option(
@@ -58,6 +64,7 @@ def sub(
     topic: str,
     nodes: tuple[str, ...],
     from_: str,
+    last: int | None,
     end: bool,
     wait: bool | None,
     limit: int | None,
@@ -72,10 +79,15 @@ def sub(
 
     TOPIC may be a pattern: * matches one token and > matches the remaining tokens.
     """
+    if last and (from_ != "latest" or limit):
+        raise click.UsageError(
+            "--last takes no --from or --limit; use --end to exit after the messages"
+        )
+    raw_key = None if key is None else os.fsencode(key)
     waits = (sys.stdout.isatty() and not end) if wait is None else wait
 
     async def work() -> int:
-        decoder = MessageDecoder(encryption)
+        decoder, printer = MessageDecoder(encryption), Printer(output)
         async with Client(nodes) as client:
 
             def read(start: str) -> Reader:
@@ -85,16 +97,30 @@ def sub(
                     partition=partition,
                     follow=not end,
                     limit=limit,
-                    key=None if key is None else os.fsencode(key),
+                    key=raw_key,
                     on_gap="skip" if skip_gaps else "raise",
                 )
 
-            reader, printer = read(from_), Printer(output)
+            def print_message(message: Message) -> None:
+                if isinstance(decoded := decoder.decode(message), Message):
+                    printer.show(decoded)
+
+            reader = read(from_)
             try:
                 if (missing := await _start(reader)) is None:
-                    if from_ == "latest" and not end:
+                    if last:
+                        found, with_gaps = await read_last(
+                            client, topic, reader.cursor, last, raw_key
+                        )
+                        if with_gaps and not skip_gaps:
+                            out.print_stderr(
+                                f"warning: skipped lost offsets in {', '.join(with_gaps)}"
+                            )
+                        for message in found:
+                            print_message(message)
+                    elif from_ == "latest" and not end:
                         out.print_hint(
-                            "waiting for new messages; --from earliest reads stored ones"
+                            "waiting for new messages; --last 20 or --from earliest reads stored ones"
                         )
                 elif waits:
                     out.print_stderr(f"topic {topic} does not exist yet; waiting for it")
@@ -104,8 +130,7 @@ def sub(
                         f"{missing.detail}; use --wait to wait for it", code=missing.code
                     )
                 async for message in reader:
-                    if isinstance(decoded := decoder.decode(message), Message):
-                        printer.show(decoded)
+                    print_message(message)
             except (Expired, LogDamaged) as error:
                 raise type(error)(f"{error.detail}, or with --skip-gaps") from error
             finally:
@@ -113,7 +138,11 @@ def sub(
                 if show_cursor:
                     click.echo(f"cursor:{reader.cursor}", err=True)
         if not printer.count and not show_cursor and decoder.status == exits.OK:
-            _explain_empty_read(topic, from_, is_filtered=key is not None or partition is not None)
+            _explain_empty_read(
+                topic,
+                "earliest" if last else from_,
+                is_filtered=key is not None or partition is not None,
+            )
         return decoder.status
 
     run(work())
@@ -142,7 +171,7 @@ def _explain_empty_read(topic: str, start: str, *, is_filtered: bool) -> None:
         # This is almost always a mistake, so scripts get the note too.
         out.print_stderr(
             f"no messages: the read started at the end of {topic}, where --end stops it; "
-            "add --from earliest"
+            "add --from earliest or --last 20"
         )
     else:
         out.print_hint(f"no {'matching ' if is_filtered else ''}messages in {topic} from {start}")
