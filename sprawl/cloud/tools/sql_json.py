@@ -6,9 +6,14 @@ query's syntax tree is therefore wrapped in a macro that parses a BLOB as JSON t
 """
 
 import json
+import logging
 from collections.abc import Iterator
 from typing import Any, Final
 
+_log: Final = logging.getLogger("sprawl.cloud")
+
+# The syntax tree is not a stable interface of DuckDB. These queries detect a change of its format.
+_PROBES: Final = ("select v->'a'", "select v->>'a'", "select v::json")
 # Macros with typed overloads would be shorter, but DuckDB 2.0 cannot bind them in a lateral join.
 _CREATE_MACROS: Final = """
     create macro _blob_text(x) as ltrim(decode(try_cast(x as blob), 'replace'), chr(65279));
@@ -24,11 +29,26 @@ _LIST_JSON_FUNCTIONS: Final = (
 
 
 def rewrite_json_operands(connection: Any, sql: str) -> str | None:
-    """Return the rewritten SELECT and define its macros, or return None if it has no JSON operand."""
+    """Return the rewritten SELECT and define its macros, or return None to run it as written."""
     if "->" not in sql and "json" not in sql.lower():
         return None
+    try:
+        return _rewrite(connection, sql)
+    except (AttributeError, LookupError, TypeError, ValueError):
+        _log.warning(
+            "warning: this version of DuckDB may return NULL for the JSON fields of a binary "
+            "column in this query; write try(decode(value)::json)->>'name'"
+        )
+        return None
+
+
+def _rewrite(connection: Any, sql: str) -> str | None:
     functions = {name for (name,) in connection.execute(_LIST_JSON_FUNCTIONS).fetchall()}
     tree = _parse(connection, sql)
+    if "statements" not in tree or not all(
+        any(_find_operands(_parse(connection, probe), functions)) for probe in _PROBES
+    ):
+        raise ValueError("unsupported syntax tree")
     # The `->` operator is parsed as a lambda. Its result is JSON already.
     operands = [
         (operand, macro)

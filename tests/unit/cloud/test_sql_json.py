@@ -1,7 +1,11 @@
 """JSON operators and functions on the binary columns of ``tier query``."""
 
+import json
+from unittest.mock import Mock
+
 import pytest
 
+from sprawl.cloud.tools import sql_json
 from sprawl.cloud.tools.sql_json import rewrite_json_operands
 
 pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.medium]
@@ -57,3 +61,19 @@ def test_blobs_are_parsed_as_json(query, expected):
         )
         rows = connection.execute(rewrite_json_operands(connection, query)).fetchall()
     assert [row[0] for row in rows if row[0] is not None] == expected
+
+
+@pytest.mark.parametrize("field", ["statements", "arguments", "expression", "lhs", "type_expr"])
+def test_an_unknown_syntax_tree_causes_a_warning(field, monkeypatch):
+    import duckdb
+
+    parse, log = sql_json._parse, Mock()
+
+    def parse_with_renamed_field(connection, sql):
+        return json.loads(json.dumps(parse(connection, sql)).replace(f'"{field}"', '"renamed"'))
+
+    monkeypatch.setattr(sql_json, "_parse", parse_with_renamed_field)
+    monkeypatch.setattr(sql_json, "_log", log)
+    with duckdb.connect() as connection:
+        assert rewrite_json_operands(connection, "select value->>'a' from m") is None
+    log.warning.assert_called_once()
