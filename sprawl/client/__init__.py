@@ -7,8 +7,30 @@ not import server code.
 A request passes through ``client`` (public API), ``caller`` (retries and failover), ``pool`` and
 ``http``. A batched message passes through ``producer``, ``dispatcher`` and ``partition_sender``.
 A ``worker`` leases messages through ``worker_puller`` and handles each in ``job_runner``.
-``loop_state``, ``forking`` and ``exit_flush`` handle event loop and process lifecycles.
-``_health`` detects unresponsive nodes, and ``_threads`` and ``_gevent`` support the blocking client.
+
+| Subject | Modules |
+|---|---|
+| Public API | ``client``, ``message``, ``bounds``, ``durations`` |
+| Requests | ``caller``, ``retry``, ``problem``, ``node_warnings``, ``outage_log``, ``_health`` |
+| Connections | ``pool``, ``http``, ``address``, ``urls`` |
+| Credentials | ``credentials``, ``token_source``, ``tls_errors`` |
+| Single publishes | ``publisher``, ``publish``, ``publish_encoder`` |
+| Transactions and replies | ``transaction``, ``replies`` |
+| Batched publishes | ``producer``, ``batch``, ``dispatcher``, ``partition_sender`` |
+| Routing | ``routing``, ``partitions``, ``leaders``, ``routing_hints`` |
+| Message fields | ``validation``, ``_values``, ``delay``, ``timestamps``, ``reserved_headers`` |
+| Codecs | ``codec``, ``backend``, ``pure`` |
+| Reads | ``reader``, ``gap`` |
+| Subscriptions | ``subscription``, ``lease``, ``ack_batcher``, ``seeks`` |
+| Workers | ``worker``, ``worker_setup``, ``worker_puller``, ``_worker_name``, ``stop_signals`` |
+| Handlers | ``job_runner``, ``handler_threads`` |
+| Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters`` |
+| Result types | ``explain``, ``cancellation``, ``_jobs`` |
+| Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
+| Tracing | ``tracing``, ``spans`` |
+| Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |
+| Event loops and processes | ``loop_state``, ``forking``, ``exit_flush`` |
+| Compatibility aliases | ``lane``, ``pem``, ``verdicts`` |
 """
 
 from sprawl.client.backend import Delivery

@@ -8,4 +8,7 @@ Start with ``subscriptions``. ``ownership`` handles leader changes, and ``record
 ``registry`` of all subscriptions current. The per-message state machine is in
 ``native/core/src/delivery``. ``schedules`` are stored beside the subscriptions.
 See docs/design/delivery.md.
+
+``state`` is what is stored, and ``subscriptions`` runs on the owner. ``shards`` runs on partition
+leaders, and ``rpc`` connects the two. ``push`` sends webhooks.
 """

@@ -3,6 +3,9 @@
 The node process collects a sample every second and makes the decisions. Everything that needs numpy
 or onnxruntime runs in the worker process. Missing measurements are stored as gaps. See
 docs/design/predictor.md.
+
+For the forecasts of single slots, ``slots`` calls the worker, ``slot_history`` has the series, and
+``slot_models`` trains and validates.
 """
 
 import os

@@ -4,7 +4,7 @@
 //! Python, clock or threads, and no `unsafe` outside `arena`.
 //!
 //! Suggested reading order:
-//! 1. `ids`, `envelope`, `batch`: the record formats.
+//! 1. `ids`, `envelope`, `batch`: the record formats. `time_format`: times and durations as text.
 //! 2. `memory_ring`, `log`: the memory tier, topics, retention and replication.
 //! 3. `disk`, `segment`, `backup`: the disk, cloud and backup formats.
 //! 4. `slot_table`, `route_cache`, `hashring`, `trie`: placement and routing.

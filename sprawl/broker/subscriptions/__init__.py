@@ -2,4 +2,6 @@
 
 Start with ``pull`` and ``acks`` for consumers, and ``admin`` for create, delete and seek. ``legacy``
 and ``temporary`` implement the subscriptions of the legacy API.
+
+``acks`` serves the request, and ``sprawl.delivery.subscriptions.acks`` changes the state.
 """

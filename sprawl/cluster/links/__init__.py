@@ -3,6 +3,8 @@
 A link multiplexes channels of messages and requests. Each channel is ordered within one connection;
 nothing is guaranteed across a reconnect. All buffers are bounded. A peer without a cluster secret
 is rejected at its first message. See docs/design/protocols.md.
+
+``links`` dials all peers, and ``connection`` runs one link's handshake and requests.
 """
 
 from sprawl.cluster.links.channels import Channel

@@ -1,4 +1,5 @@
 """Decide who may send a request: authentication, permissions and origins.
 
-Start with ``authentication``.
+Start with ``authentication``. ``origin`` rejects cross-origin requests, and limits destructive
+operations to the node's host.
 """

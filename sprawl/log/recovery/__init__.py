@@ -2,4 +2,6 @@
 
 Start with ``restore``, which runs the steps of startup. ``scan`` verifies the log for it, and
 ``scrub`` does so while the node runs.
+
+``tail`` finds the last commits before a crash.
 """

@@ -15,6 +15,10 @@
 //!
 //! The list has offsets but usually no keys, so restoring it *replays* the log from the first listed
 //! offset. See `docs/design/delivery.md`.
+//!
+//! `attempts` has leases, retries and dead records, and `parking` the distant retries. `key_order`
+//! enforces ordering, `key_queues` holds the waiting records of each key, and `turns` implements
+//! fair delivery. `inspect` and `by_state` report states, and `pages` stores what can grow large.
 
 mod age;
 mod attempts;

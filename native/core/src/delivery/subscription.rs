@@ -5,6 +5,9 @@
 //!
 //! This module holds the state and maintains the queues. The operations are in `assignment`,
 //! `seek`, `pull`, `acknowledge` and `persistence`.
+//!
+//! `pull` picks a partition, and `scan` filters, leases and encodes its records. `scan::scattered`
+//! reads single records behind the scan.
 
 mod acknowledge;
 mod assignment;

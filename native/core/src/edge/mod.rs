@@ -18,6 +18,9 @@
 //! | `kafka` | The Kafka listener, on the same state |
 //!
 //! See `docs/design/http.md`.
+//!
+//! `rate_limits` limits publishes by address and topic. `throttle` delays them while the disk
+//! fills.
 
 mod auth_state;
 mod connection;

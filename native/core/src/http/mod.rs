@@ -3,6 +3,8 @@
 //! One strict parser serves every route. Incomplete input is not an error: parsers return `None` or
 //! `done: false`. Malformed input is an [`HttpError`] and closes the connection. See
 //! `docs/design/http.md`.
+//!
+//! `head` parses the request line and headers.
 
 pub mod chunked;
 mod error;

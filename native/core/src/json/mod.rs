@@ -2,6 +2,8 @@
 //!
 //! Parsed messages borrow from the body, and errors carry a JSON pointer (RFC 6901). No value tree
 //! is built. Stored values have a depth limit, and ignored values are skipped without recursion.
+//!
+//! `publish` parses the body of a publish.
 
 pub mod base64;
 pub mod batch_detection;

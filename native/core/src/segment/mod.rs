@@ -5,6 +5,9 @@
 //! the same object keys. Records round-trip exactly, including offsets, header order, times, TTL,
 //! content type, idempotency key and producer fields. Data is checked against the manifest before
 //! it is decoded.
+//!
+//! `schema` has the columns, `writer_properties` sets the compression, and `write` builds the
+//! files.
 
 mod columns;
 mod expiry_runs;

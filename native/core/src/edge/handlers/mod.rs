@@ -1,4 +1,6 @@
 //! Handlers of the fast-path requests that this node serves itself.
+//!
+//! `publish` stores a body and writes the receipt, and `read` serves pages and streams.
 
 mod internal_records;
 mod key_lookups;

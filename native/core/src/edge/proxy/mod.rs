@@ -1,5 +1,7 @@
 //! Parsers and state machines for requests that another node serves. They do no I/O and do not
 //! depend on the connection; `routing::forward` and `server::upstream_events` drive them.
+//!
+//! `routing` picks the node. The modules here split, retry and resume the requests.
 
 pub mod replica_selection;
 pub mod request;

@@ -1,5 +1,7 @@
 //! Reads messages from the log and encodes them. HTTP reads, Kafka fetches and subscriptions share
 //! this code. Start at [`reader::Reader`].
+//!
+//! `query_params` parses `from` and the other parameters, and `encode` formats messages.
 
 mod compacted;
 pub mod divergence;

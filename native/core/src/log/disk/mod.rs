@@ -3,6 +3,9 @@
 //! A *mark* is the tick number that a response waits for. A response at level `disk` can be sent
 //! once `Log::synced` reports its mark. A response at `quorum` has `QUORUM_FLAG` set in its mark
 //! and waits for in-memory replication instead. See `docs/design/storage.md`.
+//!
+//! `durability_level` defines the levels, and `recovered_offsets` tracks the offsets skipped after
+//! a crash. The formats are in `crate::disk`.
 
 pub(super) mod durability_level;
 pub(super) mod recovered_offsets;

@@ -9,6 +9,8 @@
 //!
 //! Start with `replicas` for the state of a slot, then read `leader`, `follower` and `apply`.
 //! `dispatcher` connects them to the peers, and `invariants` checks the state in debug builds.
+//!
+//! `leader` sends entries, `follower` receives them, and `replicas` advances the high watermark.
 
 pub(super) mod apply;
 pub(super) mod cluster_features;

@@ -3,6 +3,8 @@
 //! Retention never lowers the log start offset. Without replication it removes records directly. A
 //! replicated partition's leader instead proposes a start offset (`plan`), and every replica removes
 //! the records once it commits. Start with `limits`.
+//!
+//! `limits` measures the excess, and `acknowledged` applies a start offset from subscriptions.
 
 mod acknowledged;
 pub(super) mod compaction;

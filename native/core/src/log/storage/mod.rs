@@ -2,6 +2,8 @@
 //!
 //! Start with `admission` for what a publish must satisfy, and `eviction` for how data leaves memory.
 //! Methods take the [`Replication`] state where they depend on this node's role in a slot.
+//!
+//! `durability` selects the durability level of a publish.
 
 pub(super) mod admission;
 pub(super) mod durability;

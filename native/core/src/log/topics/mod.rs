@@ -1,6 +1,8 @@
 //! The topic table: name and id to topic, topic to partitions.
 //!
 //! `config` has the settings, `record` their stored form, and `internal` the `$sys.*` topics.
+//!
+//! `log::topic_admin` creates, deletes and purges topics.
 
 pub(super) mod config;
 pub(super) mod internal;
