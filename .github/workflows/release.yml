@@ -65,4 +65,5 @@ jobs:
           GH_REPO: ${{ github.repository }}
         run: |
           sha256sum -- sprawl* >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." -- *
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag \
+            --notes "See docs/changelog/${GITHUB_REF_NAME#v}.md." -- *

@@ -79,6 +79,11 @@ def test_index_lists_every_page():
     assert pages - listed == {"README.md"}
 
 
+def test_changelog_lists_every_release():
+    listed = re.findall(r"\(docs/changelog/([^)]+)", (ROOT / "CHANGELOG.md").read_text())
+    assert set(listed) == {page.name for page in (ROOT / "docs/changelog").glob("*.md")}
+
+
 def test_topic_settings_table_has_every_field_and_its_default(http):
     documented = _first_columns("docs/topics.md", "All settings")
     nested = {f"retention.{name}" for name in _field_names(Retention)}
