@@ -35,10 +35,11 @@ def code(text: object) -> str:
 def settings() -> str:
     rows = []
     for row in TABLE.values():
-        low = "" if row.low is None else f"≥ {row.low:g}"
+        low = "" if row.low is None else f"≥ {row.low:.16g}"
         high = "" if row.high is None else f"≤ {row.high:.16g}"
         bounds = ", ".join(part for part in (low, high, ", ".join(row.choices)) if part)
-        notes = [row.help, "reloaded on SIGHUP" if row.reloadable else "", row.inert]
+        inert = f"ignored, because {row.inert}" if row.inert else ""
+        notes = [row.help, "reloaded on SIGHUP" if row.reloadable else "", inert]
         rows.append(
             (
                 code(f"-{row.flag}" if row.flag else ""),

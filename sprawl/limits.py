@@ -438,7 +438,7 @@ DISK_READ_S_MAX: Final = 30
 PAGE_KEPT_S: Final = 5
 # Messages in one pull, and ack ids in one ack or nack.
 PULL_MESSAGES_MAX: Final = 10_000
-# Seconds of a lease, of a step of the retry schedule and of the delay of a nack.
+# Seconds of a lease, and of a step of the retry schedule.
 LEASE_S_MAX: Final = 12 * 3_600
 # Rotation period of the ack id signing key. A key still verifies for one more period.
 ACK_KEY_TERM_S: Final = 30 * 86_400

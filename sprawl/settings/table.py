@@ -225,7 +225,7 @@ class Settings:
     disk_max_size: int = _option(
         1_073_741_824,
         "size",
-        "local log size limit, enforced only if set; at 95% publishes may get 507",
+        "local log size limit; at 95% publishes may get 507; the default only triggers cloud uploads",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         unit="bytes",
         low=0,

@@ -38,7 +38,7 @@ config_options = option_set(
         "--max-in-flight",
         type=click.IntRange(1),
         default=None,
-        help="Maximum unacknowledged messages.",
+        help="Maximum leased messages per partition.",
     ),
     click.option(
         "--max-rate",
