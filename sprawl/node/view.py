@@ -115,7 +115,7 @@ class LiveView:
 
     @property
     def disk_bytes_max(self) -> int:
-        """The capacity of the disk tier."""
+        """The local log size above which data moves to the cloud tier, or 0 for none."""
         return self.settings.disk_max_size
 
     @property

@@ -615,6 +615,11 @@ class Settings:
         return self.disk_max_size if self.is_given("disk_max_size") else 0
 
     @property
+    def upload_threshold_bytes(self) -> int:
+        """The backlog above which the cloud tier uploads early. A size of 0 sets no threshold."""
+        return self.disk_max_size or _BYTES_MAX
+
+    @property
     def storage_type_asked(self) -> str:
         """The requested storage type, which may differ from the tiers that are enabled."""
         if self.storage_type == "memory":

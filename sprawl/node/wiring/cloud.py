@@ -75,7 +75,7 @@ def build_cloud_tier(
         ),
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
         age_s=settings.disk_to_cloud_age,
-        local_bytes_max=settings.disk_max_size,
+        local_bytes_max=settings.upload_threshold_bytes,
         run=disk.pool.run,
         locate=disk.reader.read_unverified,
         compact_keys=partial(disk.compactor.compact, is_requested=True),

@@ -180,3 +180,11 @@ async def test_a_thresholds_file_saved_on_windows(save):
     scaling = Scaling({}, "default", file=path, reload_s=1, now_ns=lambda: 0)
     await scaling.reload()
     assert scaling.thresholds.number("cpu_scale_up_threshold") == 66
+
+
+def test_a_disk_size_of_zero_sets_no_limit_and_no_upload_threshold():
+    unlimited = read("-diskMaxSize=0")
+    assert unlimited.disk_bytes_bound == 0
+    assert unlimited.upload_threshold_bytes > 1 << 60
+    assert read().upload_threshold_bytes == 1 << 30
+    assert read("-diskMaxSize=5MiB").upload_threshold_bytes == 5 << 20
