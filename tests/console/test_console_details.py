@@ -27,7 +27,7 @@ def test_a_disk_problem_names_its_node(page, tmp_path):
 
 def test_the_default_disk_limit_is_that_of_the_file_system(page, node, api):
     disk = api.ok("GET", "tiers")["tiers"][1]
-    assert disk["limit_bytes"] != disk["capacity_bytes"]
+    assert disk["capacity_bytes"] != 1 << 30
     page.open(node)
     page.expect("100 MiB", "td")
     assert "1 GiB" not in page.texts("td")

@@ -4,6 +4,7 @@ A 503 from ``/health`` needs lost members or a failed disk and is not covered he
 """
 
 import re
+import shutil
 import time
 import uuid
 from hashlib import sha256
@@ -303,7 +304,9 @@ def test_store_counts_messages_and_lists_disabled_tiers(own_http: httpx.Client, 
     # A message with disk durability is written at once but counts as in memory until evicted.
     assert disk["enabled"] is True and topic not in disk["topics"]
     assert disk["stored_messages"] == memory["messages"] + disk["messages"]
-    assert disk["capacity_bytes"] == 1073741824
+    # Without -diskMaxSize, the capacity follows the free space of the file system.
+    assert disk["capacity_bytes"] != 1 << 30
+    assert disk["stored_bytes"] < disk["capacity_bytes"] <= shutil.disk_usage(disk["path"]).total
     assert (cloud["enabled"], cloud["topics"], cloud["oldest_message"]) == (False, [], None)
     assert {cloud[name] for name in HELD.split()[:4]} == {0}
     assert Path(reported["disk"]["path"], "node.json").is_file()

@@ -593,7 +593,7 @@ def test_corruption_found_at_startup_is_listed_with_offsets(start: Start, lost: 
 
 
 def test_tier_stats_agree_across_routes(start: Start) -> None:
-    node = start()
+    node = start(SPRAWL_STORAGE_DISK_MAX_SIZE="1GiB")
     put(node, "a")
     held, reported, of_node = ask(node, "/store"), tiers(node), ask(node, "/v1/node")["storage"]
     for tier in ("memory", "disk"):

@@ -73,10 +73,8 @@ class StoreReport(Struct, frozen=True, kw_only=True):
         return self.topic_count > len(self.names)
 
 
-def store_report(
-    engine: Engine, disk: Disk | None, cloud: Cloud | None, *, disk_bytes_max: int
-) -> StoreReport:
-    """Return the current usage of each tier. ``disk_bytes_max`` is the disk tier's capacity."""
+def store_report(engine: Engine, disk: Disk | None, cloud: Cloud | None) -> StoreReport:
+    """Return the current usage of each tier."""
     stats = engine.stats()
     topics = list(islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX))
     public = [t for t in topics if not is_redrive_topic(t["name"])]
@@ -115,7 +113,7 @@ def store_report(
             used_bytes=max(0, gauge(stats, "memory_tail") - gone_bytes),
             stored_count=count - cloud_only - gauge(stats, "unsynced_messages"),
             stored_bytes=disk_stats.used_bytes,
-            capacity_bytes=disk_bytes_max,
+            capacity_bytes=disk_stats.bytes_max,
             topics=tuple(t["name"] for t in public if _has_messages(t, "disk")),
             **_tier_time_range(
                 [t["tiers"]["disk"] for t in topics if "disk" in t["tiers"]],

@@ -94,12 +94,7 @@ def _metrics_json(call: Call) -> dict[str, object]:
     received = stored + counter(stats, "duplicates")
     sent = counter(stats, "messages_delivered")
     sample = view.system()
-    report = store_report(
-        call.engine,
-        call.broker.disk_tier,
-        call.broker.cloud,
-        disk_bytes_max=view.disk_bytes_max,
-    )
+    report = store_report(call.engine, call.broker.disk_tier, call.broker.cloud)
     hits, misses = counter(stats, "route_cache_hits"), counter(stats, "route_cache_misses")
     receive, tick = histogram(stats, "receive"), histogram(stats, "tick")
     mean_ms = round(receive.mean_ns() / 1e6, 6)

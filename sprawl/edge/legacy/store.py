@@ -17,9 +17,7 @@ from sprawl.security import rights
 def get(call: Call) -> Response:
     """Return the usage of each tier."""
     view, broker = call.view, call.broker
-    report = store_report(
-        call.engine, broker.disk_tier, broker.cloud, disk_bytes_max=view.disk_bytes_max
-    )
+    report = store_report(call.engine, broker.disk_tier, broker.cloud)
     disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _disabled_tier_fields()
     if report.disk is not None:
         disk = {"enabled": True, "path": view.disk_path} | _describe_tier(call, report, report.disk)

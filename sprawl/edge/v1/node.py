@@ -26,12 +26,7 @@ HISTORY_COUNT_MAX: Final = 3600
 def get(call: Call) -> Response:
     """Return the node's identity, clock, ports and storage usage."""
     view, stats = call.view, call.context.stats()
-    report = store_report(
-        call.engine,
-        call.broker.disk_tier,
-        call.broker.cloud,
-        disk_bytes_max=view.disk_bytes_max,
-    )
+    report = store_report(call.engine, call.broker.disk_tier, call.broker.cloud)
     tiers = {"memory": report.memory, "disk": report.disk, "cloud": report.cloud}
     return json_response(
         {

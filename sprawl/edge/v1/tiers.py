@@ -17,7 +17,7 @@ async def get(call: Call) -> Response:
     """Return the usage, state and corrupt ranges of each enabled tier."""
     disk, cloud, view = call.broker.disk_tier, call.broker.cloud, call.view
     reclaimable_bytes = 0 if cloud is None else await cloud.reclaimable_bytes()
-    report = store_report(call.engine, disk, cloud, disk_bytes_max=view.disk_bytes_max)
+    report = store_report(call.engine, disk, cloud)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
     if disk is not None and report.disk is not None:
         tier_stats, stats = disk.stats(), call.engine.stats()

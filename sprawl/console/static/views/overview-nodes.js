@@ -52,7 +52,7 @@ export function Nodes({ cluster, nodeId, withLoad }) {
   return html`<${Card} title="Nodes" note=${note}><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
-// The default `capacity_bytes` of the disk tier is not enforced.
+// Before 0.4.0, the disk tier's `capacity_bytes` could differ from its limit.
 const limitOf = (tier) => tier.limit_bytes ?? tier.capacity_bytes;
 
 const TIER_COLUMNS = [
