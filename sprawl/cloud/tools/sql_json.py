@@ -7,6 +7,7 @@ query's syntax tree is therefore wrapped in a macro that parses a BLOB as JSON t
 
 import json
 import logging
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -26,6 +27,9 @@ _LIST_JSON_FUNCTIONS: Final = (
     "select function_name from duckdb_functions() where parameter_types[1] = 'JSON'"
     " union select unnest(['json', 'json_group_structure'])"  # Macros have no parameter types.
 )
+_QUALIFIED_CALL: Final = re.compile(r'SELECT (.+?)\.("?\w+"?)\(\)(.*)', re.DOTALL)
+# Any other qualifier of a built-in function is a column.
+_FUNCTION_SCHEMAS: Final = frozenset({"main", "system", "system.main"})
 
 
 def rewrite_json_operands(connection: Any, sql: str) -> str | None:
@@ -49,6 +53,7 @@ def _rewrite(connection: Any, sql: str) -> str | None:
         any(_find_operands(_parse(connection, probe), functions)) for probe in _PROBES
     ):
         raise ValueError("unsupported syntax tree")
+    _expand_chained_calls(connection, tree, functions)
     # The `->` operator is parsed as a lambda. Its result is JSON already.
     operands = [
         (operand, macro)
@@ -58,11 +63,39 @@ def _rewrite(connection: Any, sql: str) -> str | None:
     if not operands:
         return None
     for operand, macro in operands:
-        (call,) = _parse(connection, f"select {macro}(0)")["statements"][0]["node"]["select_list"]
+        (call,) = _select_list(_parse(connection, f"select {macro}(0)"))
         argument = call["arguments"][0] | {"expression": operand.copy()}
         operand.clear()
         operand.update(call, arguments=[argument])
     connection.execute(_CREATE_MACROS)
+    return _to_sql(connection, tree)
+
+
+def _expand_chained_calls(connection: Any, node: Any, functions: set[str]) -> None:
+    """Replace ``column.f(x)``, which is parsed as a function of a schema, with ``f(column, x)``."""
+    match node:
+        case {"class": "FUNCTION", "function_name": name} if (
+            name.isidentifier() and name.lower() in functions
+        ):
+            # The SQL text has the whole qualifier, correctly quoted.
+            query = _parse(connection, "select 0")
+            _select_list(query)[0] = node | {"arguments": []}
+            found = _QUALIFIED_CALL.match(_to_sql(connection, query))
+            if found and found[1].replace('"', "").lower() not in _FUNCTION_SCHEMAS:
+                (call,) = _select_list(_parse(connection, found.expand(r"select \2(\1)\3")))
+                call["arguments"] += node.get("arguments", [])
+                node.clear()
+                node.update(call)
+    if isinstance(node, dict | list):
+        for child in node.values() if isinstance(node, dict) else node:
+            _expand_chained_calls(connection, child, functions)
+
+
+def _select_list(tree: Any) -> Any:
+    return tree["statements"][0]["node"]["select_list"]
+
+
+def _to_sql(connection: Any, tree: Any) -> str:
     return str(
         connection.execute("select json_deserialize_sql(?)", [json.dumps(tree)]).fetchone()[0]
     )
