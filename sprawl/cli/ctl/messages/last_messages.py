@@ -2,15 +2,17 @@
 
 Reads only go forwards, and subtracting from the end offset is not enough: compaction, expiry,
 transactions and restores leave offsets without a message. Each partition is therefore searched
-backwards in growing ranges, and a range with too many messages is bisected.
+backwards in growing ranges, and a range with too many messages is bisected. The search keeps only
+positions, and the selected messages are then read again in batches of limited size.
 """
 
 import asyncio
 import heapq
 import re
+from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple, TypeVar
 
 from sprawl.client import Client, Message
 from sprawl.client.gap import places_of
@@ -20,38 +22,92 @@ _CONCURRENT_READS_MAX: Final = 8
 _RANGE_GROWTH_FACTOR: Final = 8
 # A range is bisected if it has this many more messages than the search needs.
 _SURPLUS_MESSAGES_MAX: Final = 100
+# Concurrent searches together look for at most this many messages.
+_SEARCH_POSITIONS_MAX: Final = 1_000_000
+_BATCH_BYTES_MAX: Final = 32 * 1024 * 1024
+# The approximate memory of a message or a header, excluding its contents.
+_OBJECT_OVERHEAD_BYTES: Final = 256
+
+_T = TypeVar("_T")
 
 
-async def read_last(
+class Position(NamedTuple):
+    """The location and size of a message. The field order is the merge order."""
+
+    timestamp_ms: int
+    offset: int
+    topic: str
+    partition: int
+    size_bytes: int
+
+
+async def find_last(
     client: Client, topic: str, end_cursor: str, count: int, key: bytes | None
-) -> tuple[list[Message], list[str]]:
-    """Return the last ``count`` messages before a cursor, and the partitions with lost offsets.
+) -> tuple[list[Position], list[str]]:
+    """Locate the last ``count`` messages before a cursor, and list partitions with lost offsets.
 
     The messages are in offset order within a partition, and partitions are merged by timestamp.
     """
     ends = places_of(end_cursor)
     names = await _topic_names(client, topic, {topic_id for topic_id, _ in ends})
     remaining = iter(ends.items())
-    newest_first: list[Message] = []
+    newest_first: list[Position] = []
     with_gaps: list[str] = []
 
     async def search_partitions() -> None:
         for (topic_id, partition), end in remaining:
             search = _PartitionSearch(client, names[topic_id], partition, key)
             found = await search.find_last(end, count)
-            merged = heapq.merge(newest_first, reversed(found), key=_merge_key, reverse=True)
+            merged = heapq.merge(newest_first, reversed(found), reverse=True)
             newest_first[:] = list(islice(merged, count))
             if search.gap_end > (found[0].offset if len(found) == count else 0):
                 with_gaps.append(f"{names[topic_id]}/{partition}")
 
     async with asyncio.TaskGroup() as group:
-        for _ in range(_CONCURRENT_READS_MAX):
+        for _ in range(min(_CONCURRENT_READS_MAX, max(1, _SEARCH_POSITIONS_MAX // count))):
             group.create_task(search_partitions())
     return newest_first[::-1], sorted(with_gaps)
 
 
-def _merge_key(message: Message) -> tuple[int, int, str, int]:
-    return message.timestamp_ms, message.offset, message.topic, message.partition
+def split_batches(positions: list[Position]) -> Iterator[list[Position]]:
+    """Split positions into consecutive batches whose messages fit the memory limit."""
+    batch: list[Position] = []
+    size_bytes = 0
+    for position in positions:
+        if batch and size_bytes + position.size_bytes > _BATCH_BYTES_MAX:
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(position)
+        size_bytes += position.size_bytes
+    if batch:
+        yield batch
+
+
+async def read_batch(client: Client, batch: list[Position], key: bytes | None) -> list[Message]:
+    """Return the messages of a batch in order, except those removed since the search."""
+    by_partition: dict[tuple[str, int], list[int]] = {}
+    for position in batch:
+        by_partition.setdefault((position.topic, position.partition), []).append(position.offset)
+    remaining = iter(by_partition.items())
+    messages: dict[Position, Message] = {}
+
+    async def read_partitions() -> None:
+        for (topic, partition), offsets in remaining:
+            search = _PartitionSearch(client, topic, partition, key)
+            found = await search.read(offsets[0], offsets[-1] + 1, len(offsets), lambda one: one)
+            messages.update((_position_of(one), one) for one in found)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(_CONCURRENT_READS_MAX):
+            group.create_task(read_partitions())
+    return [messages[position] for position in batch if position in messages]
+
+
+def _position_of(message: Message) -> Position:
+    size = _OBJECT_OVERHEAD_BYTES + len(message.data) + len(message.key or b"")
+    for name, value in message.raw_headers:
+        size += _OBJECT_OVERHEAD_BYTES + len(name) + len(value)
+    return Position(message.timestamp_ms, message.offset, message.topic, message.partition, size)
 
 
 async def _topic_names(client: Client, topic: str, topic_ids: set[str]) -> dict[str, str]:
@@ -78,9 +134,9 @@ class _PartitionSearch:
         # The offset after the newest range of lost offsets that a read has crossed.
         self.gap_end = 0
 
-    async def find_last(self, end: int, count: int) -> list[Message]:
-        """Return up to ``count`` messages that directly precede the offset ``end``."""
-        found: list[Message] = []
+    async def find_last(self, end: int, count: int) -> list[Position]:
+        """Locate up to ``count`` messages that directly precede the offset ``end``."""
+        found: list[Position] = []
         length = count
         while len(found) < count and end > self._log_start:
             start = max(end - length, self._log_start)
@@ -88,11 +144,11 @@ class _PartitionSearch:
             end, length = start, length * _RANGE_GROWTH_FACTOR
         return found
 
-    async def _find_in_range(self, start: int, end: int, count: int) -> list[Message]:
+    async def _find_in_range(self, start: int, end: int, count: int) -> list[Position]:
         if count == 0:
             return []
         limit = count + _SURPLUS_MESSAGES_MAX
-        found = await self._read(start, end, limit)
+        found = await self.read(start, end, limit, _position_of)
         if len(found) == limit:
             del found[:-count]
             start = found[-1].offset + 1
@@ -101,9 +157,11 @@ class _PartitionSearch:
             found += await self._find_in_range(start, middle, count - len(upper)) + upper
         return found[-count:]
 
-    async def _read(self, start: int, end: int, limit: int) -> list[Message]:
-        """Return the first ``limit`` messages of the offsets ``[start, end)``."""
-        found: list[Message] = []
+    async def read(
+        self, start: int, end: int, limit: int, convert: Callable[[Message], _T]
+    ) -> list[_T]:
+        """Convert and return the first ``limit`` messages of the offsets ``[start, end)``."""
+        found: list[_T] = []
         while start < end and len(found) < limit:
             reader = self._client.read(
                 self._topic,
@@ -118,7 +176,7 @@ class _PartitionSearch:
                     async for message in reader:
                         if message.offset >= end:
                             break
-                        found.append(message)
+                        found.append(convert(message))
                 break
             except (Expired, LogDamaged) as error:
                 resume = max(places_of(str(error.members.get("cursor", ""))).values(), default=0)

@@ -18,6 +18,8 @@ from sprawl.cli.ctl.messages.line_splitter import LineSplitter
 from sprawl.cli.ctl.messages.pub_progress import Progress
 from sprawl.cli.ctl.messages.receipts import ReceiptPrinter
 from sprawl.client import Delivery, Outgoing, Producer, bounds
+from sprawl.client.codec import headers_of
+from sprawl.client.validation import check_payload, metadata_size, to_bytes
 from sprawl.errors import InvalidRequest, SprawlError, TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
 
@@ -154,8 +156,6 @@ class LinePublisher:
             for number, last_line, result in records:
                 if isinstance(result, str):
                     self._skip_line(number, result)
-                elif self._is_dry_run:
-                    self._progress.published_count += 1
                 elif (delivery := await self._send(number, result)) is not None:
                     deliveries[number] = delivery
                 self._last_handled_line = last_line
@@ -168,8 +168,12 @@ class LinePublisher:
         self._report_deliveries(deliveries)
 
     async def _send(self, number: int, message: Outgoing) -> Delivery | None:
-        """Pass a message to the producer. Return None if it is invalid."""
+        """Pass a message to the producer. Return None if it is invalid, or in a dry run."""
         try:
+            if self._is_dry_run:
+                _validate_message(message)
+                self._progress.published_count += 1
+                return None
             return await self._producer.publish(
                 self._topic,
                 message.data,
@@ -215,3 +219,12 @@ class LinePublisher:
         self._progress.print_line(f"sprawlctl: line {number} was not published: {reason}")
         self._progress.skipped_count += 1
         self._exit_status = exits.FAILED
+
+
+def _validate_message(message: Outgoing) -> None:
+    """Apply the producer's checks of the payload, key and headers."""
+    check_payload(to_bytes(message.data or b""))
+    metadata_size(
+        None if message.key is None else to_bytes(message.key, "key"),
+        headers_of(message.headers, message.content_type, message.ttl_s, message.idempotency_key),
+    )

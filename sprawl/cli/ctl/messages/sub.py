@@ -14,7 +14,7 @@ from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import Range, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run
-from sprawl.cli.ctl.messages.last_messages import read_last
+from sprawl.cli.ctl.messages.last_messages import find_last, read_batch, split_batches
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.client import Client, Message
 from sprawl.client.encryption import Encryption
@@ -105,19 +105,25 @@ def sub(
                 if isinstance(decoded := decoder.decode(message), Message):
                     printer.show(decoded)
 
+            async def print_last(cursor: str, count: int) -> None:
+                positions, with_gaps = await find_last(client, topic, cursor, count, raw_key)
+                if with_gaps and not skip_gaps:
+                    out.print_stderr(f"warning: skipped lost offsets in {', '.join(with_gaps)}")
+                unread_count = len(positions)
+                for batch in split_batches(positions):
+                    for message in await read_batch(client, batch, raw_key):
+                        print_message(message)
+                        unread_count -= 1
+                if unread_count and not skip_gaps:
+                    out.print_stderr(
+                        f"warning: {unread_count} message(s) were removed during the read"
+                    )
+
             reader = read(from_)
             try:
                 if (missing := await _start(reader)) is None:
                     if last:
-                        found, with_gaps = await read_last(
-                            client, topic, reader.cursor, last, raw_key
-                        )
-                        if with_gaps and not skip_gaps:
-                            out.print_stderr(
-                                f"warning: skipped lost offsets in {', '.join(with_gaps)}"
-                            )
-                        for message in found:
-                            print_message(message)
+                        await print_last(reader.cursor, last)
                     elif from_ == "latest" and not end:
                         out.print_hint(
                             "waiting for new messages; --last 20 or --from earliest reads stored ones"
