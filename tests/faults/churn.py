@@ -33,7 +33,7 @@ class Churn:
         self._harness: Final = harness
         harness.node.settings.update(SMALL_FILES)
         if harness.node.program == "sprawl":
-            harness.node.program = "direct-writes"
+            harness.node.program = "mixed-writes"
         shared = {**_TOPICS, "producers": 2, "readers": 1, "pace_s": 0.02, **plan}
         self.large: Final = harness.begin(**shared, body_bytes=LARGE_BYTES)
         self.small: Final = harness.clients(**shared | {"readers": 0})

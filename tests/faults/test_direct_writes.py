@@ -7,7 +7,7 @@ import pytest
 from tests.faults.churn import VOLUME_BYTES
 from tests.faults.faults import DiskFull, PowerCut, SyscallError
 from tests.faults.harness import FORM, Harness, per_form
-from tests.faults.stored_log import log_files
+from tests.faults.stored_log import traced_paths
 from tests.faults.workload import Workload
 from tests.support.system.volume import Volume
 
@@ -69,7 +69,8 @@ def test_one_io_error_on_either_thread_stops_the_node(
     harness: Harness, call: str, target: str
 ) -> None:
     workload, directory = begin(harness), harness.directory
-    paths = {"any": [], "log": log_files(directory), "lmdb": [directory / "log/data.mdb"]}[target]
+    log_paths = traced_paths(directory, only_log_files=True)
+    paths = {"any": [], "log": log_paths, "lmdb": [directory / "log/data.mdb"]}[target]
     fault = SyscallError(harness.history, harness.folder / "trace", call, "EIO", "1", paths)
     with fault.active(harness.node):
         assert harness.node.wait(60) > 0

@@ -41,8 +41,13 @@ PROGRAMS: Final = {
     "compacting": ["-m", "tests.support.nodes.variants.compacting"],
     # Empties the trash at once, and rewrites the bucket on request.
     "reclaiming": ["-m", "tests.support.nodes.variants.reclaiming"],
-    # Writes every other log file with direct I/O, starting with the first.
+    # Writes every log file with direct I/O.
     "direct-writes": _patched(
+        "from sprawl.log.store.files.write_policy import WritePolicy; "
+        "WritePolicy.choose_direct_io = lambda _: True"
+    ),
+    # Writes every other log file with direct I/O, starting with the first.
+    "mixed-writes": _patched(
         "from itertools import cycle; from sprawl.log.store.files.write_policy import WritePolicy; "
         "WritePolicy.choose_direct_io = cycle([True, False]).__next__"
     ),
