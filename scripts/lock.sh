@@ -15,7 +15,8 @@ compile() { # OUTPUT ARGUMENT...
 }
 # Quix Streams has the tightest upper bounds and is installed beside the other sets, so it goes first.
 compile requirements/streams.lock --group streams "$@"
-compile requirements/dev.lock pyproject.toml --extra dev --constraint requirements/streams.lock "$@"
+compile requirements/dev.lock pyproject.toml --extra dev --constraint requirements/streams.lock \
+  --constraint requirements/constraints.txt "$@"
 compile requirements/run.lock pyproject.toml --constraint requirements/dev.lock
 # kio requires crc32c (LGPL) for its record codec, which Sprawl never imports.
 compile requirements/image.lock pyproject.toml --extra operator --no-emit-package crc32c --constraint requirements/dev.lock

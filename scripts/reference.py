@@ -212,7 +212,7 @@ def metrics() -> str:
         "histograms": dict.fromkeys(STAGES, ()),
     }
     sample = SystemSample(**dict.fromkeys(SystemSample.__struct_fields__, 0))
-    exported = (*families(stats, sample, {}, 0), *labeled_families({}, {}, {}, {}, {}))
+    exported = (*families(stats, sample, {}, 0), *labeled_families({}, {}, {}, {}, {}, {}))
     suffixes = {"counter": "_total", "info": "_info"}
     rows = sorted(
         (code(metric.name + suffixes.get(metric.kind, "")), metric.kind, metric.help)

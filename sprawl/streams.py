@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl.client import Client
 from sprawl.client.address import Address, parse_all
 from sprawl.client.background import BackgroundLoop
-from sprawl.client.credentials import Credentials, FilePath, resolve_credentials
+from sprawl.client.credentials import Credentials, FilePath, options_from_env, resolve_credentials
 from sprawl.errors import InvalidRequest
 from sprawl.text import clean_value
 
@@ -43,7 +43,7 @@ def application(
     Args:
         urls: HTTP URLs of the nodes. Defaults to ``SPRAWL_URL``, then ``http://localhost:8080``.
         consumer_group: Name of the job. Instances with the same name share the partitions.
-        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN``.
+        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN`` or ``SPRAWL_TOKEN_FILE``.
         ca_file: PEM file of the CAs to trust. Defaults to ``SPRAWL_CA_FILE``.
         cert_file: PEM file of a client certificate. Defaults to ``SPRAWL_CERT_FILE``.
         key_file: PEM file of its private key. Defaults to ``SPRAWL_KEY_FILE``.
@@ -106,7 +106,7 @@ def kafka_config(
         SprawlError: No node is reachable, or the credentials were rejected.
     """
     credentials = resolve_credentials(
-        os.getenv("SPRAWL_TOKEN") if token is None else token,
+        options_from_env().get("token") if token is None else token,
         os.getenv("SPRAWL_CA_FILE") if ca_file is None else ca_file,
         os.getenv("SPRAWL_CERT_FILE") if cert_file is None else cert_file,
         os.getenv("SPRAWL_KEY_FILE") if key_file is None else key_file,
@@ -128,12 +128,13 @@ def kafka_config(
         "ssl.certificate.location": credentials.cert_file,
         "ssl.key.location": credentials.key_file or credentials.cert_file,
     }
-    if credentials.token:
+    source = credentials.token_source
+    if password := source.value if source else credentials.token:
         config |= {
             "security.protocol": f"sasl_{protocol}",
             "sasl.mechanism": "PLAIN",
             "sasl.username": "token",
-            "sasl.password": credentials.token,
+            "sasl.password": password,
         }
     return {name: value for name, value in config.items() if value}
 

@@ -171,3 +171,13 @@ groups:
         annotations:
           summary: "Unacknowledged messages of {{ $labels.subscription }} will expire within 10 minutes."
           description: Add consumers or extend retention.
+
+      - alert: SprawlCertificateExpiring
+        # Lower the threshold if short-lived certificates are renewed automatically.
+        expr: min by (job, instance) (sprawl_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: Renew it, for example with sprawlctl secure renew, and copy it to the node.

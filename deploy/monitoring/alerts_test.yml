@@ -217,3 +217,18 @@ tests:
         eval_time: 25m
         exp_samples:
           - {labels: '{alertname="SprawlDiskCorrupt", instance="a"}', value: 1}
+
+  - name: a certificate enters its last 14 days and is renewed
+    interval: 1m
+    input_series:
+      - series: 'sprawl_certificate_expiry_timestamp_seconds{job="sprawl", instance="a", certificate="peer"}'
+        values: 1210200x25 31536000x5
+      - series: 'sprawl_certificate_expiry_timestamp_seconds{job="sprawl", instance="a", certificate="server"}'
+        values: 31536000x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SprawlCertificateExpiring", instance="a"}', value: 1}
+      - {expr: ALERTS, eval_time: 30m, exp_samples: []}

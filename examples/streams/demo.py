@@ -96,7 +96,13 @@ def main() -> None:
     parser.add_argument("--flink", metavar="JARS", help="use Flink instead of Quix Streams")
     arguments = parser.parse_args()
     # The demo's nodes are private, so the credentials of another cluster do not apply.
-    for name in ("SPRAWL_TOKEN", "SPRAWL_CA_FILE", "SPRAWL_CERT_FILE", "SPRAWL_KEY_FILE"):
+    for name in (
+        "SPRAWL_TOKEN",
+        "SPRAWL_TOKEN_FILE",
+        "SPRAWL_CA_FILE",
+        "SPRAWL_CERT_FILE",
+        "SPRAWL_KEY_FILE",
+    ):
         os.environ.pop(name, None)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

@@ -54,6 +54,9 @@ class Peers(Protocol):
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
 
+    def certificate_expiries_s(self) -> Mapping[str, int]:
+        """Return the Unix time at which this node's ``server`` and ``peer`` certificates expire."""
+
     async def remove(self, node_id: str, *, is_forced: bool = False) -> "Removal":
         """Remove a member permanently.
 

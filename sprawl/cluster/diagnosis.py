@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from sprawl._native import topic_id_text
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.placement import replication_factor
@@ -63,6 +64,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "bucket_fenced": (
         "critical",
         "Another cluster owns the bucket prefix. Retire this one, or run: sprawlctl tier fork",
+    ),
+    "certificate_expired": (
+        "critical",
+        "Renew it, for example with sprawlctl secure renew, and copy it to the node.",
     ),
     "link_down": (
         "warning",
@@ -244,6 +249,10 @@ def _node_problems(node_id: str, load: Load) -> Iterator[Problem]:
             "and holds back the readers of its partitions"
         )
         yield _problem("old_transaction", detail, node_id)
+    expires_at_s = load.certificate_expires_at_s
+    if expires_at_s is not None and expires_at_s * SECOND_NS <= load.node_time_ns:
+        detail = "a TLS certificate of the node has expired, so new connections fail"
+        yield _problem("certificate_expired", detail, node_id)
     if load.bucket_state in _BUCKET_STATES:
         yield _problem(_BUCKET_STATES[load.bucket_state], load.bucket_error, node_id)
 

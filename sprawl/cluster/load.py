@@ -81,6 +81,7 @@ class Load(Struct, frozen=True, array_like=True):
             of ``-kafkaPort``.
         utilization_percent: As in ``SystemSample``. None from version 0.3.0 and earlier.
         disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
+        certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
     """
 
     uptime_s: Figure
@@ -117,6 +118,7 @@ class Load(Struct, frozen=True, array_like=True):
     kafka_listeners: dict[str, str] = {}
     utilization_percent: Figure | None = None
     disk_full_in_s: Figure | None = None
+    certificate_expires_at_s: int | None = None
 
 
 class Reports(NamedTuple):

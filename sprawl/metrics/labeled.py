@@ -77,6 +77,12 @@ _REPLICATION_LAG: Final = Metric(
 _LIMIT_USAGE: Final = Metric(
     "sprawl_limit_usage_ratio", "gauge", "used fraction of a fixed limit, by limit", "ratio"
 )
+_CERTIFICATE_EXPIRY: Final = Metric(
+    "sprawl_certificate_expiry_timestamp_seconds",
+    "gauge",
+    "Unix time at which a loaded TLS certificate expires, by certificate (server or peer)",
+    "seconds",
+)
 
 
 def labeled_families(
@@ -85,6 +91,7 @@ def labeled_families(
     groups: Mapping[str, GroupValues],
     follower_lags: Mapping[str, int],
     limit_ratios: Mapping[str, float],
+    certificate_expiries_s: Mapping[str, int],
 ) -> Iterator[Family]:
     """Yield the labeled families. ``topics`` maps a name to its message and byte counts."""
     yield from _families(_TOPIC_METRICS, "topic", topics)
@@ -94,6 +101,8 @@ def labeled_families(
     yield from _families((_REPLICATION_LAG,), "follower", lags)
     ratios = {name: (ratio,) for name, ratio in limit_ratios.items()}
     yield from _families((_LIMIT_USAGE,), "limit", ratios)
+    expiries = {use: (time_s,) for use, time_s in certificate_expiries_s.items()}
+    yield from _families((_CERTIFICATE_EXPIRY,), "certificate", expiries)
 
 
 def _families(

@@ -43,6 +43,12 @@ class KeyPair:
         return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
 
     @property
+    def hosts(self) -> list[str]:
+        """The certificate's alternative names."""
+        names = self.certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+        return [str(name.value) for name in names.value]
+
+    @property
     def key_pem(self) -> str:
         return self.key.private_bytes(
             serialization.Encoding.PEM,
@@ -68,12 +74,19 @@ def issue(authority: KeyPair, name: str, hosts: Sequence[str], now: datetime, da
     return KeyPair(_sign(authority, _builder(_subject(name), key, now, days), names), key)
 
 
-def reissue(authority: KeyPair, pair: KeyPair, now: datetime, days: int) -> KeyPair:
-    """Issue a certificate with the same key and names. Raise ValueError if another CA issued it."""
+def reissue(
+    authority: KeyPair, pair: KeyPair, now: datetime, days: int, added_hosts: Sequence[str] = ()
+) -> KeyPair:
+    """Issue a certificate with the same key and names, plus ``added_hosts``.
+
+    Raises ValueError if another CA issued it.
+    """
     old = pair.certificate
     if old.issuer != authority.certificate.subject:
         raise ValueError("it was issued by another CA")
-    names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    kept = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    added = map(_alternative_name, added_hosts)
+    names = x509.SubjectAlternativeName(dict.fromkeys([*kept, *added]))
     return KeyPair(_sign(authority, _builder(old.subject, pair.key, now, days), names), pair.key)
 
 

@@ -5,6 +5,7 @@ suggests the closest match for an unknown name.
 """
 
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -145,7 +146,13 @@ def load(
     values["settings"] = ", ".join(paths)
     # The first assignment wins, so a later file overrides an earlier one.
     for path in reversed(paths):
-        for row, text in _read_entries(path, read_file or _read_file):
+        entries = _read_entries(path, read_file or _read_file)
+        warnings += (
+            f"{path}: {key} is set in more than one spelling; only its first value is used"
+            for key, count in Counter(row.key for row, _ in entries).items()
+            if count > 1
+        )
+        for row, text in entries:
             assign(row, text, Origin("file", f"{path}: {row.key}"))
     settings = Settings(**_arguments(values), origins=MappingProxyType(origins))
     _check_threshold_order(settings)
@@ -208,16 +215,27 @@ def _read_entries(path: str, read: Callable[[str], bytes]) -> list[tuple[Setting
             f"settings file {path}: larger than settings_file_bytes_max {SETTINGS_FILE_BYTES_MAX}"
         )
     try:
-        document = tomllib.loads(decode_file(data))
+        text = decode_file(data)
+        document = tomllib.loads(text)
     except UnicodeDecodeError as error:
         raise SettingsError(
             f"settings file {path}: invalid text at byte {error.start}; save it as UTF-8"
         ) from error
     except ValueError as error:
-        raise SettingsError(
-            f"settings file {path}: {error}; the format is TOML, so quote text and units: key = '7d'"
-        ) from error
+        raise SettingsError(f"settings file {path}: {_explain_toml_error(error, text)}") from error
     return [_entry(path, key, value) for key, value in document.items()]
+
+
+def _explain_toml_error(error: ValueError, text: str) -> str:
+    """Name a repeated key, or give advice on syntax. Never quote a value, which may be a secret."""
+    if not str(error).startswith("Cannot overwrite a value"):
+        return f"{error}; the format is TOML, so quote text and units: key = '7d'"
+    first_lines: dict[str, int] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        key = line.partition("=")[0].strip(" \t\"'")
+        if key in _SETTING_BY_KEY and first_lines.setdefault(key, number) != number:
+            return f"{key} is set twice, on lines {first_lines[key]} and {number}; remove one"
+    return f"{error}; a key is set twice, so remove one"
 
 
 def _entry(path: str, key: str, value: object) -> tuple[Setting, str]:
@@ -265,7 +283,9 @@ def _check_threshold_order(settings: Settings) -> None:
         if high <= low:
             at_fault = up if settings.is_given(up) else down
             where = settings.origin(at_fault).where
-            raise invalid_setting(where, f"{up} {high:g} must be above {down} {low:g}")
+            raise invalid_setting(
+                where, f"{TABLE[up].key} {high:g} must be above {TABLE[down].key} {low:g}"
+            )
 
 
 def _is_injected(row: Setting, text: str) -> bool:

@@ -4,9 +4,11 @@ import asyncio
 import contextlib
 import io
 import os
+import shlex
 import ssl
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,7 @@ import pytest
 from sprawl.cli.ctl.app import main
 from sprawl.client import Client
 from sprawl.errors import NotAllowed
+from sprawl.security.authority import KeyPair
 from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.support.security.tls import returns_ok
@@ -111,7 +114,8 @@ async def test_client_publishes_to_the_leader_over_tls(cluster):
     ],
 )
 def test_command_uses_the_credentials(cluster, command):
-    assert cluster.run(f"sprawlctl {command}")
+    file = shlex.quote(str(cluster.folder / "admin.token"))
+    assert cluster.run(f"SPRAWL_TOKEN= SPRAWL_TOKEN_FILE={file} sprawlctl {command}")
 
 
 async def test_printed_token_has_only_its_rights_on_every_node(cluster):
@@ -161,8 +165,48 @@ def test_init_keeps_secrets_private_and_never_overwrites(tmp_path, capsys):
         "--hosts=localhost,a.test",
         "--http-port=65535",
         "--bind-port=8081",
+        "--config-dir=etc/sprawl",
+        "--config-dir=/etc/sprawl",  # The three default nodes share a host.
     ],
 )
 def test_init_writes_nothing_for_a_bad_option(tmp_path, option):
     assert main(["secure", "init", str(tmp_path / "new"), option]) != 0
     assert not list(tmp_path.iterdir())
+
+
+def test_added_nodes_get_free_ports_and_every_certificate_lists_them(tmp_path):
+    assert main(["secure", "init", str(tmp_path), "--hosts=a.test", "--name=lb.test"]) == 0
+    for host in ("B.test", "a.test"):
+        assert main(["secure", "add-node", str(tmp_path), "--host", host]) == 0
+    nodes = sorted(tmp_path.glob("node*"))
+    settings = [tomllib.loads((node / "sprawl.toml").read_text()) for node in nodes]
+    assert [(one["httpPort"], one["bindPort"], one["seeds"]) for one in settings[1:]] == [
+        (8080, 7946, "a.test:7946"),
+        (8082, 7947, "a.test:7946,b.test:7946"),
+    ]
+    for node in nodes:
+        pair = KeyPair.from_pem((node / "tls.crt").read_text(), (node / "tls.key").read_text())
+        assert {"a.test", "b.test", "lb.test"} <= set(pair.hosts)
+        assert not (node / "tls.key").stat().st_mode & 0o077
+
+
+@pytest.mark.parametrize(
+    ("host", "error"),
+    [
+        ("a.test", "cannot share /etc/sprawl"),
+        ("localhost", "mix loopback"),
+        ("b.test:8080", "omit the scheme and port"),
+        ("b.test", "ca.key"),
+    ],
+)
+def test_a_failed_add_node_changes_nothing(tmp_path, capsys, host, error):
+    def contents():
+        return {path: path.is_file() and path.read_bytes() for path in tmp_path.rglob("*")}
+
+    assert (
+        main(["secure", "init", str(tmp_path), "--hosts=a.test", "--config-dir=/etc/sprawl"]) == 0
+    )
+    (tmp_path / "ca.key").unlink()
+    before = contents()
+    assert main(["secure", "add-node", str(tmp_path), "--host", host]) != 0
+    assert error in capsys.readouterr().err and contents() == before

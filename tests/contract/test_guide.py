@@ -17,7 +17,7 @@ _INDEX = (ROOT / "docs/README.md").read_text().split("## Reference")[0]
 GUIDE = ["README.md", *sorted({f"docs/{page}" for page in re.findall(r"\((\S+\.md)", _INDEX)})]
 SHORT = {"README.md", "docs/tutorial.md", "docs/http.md"}
 NEEDS = {"docs/kafka.md": ["kcat"], "docs/clustering.md": ["openssl"]}
-WITH_OWN_TEST = {"docs/tiers.md", "docs/monitoring.md"}
+WITH_OWN_TEST = {"docs/tiers.md", "docs/monitoring.md", "docs/production.md"}
 
 
 def read(page):
@@ -67,11 +67,11 @@ def test_tiers_page_on_minio(session, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.needs("promtool")
-def test_monitoring_page_and_its_prometheus_files(session):
+def test_monitoring_page_and_its_prometheus_file(session):
     follow(session, read("docs/monitoring.md"))
     folder = session.workspace.directory
     shutil.copy(ROOT / "deploy/monitoring/alerts.yml", folder)
-    check = ["promtool", "check", "config", "prometheus.yml", "prometheus-tls.yml"]
+    check = ["promtool", "check", "config", "prometheus.yml"]
     subprocess.run(check, cwd=folder, check=True)
 
 

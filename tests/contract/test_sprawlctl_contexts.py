@@ -162,3 +162,25 @@ def test_a_password_in_a_url_is_not_printed(sprawlctl, monkeypatch, is_flag):
 def test_failover_to_a_running_node_is_quiet(sprawlctl, node):
     done = sprawlctl("cluster", "-n", f"{SAVED},{node.url}")
     assert (done.status, done.err) == (0, "")
+
+
+def test_a_token_file_replaces_a_saved_token_and_the_reverse(sprawlctl, path, monkeypatch):
+    monkeypatch.chdir(path.parent)
+    file = path.with_name("token")
+    file.write_text("from-file\n")
+    assert sprawlctl("context", "save", "prod", "--token-file", "token").status == 0
+    assert json.loads(path.read_text()) == {"nodes": [SAVED], "token_file": str(file)}
+    unset = ConnectionOptions((), {})
+    assert resolve_target(None, unset, unset).credentials.token_source.value == "from-file"
+    assert sprawlctl("context", "save", "prod", "--token", TOKEN).status == 0
+    assert json.loads(path.read_text()) == {"nodes": [SAVED], "token": TOKEN}
+
+
+def test_a_missing_or_conflicting_token_file_is_a_usage_error(sprawlctl, node, monkeypatch):
+    command = ("topic", "ls", "-n", node.url)
+    monkeypatch.setenv("SPRAWL_TOKEN_FILE", "absent.token")
+    assert "cannot read the token file" in sprawlctl(*command).err
+    monkeypatch.setenv("SPRAWL_TOKEN", TOKEN)
+    done = sprawlctl(*command)
+    assert done.status == 2 and "not both" in done.err and TOKEN not in done.err
+    assert sprawlctl(*command, "--token", TOKEN).status == 0

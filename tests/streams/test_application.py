@@ -42,6 +42,13 @@ def secure(tmp_path_factory):
         yield node
 
 
+def test_kafka_config_reads_the_token_file(secure, tmp_path, monkeypatch):
+    (tmp_path / "token").write_text(secure.tokens["job"])
+    monkeypatch.setenv("SPRAWL_TOKEN_FILE", str(tmp_path / "token"))
+    config = streams.kafka_config(secure.url, ca_file=secure.ca.file)
+    assert config["sasl.password"] == secure.tokens["job"].strip()
+
+
 @pytest.mark.needs("quixstreams")
 def test_documented_job_runs_with_tls_and_a_restricted_token(secure, tmp_path):
     source = blocks_of((ROOT / "docs/reference/streams.md").read_text(), "python")[0]

@@ -353,6 +353,31 @@ def namespaces() -> str | None:
         return None
 
 
+def own_cgroup() -> str | None:
+    """Directory of this process's cgroup v2, if it may create groups below it."""
+    for mount in ("/sys/fs/cgroup", "/sys/fs/cgroup/unified"):
+        if Path(mount, "cgroup.controllers").exists():
+            path = mount + Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
+            return path if os.access(path, os.W_OK) else None
+    return None
+
+
+def systemd_containers() -> str | None:
+    """Path of systemd, if it can run in a container whose Python can load the built extensions."""
+    path = _working("/usr/lib/systemd/systemd")
+    if not (path and own_cgroup() and namespaces()):
+        return None
+    program = f"import ensurepip, sys; assert sys.version_info[:2] == {sys.version_info[:2]}"
+    command = ["unshare", "--user", "--keep-caps", "/usr/bin/python3", "-c", program]
+    asked = subprocess.run(command, capture_output=True, timeout=120, check=False)
+    return path if asked.returncode == 0 else None
+
+
+def micromamba() -> str | None:
+    """Path of micromamba, which installs other versions of Python and Rust."""
+    return _working("micromamba")
+
+
 def resets() -> str | None:
     """Path of ss, if it can reset another process's connections."""
     from tests.support.system.namespaces import RESET
@@ -510,6 +535,11 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         namespaces,
         "no network namespaces (root, apt install iproute2); untested fault scenarios: K2, P2 to P4, B3, N1 to N5",
     ),
+    "systemd-containers": (
+        systemd_containers,
+        "no systemd in a container (root, cgroup v2, apt install systemd python3-venv, PYTHON=/usr/bin/python3)",
+    ),
+    "micromamba": (micromamba, "no micromamba on PATH (https://mamba.readthedocs.io)"),
     "resets": (
         resets,
         "no connection can be reset from outside (root, a kernel with INET_DIAG_DESTROY); untested fault scenarios: N2",

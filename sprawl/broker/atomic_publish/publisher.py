@@ -192,7 +192,7 @@ class AtomicPublisher:
         if not self._node_view.auto_create_topics:
             # A deposed leader may have reported the topic as missing.
             await confirm_slot_table(self._node_view, self._peers, table_epoch)
-            detail = f"topic {name} does not exist and auto_create_topics is off; create it first"
+            detail = f"topic {name} does not exist and -autoCreateTopics is off; create it first"
             raise NotFound(detail, code="topic_not_found")
         with suppress(PreconditionFailed):
             return await self._router.run(PutTopic(name, {}, "create"))

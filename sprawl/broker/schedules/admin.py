@@ -148,7 +148,7 @@ class ScheduleAdmin:
         name = config.topic
         if (topic := self._engine.topic_get(name)) is None:
             if not self._node_view.auto_create_topics:
-                detail = f"topic {name} does not exist and auto_create_topics is off; create it"
+                detail = f"topic {name} does not exist and -autoCreateTopics is off; create it"
                 raise NotFound(detail, code="topic_not_found")
             return
         window_s, bytes_max = (

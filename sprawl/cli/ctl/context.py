@@ -24,6 +24,7 @@ from sprawl.cli.ctl.common.target import (
     ConnectionOptions,
     check_credentials,
     default_context_name,
+    override_credentials,
 )
 from sprawl.client.address import parse_all
 from sprawl.errors import InvalidRequest, NotFound
@@ -60,7 +61,7 @@ def save(name: str, description: str | None, selects: bool, output: str, **optio
     # Unlike ``flags``, the parameters include the empty values.
     given = {field: click.get_current_context().params[field] for field in CREDENTIAL_FIELDS}
     fields = {field: "" if given[field] == "" else getattr(old, field) for field in given}
-    fields |= flags.credentials
+    fields = override_credentials(fields, flags.credentials)
     if fields["token"] == "-":  # noqa: S105 - standard input
         fields["token"] = _read_token()
     description = old.description if description is None else description
@@ -158,6 +159,7 @@ def _validated(nodes: tuple[str, ...], description: str, fields: dict[str, str])
         nodes=nodes,
         description=description,
         token=credentials.token,
+        token_file=str(credentials.token_source.origin) if credentials.token_source else "",
         ca_file=ca_file,
         cert_file=cert_file,
         key_file=key_file,
@@ -171,6 +173,7 @@ def _details(name: str, saved: SavedContext) -> dict[str, object]:
         "nodes": saved.nodes,
         "description": saved.description or None,
         "has_token": bool(saved.token),
+        "token_file": saved.token_file or None,
         "ca_file": saved.ca_file or None,
         "cert_file": saved.cert_file or None,
         "key_file": saved.key_file or None,

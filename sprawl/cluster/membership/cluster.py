@@ -25,7 +25,6 @@ from sprawl.cluster.load import Reports
 from sprawl.cluster.membership.admin.drain import Drainer
 from sprawl.cluster.membership.admin.operations import Admin
 from sprawl.cluster.membership.admin.removal import Remover
-from sprawl.cluster.membership.cert_reload import watch_certificates
 from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
 from sprawl.cluster.membership.joining.discovery import CALLER_NAME, Discovery
 from sprawl.cluster.membership.joining.duplicate_id import DuplicateIdGuard
@@ -236,8 +235,6 @@ class Cluster:
         """
         node, raft = self._node, self._raft
         await self._links.start([s for s in self._sockets if s.type == socket.SOCK_STREAM])
-        if (certificates := self._trust.certificates) is not None:
-            self._spawn("cluster.certificates", watch_certificates(certificates, self._clock))
         is_new = not node.raft_directory.exists() or bool(node.boots.replaces)
         if is_new:
             # The cluster that this node creates or joins will know it by this boot.

@@ -71,6 +71,7 @@ def _metric_families(call: Call) -> Iterator[Family]:
         {} if broker.group_lag is None else broker.group_lag.values(is_group_visible),
         {} if broker.peers is None else broker.peers.follower_lags(),
         broker.limits.ratios(),
+        {} if broker.peers is None else broker.peers.certificate_expiries_s(),
     )
 
 

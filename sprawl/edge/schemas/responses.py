@@ -282,7 +282,8 @@ class MemberLoad(TypedDict):
     """The load that a member reports.
 
     `cpu_percent` is that of its host or container. `process_cpu_percent` is the node's own, where 100
-    is one core.
+    is one core. `certificate_expires_at_s` is the Unix time at which the first of its TLS
+    certificates expires.
     """
 
     uptime_s: float
@@ -302,6 +303,7 @@ class MemberLoad(TypedDict):
     snapshot_total_bytes: Count
     round_trip_s: float
     rules_digest: str
+    certificate_expires_at_s: int | None
 
 
 class Member(TypedDict):

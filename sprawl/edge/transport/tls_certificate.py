@@ -41,6 +41,11 @@ class ServerCertificate:
         self._loaded_file_versions = self._file_versions()
         self.context, self._validity, self._key_usage_error = self._load()
 
+    @property
+    def end_ns(self) -> int:
+        """The Unix time at which the certificate in use expires, or 0 if unknown."""
+        return self._validity.end_ns if self._validity else 0
+
     def reload(self) -> bool:
         """Load the files if they changed. On PemError, the previous context stays in use."""
         versions = self._file_versions()

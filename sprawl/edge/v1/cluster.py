@@ -123,6 +123,7 @@ def _describe_load(load: Load) -> dict[str, object]:
         "is_stuck": load.is_stuck,
         "lacks_store": load.is_store_unreachable,
         "rules_digest": load.rules_digest,
+        "certificate_expires_at_s": load.certificate_expires_at_s,
         "kafka_address": load.kafka_address,
         "kafka_listeners": load.kafka_listeners,
     }

@@ -133,6 +133,7 @@ def _wire_components(
         delivery,
         caps=caps,
         authenticator=authenticator,
+        server_certificate=certificate,
         forecasts=None if predictor is None else predictor.slots,
         storage=replica_storage,
         cloud=cloud,

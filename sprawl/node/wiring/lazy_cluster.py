@@ -12,6 +12,7 @@ from msgspec import structs
 
 from sprawl import limits
 from sprawl.broker.topics.lookup import listed_topics
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
 from sprawl.cluster.load import Load, Reports
@@ -21,6 +22,7 @@ from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
 from sprawl.node.components import ClusterService
+from sprawl.node.network.cert_reload import watch_certificates
 from sprawl.node.network.peer_settings import (
     accepted_secrets,
     cluster_certificates,
@@ -41,6 +43,7 @@ if TYPE_CHECKING:
     from sprawl.cluster.tiering_rpc import TieringRpc
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.edge.transport.interfaces import Listener as Listening
+    from sprawl.edge.transport.tls_certificate import ServerCertificate
     from sprawl.node.wiring.replica_storage import ReplicaStorage
     from sprawl.predictor.capacity.monitor import CapacityMonitor
     from sprawl.predictor.slots import SlotForecasts
@@ -60,6 +63,7 @@ class LazyCluster:
         *,
         caps: "ConnectionCaps",
         authenticator: RuleAuthenticator | None,
+        server_certificate: "ServerCertificate | None",
         forecasts: "SlotForecasts | None",
         storage: "ReplicaStorage | None",
         cloud: "CloudTier | None",
@@ -87,6 +91,7 @@ class LazyCluster:
         self._authenticator = authenticator
         self._secrets = cluster_secrets(settings) or fallback_secrets(settings)
         self._certificates = cluster_certificates(settings)
+        self._server_certificate = server_certificate
         self._listener: Listening | None = None
         self._operations: OperationRouter | None = None
         self._cluster: Cluster | None = None
@@ -116,6 +121,9 @@ class LazyCluster:
         self._tasks.start("cluster.meter", self._meter.run(self._report_rates))
         if self._settings.cluster_secret_file:
             self._tasks.start("cluster.secrets", self._renew_secrets())
+        if self._certificates is not None:
+            watch = watch_certificates(self._certificates, self._view.clock)
+            self._tasks.start("cluster.certificates", watch)
 
     def create_service(self, sockets: Sequence[socket.socket]) -> ClusterService:
         """Create the cluster service without starting it."""
@@ -287,6 +295,11 @@ class LazyCluster:
         """Return the number of this node's log entries that each connected follower lacks."""
         return {} if self._cluster is None else self._cluster.follower_lags()
 
+    def certificate_expiries_s(self) -> Mapping[str, int]:
+        """Return the Unix time at which this node's ``server`` and ``peer`` certificates expire."""
+        loaded = (("server", self._server_certificate), ("peer", self._certificates))
+        return {use: one.end_ns // SECOND_NS for use, one in loaded if one and one.end_ns}
+
     def _current_load(self) -> Load:
         bucket_state, bucket_error = ("", "") if self._cloud is None else self._cloud.fault()
         stats, sample, rates = self._engine.stats(), self._view.system(), self._meter.rates
@@ -323,6 +336,7 @@ class LazyCluster:
             oldest_transaction_s=self._oldest_transaction_s(),
             limit_warnings=self.limit_warnings(),
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
+            certificate_expires_at_s=min(self.certificate_expiries_s().values(), default=None),
         )
 
     def _oldest_transaction_s(self) -> float:

@@ -1,1 +1,1 @@
-"""Operating system resources: CPU quotas, network namespaces, volumes and shared memory."""
+"""Operating system resources: CPU quotas, namespaces, containers, volumes and shared memory."""

@@ -167,7 +167,7 @@ def test_errors_never_contain_secrets() -> None:
 
 def test_scale_up_threshold_must_exceed_scale_down() -> None:
     detail = error_for(SPRAWL_CPU_SCALE_UP_THRESHOLD="10").detail
-    assert detail.startswith("SPRAWL_CPU_SCALE_UP_THRESHOLD: cpu_scale_up_threshold 10 must be")
+    assert detail.startswith("SPRAWL_CPU_SCALE_UP_THRESHOLD: cpuScaleUpThreshold 10 must be")
 
 
 @pytest.mark.parametrize("flag", ["-h", "-help", "--help", "--h"])
@@ -253,3 +253,23 @@ def test_no_repeated_flag_is_dropped_silently(last: str) -> None:
     result = loaded("-authFile=a", f"-authFile={last}", "-bindPort=1", "-bindPort=1")
     assert result.settings.auth_file == last
     assert result.warnings == ("-authFile is given more than once; only its last value is used",)
+
+
+@pytest.mark.parametrize(
+    ("file", "expected"),
+    [
+        (b"httpPort = 1\n# httpPort = 2\nhttpPort = 3", "httpPort is set twice, on lines 1 and 3"),
+        (b"seeds = [\r\n'a:1']\r\n 'seeds'=[\r\n]\r\n", "seeds is set twice, on lines 1 and 3"),
+        (b"clusterSecret = 'hunter2'\n" * 2, "clusterSecret is set twice, on lines 1 and 2"),
+        (b"unknown = 1\n" * 2, "a key is set twice"),
+    ],
+)
+def test_a_repeated_key_is_named(file: bytes, expected: str) -> None:
+    detail = error_for("-settings=s.toml", file=file).detail
+    assert expected in detail and "quote" not in detail and "hunter2" not in detail
+
+
+def test_a_key_in_two_spellings_causes_a_warning() -> None:
+    result = loaded("-settings=s.toml", file=b"httpPort = 1\nhttp_port = 2")
+    (warning,) = result.warnings
+    assert result.settings.http_port == 1 and "httpPort is set in more than one" in warning

@@ -58,7 +58,7 @@ impl Log {
         if !self.storage.setup.auto_create {
             let name = String::from_utf8_lossy(name);
             let detail =
-                format!("topic {name} does not exist and auto_create_topics is off; create it first");
+                format!("topic {name} does not exist and -autoCreateTopics is off; create it first");
             return Err(Problem::new(Code::TopicNotFound, detail));
         }
         Ok(None)

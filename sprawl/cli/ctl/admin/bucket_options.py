@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from sprawl.cli.ctl.common.options import SettingOption
+from sprawl.cli.ctl.common.options import ParamType, SettingOption
 from sprawl.cli.ctl.common.output import print_stderr
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
@@ -31,7 +31,7 @@ SETTINGS: Final = {
 """Maps each setting to its environment variables, default and help text."""
 
 
-class _Location(click.ParamType[str]):
+class _Location(ParamType[str]):
     """``s3://BUCKET[/CLUSTER_ID]`` or ``file:///PATH/BUCKET``."""
 
     name = "location"

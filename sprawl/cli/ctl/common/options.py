@@ -5,7 +5,8 @@ import os
 import re
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar, cast
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 from click.core import ParameterSource
@@ -26,12 +27,23 @@ from sprawl.errors import SprawlError
 from sprawl.text import clean_value
 from sprawl.units import parse_bytes, parse_seconds
 
+if TYPE_CHECKING:
+    ParamType = click.ParamType
+else:
+
+    class ParamType(click.ParamType):
+        """A ``click.ParamType`` that accepts a type argument, which click allows only from 8.4."""
+
+        __class_getitem__ = classmethod(GenericAlias)
+
+
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 # The key of a command's ``Target`` in click's ``Context.meta``.
 _TARGET_KEY: Final = "sprawl.target"
 _CREDENTIAL_OPTIONS: Final = (
     ("--token", "SPRAWL_TOKEN", "TOKEN", "Bearer token; visible in ps, so prefer"),
+    ("--token-file", "SPRAWL_TOKEN_FILE", "FILE", "File with the token, which is reread. Also"),
     ("--ca-file", "SPRAWL_CA_FILE", "FILE", "CA certificates for https. Also"),
     ("--cert-file", "SPRAWL_CERT_FILE", "FILE", "Client certificate. Also"),
     ("--key-file", "SPRAWL_KEY_FILE", "FILE", "Key of the client certificate. Also"),
@@ -53,7 +65,7 @@ def _parse_option_value(
     return number
 
 
-class Duration(click.ParamType[float]):
+class Duration(ParamType[float]):
     """A duration such as ``100ms``, ``1m30s`` or ``7d``. A bare number is in seconds."""
 
     name = "duration"
@@ -97,7 +109,7 @@ class Choice(click.Choice[str]):
         return super().convert(clean_value(value), param, ctx)
 
 
-class Range(click.ParamType[str]):
+class Range(ParamType[str]):
     """The start position of a read. ``@TIME`` and a bare date are short for ``time:TIME``."""
 
     name = "range"
@@ -126,7 +138,7 @@ class Range(click.ParamType[str]):
         return text
 
 
-class Nodes(click.ParamType[tuple[str, ...]]):
+class Nodes(ParamType[tuple[str, ...]]):
     """A comma-separated list of node URLs."""
 
     name = "urls"

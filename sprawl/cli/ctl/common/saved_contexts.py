@@ -31,6 +31,7 @@ class SavedContext(
     nodes: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
     description: str = ""
     token: str = ""
+    token_file: str = ""
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""

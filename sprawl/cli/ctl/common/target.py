@@ -8,6 +8,7 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, Literal
 
 import click
@@ -15,11 +16,11 @@ import click
 from sprawl.cli.ctl.common.saved_contexts import load_context, selected_name
 from sprawl.client.credentials import Credentials, resolve_credentials
 from sprawl.errors import InvalidRequest, NotFound
-from sprawl.text import clean_value
+from sprawl.text import clean_path, clean_value
 
 DEFAULT_NODE: Final = "http://localhost:8080"
 CONTEXT_VARIABLE: Final = "SPRAWL_CONTEXT"
-CREDENTIAL_FIELDS: Final = ("token", "ca_file", "cert_file", "key_file")
+CREDENTIAL_FIELDS: Final = ("token", "token_file", "ca_file", "cert_file", "key_file")
 _USER_INFO_REGEX: Final = re.compile(r"^([^/]*//)[^/]*@")
 
 
@@ -54,7 +55,7 @@ def resolve_target(
     if context_flag is not None:
         # The variables may belong to another cluster.
         return _context_target(context_flag, nodes, flags.credentials)
-    credentials = {**environment.credentials, **flags.credentials}
+    credentials = override_credentials(environment.credentials, flags.credentials)
     if nodes:
         return Target(nodes, check_credentials(credentials, nodes), "flag")
     if nodes := _without_user_info(environment.nodes):
@@ -77,10 +78,24 @@ def resolve_target(
     return Target((DEFAULT_NODE,), check_credentials(credentials, (DEFAULT_NODE,)), "default")
 
 
+def override_credentials(fields: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:
+    """Merge two sources of credentials. A token overrides a token file, and the reverse."""
+    if "token" in overrides or "token_file" in overrides:
+        return {**fields, "token": "", "token_file": "", **overrides}
+    return {**fields, **overrides}
+
+
 def check_credentials(fields: Mapping[str, str], nodes: tuple[str, ...]) -> Credentials:
     """Validate credentials for use with ``nodes``. Raise UsageError if they are invalid."""
+    options: dict[str, str | Path] = {k: v for k, v in fields.items() if k != "token_file"}
+    if token_file := clean_path(fields.get("token_file", "")):
+        if clean_value(fields.get("token", "")):
+            raise click.UsageError(
+                "set either SPRAWL_TOKEN (--token) or SPRAWL_TOKEN_FILE (--token-file), not both"
+            )
+        options["token"] = Path(token_file)
     try:
-        credentials = resolve_credentials(**fields)
+        credentials = resolve_credentials(**options)
         # Some commands create one client per URL, and none of those sees the whole list.
         if len(nodes) > 1:
             credentials.reject_downgrade(nodes)
@@ -94,7 +109,7 @@ def _context_target(name: str, nodes: tuple[str, ...], overrides: Mapping[str, s
     fields = {field: getattr(saved, field) for field in CREDENTIAL_FIELDS}
     if "cert_file" in overrides:
         fields["key_file"] = ""  # The saved key belongs to the saved certificate.
-    credentials = check_credentials({**fields, **overrides}, nodes or saved.nodes)
+    credentials = check_credentials(override_credentials(fields, overrides), nodes or saved.nodes)
     return Target(nodes or saved.nodes, credentials, "flag" if nodes else "context", name)
 
 

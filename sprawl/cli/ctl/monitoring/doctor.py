@@ -1,6 +1,7 @@
 """``sprawlctl health`` and ``doctor``: check nodes and report the problems of their cluster."""
 
 import re
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import suppress
@@ -18,9 +19,11 @@ from sprawl.cli.ctl.common.transaction_names import with_transaction_names
 from sprawl.cli.ctl.monitoring.subscription_warnings import SubscriptionWarnings, fetch_warnings
 from sprawl.client import Client
 from sprawl.errors import Conflict, NotFound, SprawlError
+from sprawl.units import approximate_duration
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 _TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
+_CERTIFICATE_WARNING_S: Final = 14 * 86_400
 
 
 class _Problem(Struct, frozen=True):
@@ -167,6 +170,8 @@ class _Report:
         else:
             self._add_check_result(url, "cluster", "ok")
         try:
+            if expiry := _check_certificates(response, time.time()):
+                self._add_check_result(url, "certificates", *expiry)
             if summary := compare_rules(response):
                 self._add_check_result(url, "rules", "ok", summary)
         except SprawlError as error:
@@ -227,8 +232,8 @@ def doctor(nodes: tuple[str, ...], output: str) -> None:
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
-    It also warns about subscriptions that are stuck or lose messages, which does not change the
-    exit status.
+    It also warns about subscriptions that are stuck or lose messages, and about certificates that
+    expire within 14 days. These warnings do not change the exit status.
     """
     run(_run_checks(nodes, output, is_thorough=True))
 
@@ -268,6 +273,7 @@ async def fencing_warning(client: Client) -> str:
 
 class _Load(Struct):
     rules_digest: str = ""
+    certificate_expires_at_s: int | None = None
 
 
 class _Member(Struct):
@@ -277,6 +283,22 @@ class _Member(Struct):
 
 class _Membership(Struct):
     members: list[_Member]
+
+
+def _check_certificates(cluster: object, now_s: float) -> tuple[str, str] | None:
+    """Return the status and detail for a ``/v1/cluster?load`` response, or None without TLS."""
+    left_s = {
+        member.node_id: member.load.certificate_expires_at_s - now_s
+        for member in read(cluster, _Membership).members
+        if member.load is not None and member.load.certificate_expires_at_s is not None
+    }
+    if not left_s:
+        return None
+    first_s = min(left_s.values())
+    expiry = f"expires in {approximate_duration(first_s)}" if first_s > 0 else "has expired"
+    if due := sorted(name for name, seconds in left_s.items() if seconds < _CERTIFICATE_WARNING_S):
+        return "warning", f"the first {expiry}; renew on {', '.join(due)}"
+    return "ok", f"the first {expiry}"
 
 
 def compare_rules(cluster: object) -> str:

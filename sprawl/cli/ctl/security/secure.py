@@ -1,4 +1,4 @@
-"""``sprawlctl secure``: create the files of a secured cluster and renew its certificates."""
+"""``sprawlctl secure``: create the files of a secured cluster, add nodes and renew certificates."""
 
 import re
 import shlex
@@ -52,6 +52,16 @@ def _parse_host(text: str) -> str:
     return str(address)
 
 
+def _parse_config_dir(
+    _context: click.Context, _parameter: click.Parameter, text: str | None
+) -> Path | None:
+    if not (text := clean_value(text or "")):
+        return None
+    if not (text.startswith("/") and text.isprintable()):
+        raise click.BadParameter(f"{text!r} is not an absolute path")
+    return Path(text)
+
+
 @contextmanager
 def _file_errors(directory: Path) -> Iterator[None]:
     try:
@@ -89,9 +99,21 @@ def secure() -> None:
 @click.option(
     "--bind-port", type=_PORT_RANGE, default=7946, show_default=True, help="First peer port."
 )
+@click.option(
+    "--config-dir",
+    metavar="PATH",
+    callback=_parse_config_dir,
+    help="Directory that will hold a node's files on its host, such as /etc/sprawl.",
+)
 @_days_option
 def init(
-    directory: Path, hosts: list[str], names: list[str], http_port: int, bind_port: int, days: int
+    directory: Path,
+    hosts: list[str],
+    names: list[str],
+    http_port: int,
+    bind_port: int,
+    config_dir: Path | None,
+    days: int,
 ) -> None:
     """Write a CA, certificates, secrets and node settings.
 
@@ -99,26 +121,30 @@ def init(
     use the cluster.
     """
     # Imported late, because the cryptography package is slow to load.
-    from sprawl.cli.ctl.security.secure_files import plan_nodes, write_cluster
+    from sprawl.cli.ctl.security.secure_files import Layout, plan_nodes, write_cluster
 
     if not str(directory).isprintable():
         raise click.UsageError(f"directory {str(directory)!r} contains a non-printable character")
     nodes = plan_nodes(hosts or ["localhost"] * 3, http_port, bind_port)
+    layout = Layout(config_dir or directory, is_flat=config_dir is not None)
     with _file_errors(directory):
-        write_cluster(directory, nodes, names, days)
+        write_cluster(directory, nodes, names, days, layout)
 
     def path(name: str) -> str:
         return shlex.quote(str(directory / name))
 
     print(f"Wrote {directory}. Keep ca.key and admin.token private; nodes need neither.\n")
-    if not nodes[0].is_loopback:
+    if config_dir:
+        print(f"Copy auth.conf, cluster.secret and the node's files to {config_dir} on each host.")
+    elif not nodes[0].is_loopback:
         print(
             "Copy auth.conf, cluster.secret and the node's directory to the same path on each host."
         )
     print("Start the nodes:")
     for node in nodes:
         ending = "&" if node.is_loopback else f" # on {node.host}"
-        print(f"  sprawl -settings={path(f'{node.name}/sprawl.toml')} {ending}")
+        settings = (config_dir or directory / node.name) / "sprawl.toml"
+        print(f"  sprawl -settings={shlex.quote(str(settings))} {ending}")
     print("\nUse the cluster as its administrator:")
     print(f"  . {path('admin.env')}")
     print("  sprawlctl cluster")
@@ -128,6 +154,34 @@ def init(
     )
     print(f"\nRenew the certificates within {days} days:")
     print(f"  sprawlctl secure renew {path('')}")
+
+
+@secure.command("add-node")
+@_directory_argument
+@click.option(
+    "--host",
+    required=True,
+    callback=lambda _context, _parameter, text: _parse_host(clean_value(text)),
+    help="Host name or address of the new node.",
+)
+@click.option("--http-port", type=_PORT_RANGE, help="HTTPS port.  [default: as in secure init]")
+@click.option("--bind-port", type=_PORT_RANGE, help="Peer port.  [default: as in secure init]")
+@_days_option
+def add_node(
+    directory: Path, host: str, http_port: int | None, bind_port: int | None, days: int
+) -> None:
+    """Issue the certificate and settings of another node.
+
+    DIRECTORY is the one that `secure init` wrote, including ca.key. The other nodes' certificates
+    are renewed too, because each lists every host.
+    """
+    from sprawl.cli.ctl.security import secure_files
+
+    with _file_errors(directory):
+        node = secure_files.add_node(directory, host, http_port, bind_port, days)
+    print(f"Wrote {directory / node.name} for https://{node.address(node.http_port)}.")
+    if not node.is_loopback:
+        print("Copy it to that host, and each renewed tls.crt to its node.")
 
 
 @secure.command()

@@ -1,10 +1,11 @@
 """Write and renew the certificates, secrets and settings of a secured cluster."""
 
 import os
+import re
 import secrets
 import shlex
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from ipaddress import ip_address
@@ -16,7 +17,7 @@ from sprawl.pem import read_pem
 from sprawl.security.auth_file import create_token, replace_private
 from sprawl.security.authority import KeyPair, create_authority, issue, reissue
 from sprawl.security.principal import Principal
-from sprawl.settings import TABLE
+from sprawl.settings import TABLE, load, parse_flags
 from sprawl.settings.kinds import Value
 
 _LOOPBACK_NAMES: Final = ("localhost", "127.0.0.1", "::1")
@@ -43,31 +44,62 @@ class NodePlan:
         return f"[{self.host}]:{port}" if ":" in self.host else f"{self.host}:{port}"
 
 
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Where a node finds its files on its host.
+
+    The shared files are in ``root``. If ``is_flat``, so are the node's own files, and its settings
+    name no data directory. Otherwise its files and data are in a subdirectory with its name.
+    """
+
+    root: Path
+    is_flat: bool
+
+    def check(self, nodes: Sequence[NodePlan]) -> None:
+        """Raise InvalidRequest if two nodes would use the same files."""
+        hosts = [node.host for node in nodes]
+        if self.is_flat and (shared := [host for host in hosts if hosts.count(host) > 1]):
+            raise InvalidRequest(
+                f"two nodes on {shared[0]} cannot share {self.root}; give each its own host"
+            )
+
+
 def plan_nodes(hosts: Sequence[str], http_port: int, bind_port: int) -> list[NodePlan]:
     """Plan one node per entry of ``hosts``. Nodes that share a host get successive ports."""
-    hosts = ["127.0.0.1" if host == "localhost" else host for host in hosts]
+    hosts = [_node_host(host) for host in hosts]
     nodes = []
     for index, host in enumerate(hosts):
         shift = hosts[:index].count(host)
         nodes.append(NodePlan(f"node{index + 1}", host, http_port + 2 * shift, bind_port + shift))
+    _check_addresses(nodes)
+    return nodes
+
+
+def _node_host(host: str) -> str:
+    return "127.0.0.1" if host == "localhost" else host
+
+
+def _check_addresses(nodes: Sequence[NodePlan]) -> None:
     ports = [(n.host, port) for n in nodes for port in (n.http_port, n.http_port + 1, n.bind_port)]
     if len(set(ports)) < len(ports) or any(port > 65_535 for _, port in ports):
         raise InvalidRequest(
             "the nodes' ports overlap or exceed 65535; change --http-port or --bind-port"
         )
     if len({node.is_loopback for node in nodes}) > 1:
-        raise InvalidRequest("--hosts mixes loopback with other hosts, which could not reach it")
-    return nodes
+        raise InvalidRequest("the cluster would mix loopback with hosts that could not reach it")
 
 
-def write_cluster(folder: Path, nodes: Sequence[NodePlan], names: Sequence[str], days: int) -> None:
+def write_cluster(
+    folder: Path, nodes: Sequence[NodePlan], names: Sequence[str], days: int, layout: Layout
+) -> None:
     """Fill an empty or absent directory. On failure, leave it empty. Raises OSError."""
+    layout.check(nodes)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(folder.iterdir()):
         raise Conflict(
             f"{folder} is not empty, and secrets are never overwritten; choose another directory"
         )
-    files = _cluster_files(folder, nodes, names, days)
+    files = _cluster_files(folder, nodes, names, days, layout)
     # If two commands race, only one creates this file.
     _create_file(folder / "cluster.secret", secrets.token_hex(32) + "\n")
     try:
@@ -82,22 +114,76 @@ def write_cluster(folder: Path, nodes: Sequence[NodePlan], names: Sequence[str],
         raise
 
 
+def add_node(
+    folder: Path, host: str, http_port: int | None, bind_port: int | None, days: int
+) -> NodePlan:
+    """Write the next node's directory, and add its host to all certificates. Raises OSError."""
+    matches = (re.fullmatch(r"node([0-9]+)", path.name) for path in folder.glob("node*"))
+    numbers = sorted(int(match[1]) for match in matches if match)
+    if not numbers:
+        raise NotFound(f"{folder} has no nodes; create them with sprawlctl secure init")
+    settings = [
+        load(parse_flags([f"-settings={folder}/node{number}/sprawl.toml"]), {}).settings
+        for number in numbers
+    ]
+    nodes = [NodePlan(s.node_id, s.advertise_addr, s.http_port, s.bind_port) for s in settings]
+    first, host = settings[0], _node_host(host)
+    colocated = [node for node in nodes if node.host == host]
+    node = NodePlan(
+        f"node{numbers[-1] + 1}",
+        host,
+        http_port or max((n.http_port + 2 for n in colocated), default=first.http_port),
+        bind_port or max((n.bind_port + 1 for n in colocated), default=first.bind_port),
+    )
+    root = Path(first.cluster_secret_file).parent
+    layout = Layout(root, is_flat=root == Path(first.cluster_tls_dir))
+    layout.check([*nodes, node])
+    _check_addresses([*nodes, node])
+
+    authority, renewed = _reissue_all(folder, days, [host])
+    hosts = [name for pair in renewed.values() for name in pair.hosts]
+    pair = issue(authority, node.name, hosts, datetime.now(UTC), days)
+    # If two commands race, only one creates this directory.
+    (folder / node.name).mkdir(mode=0o700)
+    try:
+        # The node is not its own seed, so it can never bootstrap a second cluster.
+        for name, text in _node_files(node, authority, pair, nodes, layout).items():
+            _create_file(folder / name, text)
+        _replace_certificates(renewed)
+    except BaseException:
+        shutil.rmtree(folder / node.name, ignore_errors=True)
+        raise
+    return node
+
+
 def renew_certificates(folder: Path, days: int) -> list[Path]:
     """Reissue each node's certificate with its existing key and return the paths. Raises OSError."""
+    _, renewed = _reissue_all(folder, days)
+    _replace_certificates(renewed)
+    return list(renewed)
+
+
+def _reissue_all(
+    folder: Path, days: int, added_hosts: Sequence[str] = ()
+) -> tuple[KeyPair, dict[Path, KeyPair]]:
+    """Return the CA and a new certificate for each node, without writing them."""
     paths = sorted(folder.glob("*/tls.crt"))
     if not paths:
         raise NotFound(f"{folder} has no node certificates; create them with sprawlctl secure init")
-    renewed, path = {}, folder / "ca.crt"
+    renewed, path, now = {}, folder / "ca.crt", datetime.now(UTC)
     try:
         authority = _read_pair(path)
         for path in paths:
-            renewed[path] = reissue(authority, _read_pair(path), datetime.now(UTC), days)
+            renewed[path] = reissue(authority, _read_pair(path), now, days, added_hosts)
     except ValueError as error:
         raise InvalidRequest(f"cannot use {path}: {error}") from None
+    return authority, renewed
+
+
+def _replace_certificates(renewed: Mapping[Path, KeyPair]) -> None:
     for path, pair in renewed.items():
         replace_private(path, pair.certificate_pem.encode())
         path.chmod(0o644)
-    return paths
 
 
 def _read_pair(path: Path) -> KeyPair:
@@ -106,7 +192,7 @@ def _read_pair(path: Path) -> KeyPair:
 
 
 def _cluster_files(
-    folder: Path, nodes: Sequence[NodePlan], names: Sequence[str], days: int
+    folder: Path, nodes: Sequence[NodePlan], names: Sequence[str], days: int, layout: Layout
 ) -> dict[str, str]:
     now = datetime.now(UTC)
     authority = create_authority(f"Sprawl CA {secrets.token_hex(4)}", now)
@@ -124,17 +210,23 @@ def _cluster_files(
     hosts = [*(node.host for node in nodes), *names, *_LOOPBACK_NAMES]
     for node in nodes:
         pair = issue(authority, node.name, hosts, now, days)
-        files |= {
-            f"{node.name}/ca.crt": authority.certificate_pem,
-            f"{node.name}/tls.crt": pair.certificate_pem,
-            f"{node.name}/tls.key": pair.key_pem,
-            f"{node.name}/sprawl.toml": _node_settings(folder, node, nodes),
-        }
+        files |= _node_files(node, authority, pair, nodes if len(nodes) > 1 else (), layout)
     return files
 
 
-def _node_settings(folder: Path, node: NodePlan, nodes: Sequence[NodePlan]) -> str:
-    own = folder / node.name
+def _node_files(
+    node: NodePlan, authority: KeyPair, pair: KeyPair, seeds: Sequence[NodePlan], layout: Layout
+) -> dict[str, str]:
+    return {
+        f"{node.name}/ca.crt": authority.certificate_pem,
+        f"{node.name}/tls.crt": pair.certificate_pem,
+        f"{node.name}/tls.key": pair.key_pem,
+        f"{node.name}/sprawl.toml": _node_settings(node, seeds, layout),
+    }
+
+
+def _node_settings(node: NodePlan, seeds: Sequence[NodePlan], layout: Layout) -> str:
+    own = layout.root if layout.is_flat else layout.root / node.name
     wildcard = "::" if ":" in node.host else "0.0.0.0"
     values: dict[str, Value] = {
         "node_id": node.name,
@@ -144,14 +236,16 @@ def _node_settings(folder: Path, node: NodePlan, nodes: Sequence[NodePlan]) -> s
         "bind_addr": node.host if node.is_loopback else wildcard,
         "bind_port": node.bind_port,
         "advertise_addr": node.host,
-        "seeds": tuple(seed.address(seed.bind_port) for seed in nodes if len(nodes) > 1),
+        "seeds": tuple(seed.address(seed.bind_port) for seed in seeds),
         "disk_storage_path": str(own / "data"),
         "tls_cert": str(own / "tls.crt"),
         "tls_key": str(own / "tls.key"),
-        "auth_file": str(folder / "auth.conf"),
-        "cluster_secret_file": str(folder / "cluster.secret"),
+        "auth_file": str(layout.root / "auth.conf"),
+        "cluster_secret_file": str(layout.root / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }
+    if layout.is_flat:
+        del values["disk_storage_path"]
     return "".join(
         f"{TABLE[name].key} = {TABLE[name].show(value)}\n" for name, value in values.items()
     )
