@@ -27,10 +27,21 @@ CLI_TESTS = [
 # The quick start imports neither the Kafka listener nor the modules of the worker process.
 IMPORT_ALL = """
 import importlib, pkgutil, sprawl
-extras = ("sprawl.celery", "sprawl.operator", "sprawl.testing", "sprawl.cloud.tools.sql")
+extras = "amqp celery kombu aiohttp httpx2 kopf lightkube duckdb fsspec gevent opentelemetry pytest"
 for module in pkgutil.walk_packages(sprawl.__path__, "sprawl."):
-    if not module.name.startswith(extras) and not module.name.endswith("__main__"):
-        importlib.import_module(module.name)
+    try:
+        if not module.name.endswith("__main__"):
+            importlib.import_module(module.name)
+    except ModuleNotFoundError as error:
+        if error.name not in extras.split():
+            raise
+"""
+FORECAST = """
+import numpy
+from sprawl.predictor import onnx_model, selection, serving
+series = 10 + numpy.sin(numpy.arange(150))
+model = onnx_model.serialize_model(selection.select_forecaster(series, 30), (0, 100), {})
+serving.LoadedModel(model).forecast(series)
 """
 
 
@@ -44,7 +55,7 @@ def run(*command, cwd=ROOT, **variables):
 
 
 def check_installation(environment):
-    run(environment / "bin/python", "-Ic", IMPORT_ALL)
+    run(environment / "bin/python", "-Ic", IMPORT_ALL + FORECAST, ORT_DISABLE_TELEMETRY="1")
     run(ROOT / "scripts/smoke.sh", environment / "bin", cwd=environment)
 
 
@@ -73,6 +84,17 @@ def test_sprawlctl_works_with_an_older_click(uv, tmp_path, click):
     run(uv, "pip", "install", "--python", sys.executable, "--target", tmp_path / "click", click)
     command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path}/tests", *CLI_TESTS]
     run(*command, PYTHONPATH=f"{tmp_path}/click:{ROOT}", SPRAWL_TESTS="short")
+
+
+@pytest.mark.parametrize(
+    ("cpu", "compiled"), [("aarch64", []), ("x86_64", ["argon2-cffi-bindings", "cryptography"])]
+)
+def test_locked_packages_have_wheels_for_macos_13(uv, tmp_path, cpu, compiled):
+    command = [uv, "pip", "install", "--dry-run", "--no-deps", "-r", "requirements/run.lock"]
+    command += ["--python", sys.executable, "--target", tmp_path, "--python-version=3.13"]
+    command += [f"--python-platform={cpu}-apple-darwin", "--only-binary=:all:"]
+    command += [f"--no-binary={name}" for name in ("pysyncobj", *compiled)]
+    run(*command, MACOSX_DEPLOYMENT_TARGET="13.0")
 
 
 @pytest.mark.needs("micromamba")
