@@ -1,8 +1,8 @@
 //! The GIL-free commit loop: takes commits from the engine, makes them durable and notifies the
 //! event loop.
 //!
-//! The commit thread stays in [`follow`] until it is stopped or a write fails, so it does not compete with the
-//! event loop for the GIL. Commits are reported after fsync and in log order.
+//! The commit thread stays in [`follow`] until it is stopped or a write fails, so it does not
+//! compete with the event loop for the GIL. Commits are reported after fsync and in log order.
 use crate::journal::CommitWriter;
 use crate::slice::Slice;
 use crate::state::EngineState;
