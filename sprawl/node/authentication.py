@@ -101,7 +101,7 @@ class Authentication:
         if await asyncio.to_thread(read_text, self._path) == self._text:
             return
         # An editor that saves in place truncates the file first, so let it finish.
-        await asyncio.sleep(until_next_tick(_POLL_S))
+        await asyncio.sleep(_POLL_S)
         self._text = await asyncio.to_thread(read_text, self._path)
         self._use_rules((await asyncio.to_thread(parse_text, self._path, self._text)).values())
 
