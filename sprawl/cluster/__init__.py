@@ -10,6 +10,7 @@ delivery and the broker.
 | ``links``, ``forward``, ``reads`` | Peer connections; proxied requests; remote partitions |
 | ``replication``, ``balance`` | Log shipping and elections; leader moves by load |
 | ``placement``, ``surplus`` | Assigning replicas; dropping slots that have moved away |
+| ``slot_index``, ``load_gossip`` | The slot table by node; spreading load reports |
 | ``load``, ``rates``, ``diagnosis`` | Node status; message rates; the cluster's problems |
 | ``alone``, ``first_epoch`` | Marking a sole member; the epoch after a restore |
 """

@@ -148,7 +148,7 @@ class Ownership:
     def tick(self) -> None:
         """Apply commits and leader changes, and resume retention when safe.
 
-        Call ten times a second.
+        Call ten times a second, or once a second while replication is idle.
         """
         self.apply_commits()
         self._holds.tick()

@@ -8,6 +8,7 @@ from msgspec import structs
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import FEATURE_LOAD_GOSSIP
+from sprawl.cluster.diagnosis import node_problems
 from sprawl.cluster.links import Channel
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
@@ -90,6 +91,22 @@ async def test_problem_that_only_a_poll_saw_is_cleared(three):
     b.load = IDLE
     await b.run_round()
     assert not a.monitor.stuck
+
+
+async def test_certificate_expiry_and_renewal_reach_all_peers_in_one_round(three):
+    a, b, c = three
+    for now_s, expires_at_s, codes in (
+        (9, 10, []),
+        (10, 10, ["certificate_expired"]),
+        (11, 99, []),
+    ):
+        a.load = structs.replace(
+            IDLE, node_time_ns=now_s * SECOND_NS, certificate_expires_at_s=expires_at_s
+        )
+        await a.run_round()
+        for peer in (b, c):
+            problems = node_problems("a", peer.monitor.latest().loads["a"])
+            assert [problem.code for problem in problems] == codes
 
 
 async def test_older_member_is_polled_and_exchanges_rates_over_udp(three):
