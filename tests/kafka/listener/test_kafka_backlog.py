@@ -50,6 +50,23 @@ def test_one_response_has_every_partition(node, wire, name):
     assert fetch(wire, name, offsets) == expected(offsets)
 
 
+@pytest.mark.parametrize(
+    ("limits", "batches_max"),
+    [({"max_bytes": 5_000}, 4), ({"max_bytes": 1}, 1), ({"partition_max_bytes": 1}, 1)],
+)
+def test_size_limits_hold_and_no_partition_starves(node, wire, name, limits, batches_max):
+    fill(node, name)
+    offsets = dict.fromkeys(PARTITIONS, 0)
+    for _ in PARTITIONS:
+        found = fetch(wire, name, offsets, **limits)
+        assert 1 <= sum(map(len, found.values())) <= batches_max
+        for partition, received in found.items():
+            for one in received:
+                assert one == value(partition, offsets[partition])
+                offsets[partition] += 1
+    assert all(offsets.values())
+
+
 def test_a_seek_does_not_get_the_prefetched_batches(node, wire, name):
     fill(node, name)
     for offset in (0, 1, 0, 2, 3):
