@@ -43,7 +43,7 @@ def application(
     Args:
         urls: HTTP URLs of the nodes. Defaults to ``SPRAWL_URL``, then ``http://localhost:8080``.
         consumer_group: Name of the job. Instances with the same name share the partitions.
-        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN`` or ``SPRAWL_TOKEN_FILE``.
+        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN``, then ``SPRAWL_TOKEN_FILE``.
         ca_file: PEM file of the CAs to trust. Defaults to ``SPRAWL_CA_FILE``.
         cert_file: PEM file of a client certificate. Defaults to ``SPRAWL_CERT_FILE``.
         key_file: PEM file of its private key. Defaults to ``SPRAWL_KEY_FILE``.
@@ -105,8 +105,10 @@ def kafka_config(
         InvalidRequest: The Kafka listener is off.
         SprawlError: No node is reachable, or the credentials were rejected.
     """
+    # Unlike ``Client.from_env``, accept both token variables, as 0.3.0 did.
+    default_token = clean_value(os.getenv("SPRAWL_TOKEN", "")) or options_from_env().get("token")
     credentials = resolve_credentials(
-        options_from_env().get("token") if token is None else token,
+        default_token if token is None else token,
         os.getenv("SPRAWL_CA_FILE") if ca_file is None else ca_file,
         os.getenv("SPRAWL_CERT_FILE") if cert_file is None else cert_file,
         os.getenv("SPRAWL_KEY_FILE") if key_file is None else key_file,

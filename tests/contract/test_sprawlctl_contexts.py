@@ -180,7 +180,14 @@ def test_a_missing_or_conflicting_token_file_is_a_usage_error(sprawlctl, node, m
     command = ("topic", "ls", "-n", node.url)
     monkeypatch.setenv("SPRAWL_TOKEN_FILE", "absent.token")
     assert "cannot read the token file" in sprawlctl(*command).err
-    monkeypatch.setenv("SPRAWL_TOKEN", TOKEN)
-    done = sprawlctl(*command)
+    done = sprawlctl(*command, "--token", TOKEN, "--token-file", "absent.token")
     assert done.status == 2 and "not both" in done.err and TOKEN not in done.err
     assert sprawlctl(*command, "--token", TOKEN).status == 0
+
+
+def test_the_token_variable_overrides_the_token_file_variable(sprawlctl, node, path, monkeypatch):
+    monkeypatch.setenv("SPRAWL_TOKEN", TOKEN)
+    monkeypatch.setenv("SPRAWL_TOKEN_FILE", "absent.token")
+    assert sprawlctl("topic", "ls", "-n", node.url).status == 0
+    assert sprawlctl("context", "save", "both", "-n", SAVED).status == 0
+    assert json.loads(path.with_stem("both").read_text()) == {"nodes": [SAVED], "token": TOKEN}

@@ -42,6 +42,13 @@ def secure(tmp_path_factory):
         yield node
 
 
+def test_kafka_config_prefers_the_token_variable(secure, monkeypatch):
+    monkeypatch.setenv("SPRAWL_TOKEN", secure.tokens["job"])
+    monkeypatch.setenv("SPRAWL_TOKEN_FILE", "absent.token")
+    config = streams.kafka_config(secure.url, ca_file=secure.ca.file)
+    assert config["sasl.password"] == secure.tokens["job"].strip()
+
+
 def test_kafka_config_reads_the_token_file(secure, tmp_path, monkeypatch):
     (tmp_path / "token").write_text(secure.tokens["job"])
     monkeypatch.setenv("SPRAWL_TOKEN_FILE", str(tmp_path / "token"))

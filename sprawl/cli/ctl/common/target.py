@@ -90,9 +90,7 @@ def check_credentials(fields: Mapping[str, str], nodes: tuple[str, ...]) -> Cred
     options: dict[str, str | Path] = {k: v for k, v in fields.items() if k != "token_file"}
     if token_file := clean_path(fields.get("token_file", "")):
         if clean_value(fields.get("token", "")):
-            raise click.UsageError(
-                "set either SPRAWL_TOKEN (--token) or SPRAWL_TOKEN_FILE (--token-file), not both"
-            )
+            raise click.UsageError("use either --token or --token-file, not both")
         options["token"] = Path(token_file)
     try:
         credentials = resolve_credentials(**options)
