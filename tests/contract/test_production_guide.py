@@ -58,6 +58,7 @@ def workstation(tmp_path, hosts):
     with closing(Session(tmp_path)) as session:
         workspace = session.workspace
         workspace.ports = {port: port for port in workspace.ports}
+        workspace.environment["no_proxy"] = "*"
         shutil.copytree(ROOT / "deploy", workspace.directory / "deploy")
         write_wheel(workspace.directory, {"sprawl.pth": b"/mnt/source\n/mnt/packages\n"})
         cases = "".join(
@@ -82,7 +83,8 @@ def test_page_leads_to_a_monitored_cluster_with_renewed_certificates(hosts, work
 
     def count(query):
         url = f"http://{prometheus}:9090/api/v1/query"
-        return len(httpx.get(url, params={"query": query}, timeout=60).json()["data"]["result"])
+        response = httpx.get(url, params={"query": query}, timeout=60, trust_env=False)
+        return len(response.json()["data"]["result"])
 
     for step in parse_steps(installation):
         workstation.perform(step)

@@ -367,6 +367,9 @@ def systemd_containers() -> str | None:
     path = _working("/usr/lib/systemd/systemd")
     if not (path and own_cgroup() and namespaces()):
         return None
+    # The container's users are unprivileged, and read the repository as "others".
+    if not all(folder.stat().st_mode & 0o005 == 0o005 for folder in (_ROOT, _ROOT / "sprawl")):
+        return None
     program = f"import ensurepip, sys; assert sys.version_info[:2] == {sys.version_info[:2]}"
     command = ["unshare", "--user", "--keep-caps", "/usr/bin/python3", "-c", program]
     asked = subprocess.run(command, capture_output=True, timeout=120, check=False)
@@ -537,7 +540,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     ),
     "systemd-containers": (
         systemd_containers,
-        "no systemd in a container (root, cgroup v2, apt install systemd python3-venv, PYTHON=/usr/bin/python3)",
+        "no systemd in a container (root, cgroup v2, a world-readable checkout, apt install systemd python3-venv, PYTHON=/usr/bin/python3)",
     ),
     "micromamba": (micromamba, "no micromamba on PATH (https://mamba.readthedocs.io)"),
     "resets": (

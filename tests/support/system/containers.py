@@ -49,7 +49,9 @@ class Container:
     @property
     def shell(self) -> list[str]:
         """The command prefix that runs a script as the container's root user."""
-        return ["nsenter", "--all", f"--target={self.systemd_pid}", *_CLEAN_ENVIRONMENT, "sh", "-c"]
+        # With --user, nsenter fails if systemd has exited and a host process has reused its PID.
+        enter = ["nsenter", "--all", "--user", f"--target={self.systemd_pid}"]
+        return [*enter, *_CLEAN_ENVIRONMENT, "sh", "-c"]
 
     def run(self, script: str) -> str:
         """Return the output of a script. Raise OSError if it fails."""
