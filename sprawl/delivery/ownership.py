@@ -29,7 +29,7 @@ from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
-_MARKERS_RETRY_S: Final = 1.0
+_WRITE_RETRY_S: Final = 1.0
 
 
 class Ownership:
@@ -134,6 +134,14 @@ class Ownership:
         """Persist in-flight state before slots lose their leader. Replicas reject later writes."""
         self._delivery.writer.write_all(self._delivery.table.loaded_subscriptions)
 
+    @property
+    def has_unsharded_subscriptions(self) -> bool:
+        """Whether a subscription still reads all its partitions from this node's copies.
+
+        No slot may be dropped meanwhile, or the subscription would count its messages as lost.
+        """
+        return bool(self._delivery.table.unsharded)
+
     def suspend_retention(self) -> None:
         """Suspend retention until this node has caught up.
 
@@ -213,7 +221,7 @@ class Ownership:
             self._records.append_markers()
         except SprawlError as error:
             _log.debug("Will retry appending the subscription layout markers: %s", error.detail)
-            asyncio.get_running_loop().call_later(_MARKERS_RETRY_S, self._load_requested.set)
+            asyncio.get_running_loop().call_later(_WRITE_RETRY_S, self._load_requested.set)
         else:
             self._has_appended_markers = True
 
@@ -234,7 +242,7 @@ class Ownership:
             except SprawlError as error:
                 _log.warning("Could not shard subscription %s: %s", live.name, error.detail)
                 if not isinstance(error, InvalidRequest):
-                    # Retried on the next load.
+                    asyncio.get_running_loop().call_later(_WRITE_RETRY_S, self._load_requested.set)
                     return
                 # The record is too large to add a revision. Skip it until it is reconfigured.
                 del delivery.table.unsharded[live]

@@ -140,10 +140,12 @@ class ReplicaStorage:
         return self._disk.compactor.clean_offsets(wanted)
 
     async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
-        """Drop slots that have moved away, unless a backup is running. Raises Unavailable."""
-        await self.drop_slots(
-            slots, is_allowed=lambda: not self._disk.pins.is_backup_running() and is_allowed()
-        )
+        """Drop slots that have moved away, unless they are still read here. Raises Unavailable."""
+
+        def is_in_use() -> bool:
+            return self._disk.pins.is_backup_running() or self.ownership.has_unsharded_subscriptions
+
+        await self.drop_slots(slots, is_allowed=lambda: not is_in_use() and is_allowed())
 
     async def rewrite_windows(self, copies: "SlotCopies") -> None:
         """Reclaim the space of dropped slots and refill pruned ones, until cancelled."""
