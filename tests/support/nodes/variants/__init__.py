@@ -97,6 +97,7 @@ PROGRAMS: Final = {
     "stalled-commit": ["-m", "tests.support.nodes.variants.stalled_commit"],
     # Paced uploads sleep until they are expedited.
     "stalled-pacing": ["-m", "tests.support.nodes.variants.stalled_pacing"],
+    # Subscriptions stay unsharded until a file exists.
     "rejected-sharding": ["-m", "tests.support.nodes.variants.rejected_sharding"],
     # Write and open the frozen data in tests/compat.
     "release": [str(_ROOT / "tests/compat/release_node.py")],
