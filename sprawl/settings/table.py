@@ -225,7 +225,7 @@ class Settings:
     disk_max_size: int = _option(
         1_073_741_824,
         "size",
-        "local log size limit; at 95% publishes may get 507; the default only triggers cloud uploads",
+        "local log size limit; at 95% publishes may get 507; the default only triggers uploads",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
         unit="bytes",
         low=0,

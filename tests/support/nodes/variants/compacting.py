@@ -18,8 +18,8 @@ from sprawl.cloud.upload import window_tracker
 from sprawl.log.compaction import compactor, disk
 from sprawl.log.full_compaction import FullCompaction
 from sprawl.log.store.environment import Environment
-from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.log_writer import JournaledWriter
 from tests.support.storage.payloads import use_small_rewrites
 
 
@@ -53,7 +53,7 @@ def _install_crash(trigger):
     setattr(*target, armed)
     for owner, name in [
         (Environment, "writing"),
-        (Journal, "erase"),
+        (JournaledWriter, "erase_journal"),
         (LogStore, "erase_unused_space"),
         (Prefix, "put"),
         (Prefix, "delete"),
