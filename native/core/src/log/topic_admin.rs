@@ -57,8 +57,7 @@ impl Log {
         ids::valid_topic(name)?;
         if !self.storage.setup.auto_create {
             let name = String::from_utf8_lossy(name);
-            let detail =
-                format!("topic {name} does not exist and -autoCreateTopics is off; create it first");
+            let detail = format!("topic {name} does not exist and -autoCreateTopics is off; create it first");
             return Err(Problem::new(Code::TopicNotFound, detail));
         }
         Ok(None)

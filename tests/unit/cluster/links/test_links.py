@@ -381,7 +381,8 @@ async def test_missed_heartbeats_keep_counting_after_the_link_closes(
         one.links.connect("two", address)
         await until(lambda: one.links.node_ids and two.links.node_ids)
         relay.clear()
-        one.links.set_raft_roles(None, frozenset({"one", "two"}))
+        # With two voters, the node would presume that it is isolated, and count extra heartbeats.
+        one.links.set_raft_roles(None, frozenset({"one", "two", "three"}))
         for _ in range(LINK_UNACKED_HEARTBEATS_MAX):
             one.links.heartbeat()
         assert ("down", "two") in one.events, "in doubt a link ends before its peer is unresponsive"
