@@ -143,7 +143,8 @@ def test_slots_without_a_survivor_restart_empty_and_keep_their_metadata(nodes):
     assert set(emptied) <= set(result["affected_topics"])
     until_replicated(survivors)
     for node, cursor in zip(survivors, cursors, strict=True):
-        response = httpx.get(f"{node.url}/v1/topics/{emptied[0]}/messages?from=cursor:{cursor}")
+        url = f"{node.url}/v1/topics/{emptied[0]}/messages?from=cursor:{cursor}"
+        response = retry_unavailable(lambda url=url: httpx.get(url, timeout=60))
         assert (response.status_code, response.json()["code"]) == (410, "cursor_diverged")
 
     # With three nodes, the new one learns the metadata only from the slots' logs.

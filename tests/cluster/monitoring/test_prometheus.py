@@ -88,7 +88,8 @@ def test_dashboard_queries_return_data_and_a_dead_node_raises_alerts(nodes, tmp_
         for panel in panels:
             until(lambda panel=panel: all(map(has_data, panel["targets"])))
         used = re.findall(r"(sprawl_\w+?)(?:_total|_bucket)?\b", RULES.read_text())
-        assert set(used) <= api("metadata").keys()
+        # This one exists only while a disk fills. test_capacity.py covers it.
+        assert set(used) - {"sprawl_disk_time_to_full_seconds"} <= api("metadata").keys()
         of_outage = {"SprawlNodeDown", "SprawlMemberUnavailable", "SprawlUnderReplicatedSlots"}
         until(lambda: not alerts() & of_outage)
         cluster[-1].kill()
