@@ -25,6 +25,7 @@ class TieringSource:
         self._verify_entry = verify_entry
         self.wait_until_synced: Final = tier.synced.wait
         self.put_states: Final = tier.committer.put_states
+        self.run_transaction: Final = tier.committer.execute
         self.save_start_offsets: Final = tier.checkpointer.save_start_offsets
         self.release_to_cloud: Final = tier.maintenance.release_to_cloud
         self.evict_memory: Final = tier.evict_memory

@@ -275,6 +275,9 @@ class _Disk:
     ) -> None:
         self._shelf.store.state.put(states, deletes)
 
+    async def run_transaction(self, action):
+        action()
+
     async def save_start_offsets(self) -> None:
         while lows := self._host.engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
             await self.put_states(start_offset_states(lows))

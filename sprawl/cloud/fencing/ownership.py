@@ -122,9 +122,15 @@ class Ownership:
 
     async def store_record_if_newer(self, record: OwnerRecord) -> None:
         """Persist a committed bucket ownership record if it is newer than the known one."""
+
+        def write() -> None:
+            # Sealing may have stored a newer record, which it would not apply again.
+            if record.serial > decode_owner(self._log_store.state.get(OWNER_KEY)).serial:
+                self._log_store.state.put({OWNER_KEY: msgspec.json.encode(record)})
+
         if record.serial > self._owner_record.serial:
             self._owner_record, self._next_check_at_s = record, 0.0
-            await self._disk.put_states({OWNER_KEY: msgspec.json.encode(record)})
+            await self._disk.run_transaction(write)
 
     def set_fence(self, reason: str) -> None:
         """Block this node's bucket writes for ``reason``, or allow them again if it is empty."""

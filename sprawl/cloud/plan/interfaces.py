@@ -53,6 +53,9 @@ class Disk(Protocol):
     async def put_states(self, states: dict[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
         """Write and delete state entries, and fsync."""
 
+    async def run_transaction(self, action: Callable[[], None]) -> None:
+        """Run ``action`` off the event loop, while nothing else writes state entries."""
+
     async def save_start_offsets(self) -> None:
         """Persist the log start offsets."""
 

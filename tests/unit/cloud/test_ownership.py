@@ -3,12 +3,14 @@
 import asyncio
 from contextlib import AsyncExitStack
 
+import msgspec
 import pytest
 
 from sprawl.cloud.fencing import generations
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import Unavailable
+from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import running, upload_until
 
@@ -59,6 +61,20 @@ async def test_a_later_call_detects_a_writer_that_the_running_check_missed(recor
     for call in later_calls:
         with pytest.raises(Unavailable, match="the bucket is ahead"):
             await call
+
+
+async def test_a_late_record_from_a_peer_does_not_replace_a_newer_sealed_one(recorder):
+    ownership = recorder.ownership
+    async with ownership._lock:
+        known = ownership.record
+        late, sealed = (msgspec.structs.replace(known, serial=known.serial + n) for n in (1, 2))
+        await asyncio.gather(
+            ownership._disk.put_states({OWNER_KEY: msgspec.json.encode(sealed)}),
+            ownership.store_record_if_newer(late),
+        )
+        # A new coordinator starts from the stored record.
+        await ownership._load_record()
+        assert ownership.record == sealed
 
 
 async def test_the_newest_generation_is_found_from_any_hint(worker, place):
