@@ -149,7 +149,7 @@ class Committer:
         self._job_wakeup: Final = threading.Event()
         self._full_disk: Final = FullDiskHandler(store, self._stop, self._report_full)
         self._threads_ended: Final = asyncio.Event()
-        # Set when either thread gives up. The other one then starts no further write.
+        # Set when a thread fails or stops with unwritten work. Neither then starts a write.
         self._is_aborted = False
         self._has_reported_failure = False
         self._reported_tick = 0

@@ -107,13 +107,13 @@ def test_an_election_ends_although_a_round_trip_exceeds_the_timeout(idle):
 
 
 def test_late_pings_are_tolerated_for_a_while_after_a_false_suspicion():
-    liveness, nobody, late = RaftLiveness(), frozenset(), frozenset("a")
+    liveness, no_peers, late = RaftLiveness(), frozenset(), frozenset("a")
     assert liveness.update("ab", late, 0) == {"b"}
     # A peer that returns on a new link may really have failed.
     liveness.update("b", late, 0)
-    liveness.update("ab", nobody, 0)
+    liveness.update("ab", no_peers, 0)
     assert liveness.update("ab", late, 0) == {"b"}
-    liveness.update("ab", nobody, 0)
+    liveness.update("ab", no_peers, 0)
     assert liveness.update("ab", late, SECOND_NS) == {"a", "b"}
     assert liveness.update("b", late, SECOND_NS) == {"b"}
     assert liveness.update("ab", late, 60 * SECOND_NS) == {"b"}
