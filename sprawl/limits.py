@@ -817,8 +817,7 @@ WORKER_NICENESS: Final = 5
 WORKER_STARVED_S: Final = 5.0
 # Time after which that worker returns to idle priority.
 WORKER_BOOST_S: Final = 3_600.0
-# The share of one CPU that paced work uses, and how long it runs between sleeps.
-WORKER_PACED_CPU_PERCENT: Final = 25
+# How long paced work runs between sleeps.
 WORKER_PACED_BURST_NS: Final = 150_000
 # The time slice of bulk work. It exceeds the kernel's default, so other threads can preempt it.
 WORKER_BULK_SLICE_NS: Final = 10_000_000
@@ -1038,7 +1037,10 @@ CLOUD_UPLOAD_BUFFER_BYTES: Final = 200 * MIB
 CLOUD_UNCOMMITTED_WINDOWS_MAX: Final = 32
 # A segment that uploads within this time allows one more concurrent window, a slower one one less.
 CLOUD_FAST_PUT_S: Final = 4
-# Time after which a backlog of paced uploads continues at full speed.
+# The share of one CPU for paced uploads. It doubles with each period that a window is overdue.
+CLOUD_PACED_CPU_PERCENT_MIN: Final = 25
+CLOUD_PACED_DOUBLING_S: Final = 10
+# Uploads run at full speed while a window is overdue by this much.
 CLOUD_PACED_S_MAX: Final = 30
 # A smaller window or object is processed too quickly to need pacing.
 CLOUD_PACED_BYTES_MIN: Final = 1 * MIB

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from sprawl._native import set_time_slice
-from sprawl.limits import WORKER_BULK_SLICE_NS, WORKER_PACED_BURST_NS, WORKER_PACED_CPU_PERCENT
+from sprawl.limits import WORKER_BULK_SLICE_NS, WORKER_PACED_BURST_NS
 
 
 class _ThreadState(threading.local):
@@ -34,7 +34,7 @@ def native_yield_point() -> Callable[[], None] | None:
 
 
 class Pacer:
-    """Limits all paced threads together to ``WORKER_PACED_CPU_PERCENT`` of one CPU.
+    """Limits all paced threads together to a share of one CPU.
 
     Paced work has an ascending generation number. ``expedite`` therefore also applies to a request
     that it overtakes in the queue. Generation 0 is never paced.
@@ -53,10 +53,10 @@ class Pacer:
             self._condition.notify_all()
 
     @contextmanager
-    def bulk_work(self, generation: int = 0) -> Iterator[None]:
+    def bulk_work(self, generation: int = 0, cpu_percent: int = 100) -> Iterator[None]:
         """Let waking threads preempt this one, and pace it until ``generation`` is expedited."""
         if generation > self._expedited_generation:
-            _thread.pause = self._create_pause(generation)
+            _thread.pause = self._create_pause(generation, cpu_percent)
         set_time_slice(WORKER_BULK_SLICE_NS)
         try:
             yield
@@ -64,7 +64,7 @@ class Pacer:
             _thread.pause = None
             set_time_slice(0)
 
-    def _create_pause(self, generation: int) -> Callable[[], None]:
+    def _create_pause(self, generation: int, cpu_percent: int) -> Callable[[], None]:
         started_ns, charged_ns = time.monotonic_ns(), time.thread_time_ns()
 
         def pause() -> None:
@@ -77,7 +77,7 @@ class Pacer:
             with self._condition:
                 if generation > self._expedited_generation:
                     # Time spent waiting for a CPU or for I/O shortens the sleep.
-                    period_ns = used_ns * 100 // WORKER_PACED_CPU_PERCENT
+                    period_ns = used_ns * 100 // cpu_percent
                     self._resume_at_ns = max(self._resume_at_ns, started_ns) + period_ns
                     self._condition.wait((self._resume_at_ns - now_ns) / 1e9)
             started_ns = time.monotonic_ns()

@@ -11,6 +11,7 @@ The driver passes in events, performs the effects concurrently, and reports each
 - Only the coordinator cleans up the bucket, starting with its predecessors' leftovers.
 """
 
+import math
 import sys
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
@@ -37,6 +38,8 @@ from sprawl.cloud.store.layout import object_day, object_name
 from sprawl.cloud.store.objects import ObjectInfo, Upload
 from sprawl.limits import (
     CLOUD_MISMATCHES_MAX,
+    CLOUD_PACED_CPU_PERCENT_MIN,
+    CLOUD_PACED_DOUBLING_S,
     CLOUD_PACED_S_MAX,
     CLOUD_RETRY_S_MAX,
     CLOUD_RETRY_S_MIN,
@@ -287,14 +290,21 @@ class UploadPlanner:
         return not self._pipeline.is_idle
 
     @property
-    def is_paced(self) -> bool:
-        """Whether uploads may run slowly, because nothing waits for them and the backlog is recent."""
+    def paced_cpu_percent(self) -> int | None:
+        """The share of one CPU that uploads may use, or None if they run at full speed.
+
+        The share grows while the oldest window is overdue, so it settles at what the writes need.
+        """
         if self._backlog_since_ns is None or self._is_expedited:
-            return False
+            return None
         done_count = self._count_below(max(self._covered_lsn, self._uploaded_lsn))
-        is_requested = self._count_below(self._requested_lsn) > done_count
-        backlog_ns = self._now_ns - self._backlog_since_ns
-        return not is_requested and 0 <= backlog_ns < CLOUD_PACED_S_MAX * SECOND_NS
+        if not self._count_below(self._requested_lsn) <= done_count < len(self._windows):
+            return None
+        due_ns = max(self._backlog_since_ns, self._due_since_ns(self._windows[done_count]))
+        overdue_s = max(0, self._now_ns - due_ns) / SECOND_NS
+        if overdue_s >= CLOUD_PACED_S_MAX or self._now_ns < self._backlog_since_ns:
+            return None
+        return round(CLOUD_PACED_CPU_PERCENT_MIN * math.exp2(overdue_s / CLOUD_PACED_DOUBLING_S))
 
     @property
     def droppable(self) -> LocalWindow | None:
@@ -564,6 +574,12 @@ class UploadPlanner:
                 and sum(window.used_bytes for window in waiting) > bytes_max
             )
         )
+
+    def _due_since_ns(self, window: LocalWindow) -> int:
+        """Estimate when a window became due, by age or by the size of the log after it."""
+        at = self._count_below(window.first_lsn + self._local_bytes_max)
+        aged_ns = window.newest_ns + self._age_ns
+        return min(aged_ns, self._windows[at].newest_ns) if at < len(self._windows) else aged_ns
 
     def _plan_deletion(self, listed: Listed) -> Delete | None:
         now_ns = self._now_ns

@@ -167,7 +167,7 @@ class SegmentBuilder:
             "prefix": self._recorder.prefix.path,
             "window": window.first_lsn,
             "key": built.key,
-            "pacing_generation": self._pacing.generation_for(built.size_bytes),
+            **self._pacing.request_fields(built.size_bytes),
         }
         # Allow for the transfer time on a slow link.
         timeout_s = CLOUD_OBJECT_TIMEOUT_S + built.size_bytes / CLOUD_OBJECT_BYTES_PER_S
@@ -249,7 +249,7 @@ class SegmentBuilder:
         fields = {
             "window": window.first_lsn,
             "keep": [one.first_lsn for one in keep],
-            "pacing_generation": self._pacing.generation_for(window.used_bytes),
+            **self._pacing.request_fields(window.used_bytes),
             **{name: len(value) for name, value in sections.items()},
             **scope,
         }

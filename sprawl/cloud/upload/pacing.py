@@ -1,7 +1,6 @@
 """Tell the worker which uploads to pace, and when to finish them at full speed."""
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 from sprawl.cloud.plan.planner import UploadPlanner
@@ -10,9 +9,11 @@ from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_PACED_BYTES_MIN
 from sprawl.worker.host import URGENT
 
+_RETRY_S: Final = 1.0
+
 
 class UploadPacing:
-    """Applies ``UploadPlanner.is_paced`` to the worker's ``Pacer``."""
+    """Applies ``UploadPlanner.paced_cpu_percent`` to the worker's ``Pacer``."""
 
     def __init__(self, planner: UploadPlanner, remote: RemoteStore) -> None:
         self._planner: Final = planner
@@ -21,16 +22,17 @@ class UploadPacing:
         self._expedited_generation = 0
         self._wakeup: Final = asyncio.Event()
 
-    def generation_for(self, size_bytes: int) -> int:
-        """Return the pacing generation of a new request, or 0 to run it at full speed."""
-        if size_bytes < CLOUD_PACED_BYTES_MIN or not self._planner.is_paced:
-            return 0
+    def request_fields(self, size_bytes: int) -> dict[str, int]:
+        """Return the fields that pace a new request, or none to run it at full speed."""
+        cpu_percent = self._planner.paced_cpu_percent
+        if size_bytes < CLOUD_PACED_BYTES_MIN or cpu_percent is None:
+            return {}
         self._generation = self._expedited_generation + 1
-        return self._generation
+        return {"pacing_generation": self._generation, "cpu_percent": cpu_percent}
 
     def update(self) -> None:
         """Expedite the requests in progress if uploads are no longer paced."""
-        if self._generation > self._expedited_generation and not self._planner.is_paced:
+        if self._generation > self._expedited_generation and not self._planner.paced_cpu_percent:
             self._expedited_generation = self._generation
             self._wakeup.set()
 
@@ -40,6 +42,8 @@ class UploadPacing:
             await self._wakeup.wait()
             self._wakeup.clear()
             fields = {"generation": self._expedited_generation}
-            # After a failure, only the requests that have already been sent remain paced.
-            with suppress(SprawlError):
+            try:
                 await self._remote.call("segments.expedite", fields, urgency=URGENT)
+            except SprawlError:
+                await asyncio.sleep(_RETRY_S)
+                self._wakeup.set()

@@ -69,6 +69,7 @@ class _BuildRequest(msgspec.Struct):
     transactions_bytes: int | None = None
     has_file_ranges: bool = False
     pacing_generation: int = 0
+    cpu_percent: int = 100
     covered: list[tuple[int, int]] = []
     epoch: int = 0
     slots: list[int] | None = None
@@ -81,6 +82,7 @@ class _TransferRequest(msgspec.Struct):
     window: int
     key: str
     pacing_generation: int = 0
+    cpu_percent: int = 100
 
 
 class _BuiltObject(msgspec.Struct):
@@ -133,7 +135,7 @@ class SegmentBuildHandlers:
         stored = (
             msgspec.msgpack.decode(rest, type=StoredRanges) if request.has_file_ranges else None
         )
-        with self._pacer.bulk_work(request.pacing_generation):
+        with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
             covers, built = build_segments(
                 [read_stored_ranges(stored) if stored else rest],
                 topics,
@@ -173,7 +175,7 @@ class SegmentBuildHandlers:
         request, built = self._find_object(call)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
         key = request.prefix + request.key
-        with self._pacer.bulk_work(request.pacing_generation):
+        with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
             store.put_unverified(key, built.data, deadline, sha256=built.sha256)
         return Response()
 
@@ -182,7 +184,7 @@ class SegmentBuildHandlers:
         request, built = self._find_object(call)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
         try:
-            with self._pacer.bulk_work(request.pacing_generation):
+            with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
                 is_equal = store.has_content(request.prefix + request.key, built.data, deadline)
         except ObjectNotFound:
             is_equal = False

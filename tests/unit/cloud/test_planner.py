@@ -305,17 +305,40 @@ def test_request_pressure_or_an_old_backlog_ends_pacing_until_uploads_catch_up()
     for event, delay_s in ((Requested(100), 0), (Expedited(), 0), (Tick(), CLOUD_PACED_S_MAX)):
         planner, now = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000), START + 100 * SECOND
         planner.receive(Sealed(window(0)), now)
-        effect, states = planner.take(), [planner.is_paced]
+        effect, states = planner.take(), [planner.paced_cpu_percent]
         now += delay_s * SECOND
         planner.receive(event, now)
-        states.append(planner.is_paced)
+        states.append(planner.paced_cpu_percent)
         while effect is not None:
             result = build_result(window(0)) if isinstance(effect, Build) else Done()
             planner.complete(effect, result, now)
             effect = planner.take()
         planner.receive(Sealed(window(1)), now)
         assert planner.take() == Build(window(1))
-        assert [*states, planner.is_paced] == [True, False, True], event
+        assert [*states, planner.paced_cpu_percent] == [25, None, 25], event
+
+
+@pytest.mark.parametrize("needed_percent", [40, 90])
+@pytest.mark.parametrize(("age_s", "bytes_max"), [(AGE_S, 10**9), (10**6, 1_000)])
+def test_pacing_settles_at_the_share_that_sustained_writes_need(needed_percent, age_s, bytes_max):
+    planner = UploadPlanner(age_s=age_s, local_bytes_max=bytes_max)
+    builds, cpu_time = [], 0
+    for second in range(300):
+        now = START + second * SECOND
+        planner.receive(Sealed(window(second)), now)
+        share = planner.paced_cpu_percent
+        if second > 200:
+            assert share == pytest.approx(needed_percent, rel=0.2)
+        cpu_time += share or 0
+        while (effect := planner.take()) or (builds and cpu_time >= needed_percent):
+            if isinstance(effect, Build):
+                builds.append(effect)
+            elif effect:
+                planner.complete(effect, Done(), now)
+            else:
+                cpu_time -= needed_percent
+                build = builds.pop(0)
+                planner.complete(build, build_result(build.window), now)
 
 
 def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:

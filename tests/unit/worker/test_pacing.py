@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.limits import WORKER_PACED_BURST_NS, WORKER_PACED_CPU_PERCENT
+from sprawl.limits import WORKER_PACED_BURST_NS
 from sprawl.worker import pacing
 from sprawl.worker.pacing import Pacer, native_yield_point, yield_point
 
@@ -38,24 +38,25 @@ def thread(monkeypatch):
     return thread
 
 
-def test_paced_work_uses_its_share_of_a_cpu(thread):
-    with thread.pacer.bulk_work(1):
+@pytest.mark.parametrize("percent", [25, 60])
+def test_paced_work_uses_its_share_of_a_cpu(thread, percent):
+    with thread.pacer.bulk_work(1, percent):
         thread.work()
-    assert 100 * thread.cpu_ns / thread.monotonic_ns() == pytest.approx(WORKER_PACED_CPU_PERCENT)
+    assert 100 * thread.cpu_ns / thread.monotonic_ns() == pytest.approx(percent)
     assert native_yield_point() is None
 
 
 def test_work_that_waits_for_a_cpu_is_not_slowed_further(thread):
-    with thread.pacer.bulk_work(1):
+    with thread.pacer.bulk_work(1, 25):
         thread.work(blocked_ns=100 * WORKER_PACED_BURST_NS)
     assert thread.slept_ns == 0
 
 
 def test_expedite_applies_to_running_and_queued_work_but_not_to_later_generations(thread):
-    with thread.pacer.bulk_work(1):
+    with thread.pacer.bulk_work(1, 25):
         thread.pacer.expedite(1)
         thread.work()
     for generation in (0, 1, 2):
-        with thread.pacer.bulk_work(generation):
+        with thread.pacer.bulk_work(generation, 25):
             thread.work()
         assert (thread.slept_ns > 0) == (generation == 2)

@@ -9,12 +9,12 @@ STALLED = "a paced upload is stalled"
 
 
 def handlers():
-    pacing.WORKER_PACED_CPU_PERCENT, pacing.WORKER_PACED_BURST_NS = 1e-7, 0
+    pacing.WORKER_PACED_BURST_NS = 0
     create_pause = pacing.Pacer._create_pause
 
-    def log_and_create_pause(self, generation):
+    def log_and_create_pause(self, generation, _cpu_percent):
         logging.getLogger("sprawl.worker").warning(STALLED)
-        return create_pause(self, generation)
+        return create_pause(self, generation, 1e-7)
 
     pacing.Pacer._create_pause = log_and_create_pause
     return worker.handlers()
