@@ -64,6 +64,17 @@ def test_broken_idle_link_is_closed_and_no_other(udp):
         assert all(member.is_present for member in cluster.nodes[LEADER].swim.members())
 
 
+@pytest.mark.parametrize("count", [3, 4, 5])
+@pytest.mark.parametrize("udp", [True, False])
+def test_small_cluster_closes_a_broken_idle_link_within_3_6_s(count, udp):
+    for seed in range(20):
+        cluster = IdleCluster(count, seed)
+        block(cluster, ["n1", "n2"], ["n1", "n2"], udp=udp)
+        cluster.run(3.61)
+        lost = [count - 1 - len(node.links) for node in cluster.nodes.values()]
+        assert lost == [0, 1, 1, 0, 0][:count]
+
+
 def test_health_reaches_every_node_in_one_round():
     cluster = IdleCluster(50)
     *others, last = cluster.nodes.values()

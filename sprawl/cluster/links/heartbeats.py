@@ -1,8 +1,9 @@
 """Decide which links to ping and which have timed out. No clock or I/O.
 
 In a healthy, idle cluster, each member pings only the Raft leader, which pings only the voters.
-Any other link is pinged while it carries data, or once there is evidence of a failure. A link can
-time out only while it is pinged, so its two ends need not agree on when to ping.
+Any other link is pinged while it carries data, or once there is evidence of a failure. A small
+cluster also sends keepalive pings on idle links. A link can time out only while it is pinged, so
+its two ends need not agree on when to ping.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -23,6 +24,10 @@ IN_USE: Final = 4
 
 # The silent intervals after which gossip suspects a peer.
 _SUSPICION_HEARTBEATS: Final = 2
+# The idle intervals after which a link gets a keepalive ping.
+_KEEPALIVE_HEARTBEATS: Final = 3
+# A node with more peers sends no keepalive pings, because their cost grows with the cluster.
+_KEEPALIVE_PEERS_MAX: Final = 4
 
 
 class Actions(NamedTuple):
@@ -40,6 +45,8 @@ class _Peer:
     unacked: int = 0
     # Consecutive intervals in which input was expected and none arrived.
     silent: int = 0
+    # Consecutive intervals in which no input was expected and none arrived.
+    idle: int = 0
     # Heartbeats that the peer would probably have missed, had its idle link been pinged.
     presumed_missed: int = 0
     has_short_timeout: bool = False
@@ -145,6 +152,10 @@ class Heartbeats:
                 peer.unacked += elapsed
                 waiting[name] = peer
             elif flags or peer.unacked or expects_pings:
+                if peer.idle and not peer.unacked and not flags & RECEIVED:
+                    # A message took the place of the keepalive ping.
+                    self._probes[name] = max(peer.idle, self._probes.get(name, 0))
+                peer.idle = 0
                 if flags & PONG:
                     peer.unacked, peer.presumed_missed, peer.has_short_timeout = 0, 0, False
                 if flags & RECEIVED:
@@ -155,6 +166,10 @@ class Heartbeats:
                     peer.unacked += elapsed
                 if peer.unacked or peer.silent or flags & IN_USE:
                     waiting[name] = peer
+            elif len(self._peers) <= _KEEPALIVE_PEERS_MAX:
+                peer.idle += elapsed
+                if peer.idle >= _KEEPALIVE_HEARTBEATS:
+                    self._probes[name] = _KEEPALIVE_HEARTBEATS - 1
         return waiting
 
     def _take_targets(self, waiting: Iterable[str], linked: Collection[str]) -> dict[str, int]:

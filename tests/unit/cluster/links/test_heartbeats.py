@@ -12,12 +12,12 @@ from sprawl.limits import (
 
 
 class Node:
-    """One of the nodes a to e, of which a to c vote."""
+    """One of the nodes in ``members``, of which a to c vote."""
 
-    def __init__(self, name: str = "e", leader: str | None = "a") -> None:
+    def __init__(self, name: str = "e", leader: str | None = "a", members: str = "abcde") -> None:
         self.heartbeats = Heartbeats(name)
         self.heartbeats.set_raft_roles(leader, frozenset("abc"))
-        self.peers, self.pinged = "abcde".replace(name, ""), ""
+        self.peers, self.pinged = members.replace(name, ""), ""
         for peer in self.peers:
             self.heartbeats.link_up(peer)
 
@@ -32,10 +32,17 @@ class Node:
         return next(n for n in range(1, 99) if self.tick(is_late=is_late, **{peer: 0}).close)
 
 
-def test_idle_member_pings_only_the_leader_and_keeps_its_other_links() -> None:
-    node = Node()
+def test_idle_member_of_a_large_cluster_pings_only_the_leader() -> None:
+    node = Node(members="abcdef")
     assert all(node.tick() == (["a"], [], []) for _ in range(50))
     assert not node.heartbeats.overdue
+
+
+def test_small_cluster_sends_keepalive_pings_on_links_without_input() -> None:
+    node = Node()
+    pinged = ["".join(sorted(node.tick(b=RECEIVED).ping)) for _ in range(8)]
+    assert pinged == ["a", "a", "acd", "a"] * 2
+    assert not node.heartbeats.unresponsive
 
 
 def test_leader_pings_the_voters_and_a_member_whose_pings_stop() -> None:
@@ -51,7 +58,7 @@ def test_link_is_pinged_only_while_it_is_in_use() -> None:
 
 
 def test_peer_that_sends_but_cannot_receive_becomes_unresponsive() -> None:
-    node = Node()
+    node = Node(members="abcdef")
     for _ in range(LINK_UNACKED_HEARTBEATS_MAX + 1):
         assert not node.heartbeats.unresponsive
         node.tick(a=RECEIVED)
