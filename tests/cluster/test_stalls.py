@@ -1,7 +1,8 @@
-"""A node that is short of CPU does not cause one election after another."""
+"""A hung Raft leader is replaced, but a slow one does not cause one election after another."""
 
 import signal
 import time
+from functools import partial
 
 import pytest
 
@@ -15,13 +16,25 @@ STALLS_COUNT = 8
 STALL_S = 1.1
 
 
+def leader_of(cluster):
+    """Return the one of these nodes that all of them follow, or None."""
+    names = {ask(node, "/v1/cluster")["leader"] for node in cluster}
+    return next((node for node in cluster if names == {node.name}), None)
+
+
+def test_a_leader_whose_raft_thread_hangs_is_replaced(nodes):
+    cluster = start_sharded(nodes, 4, "hung-raft")
+    leader = until(lambda: leader_of(cluster))
+    (leader.directory / "hang").touch()
+    until(lambda: leader_of([node for node in cluster if node is not leader]))
+    (leader.directory / "hang").unlink()
+    until(lambda: leader_of(cluster))
+    until_settled(cluster)
+
+
 def test_repeated_stalls_of_the_raft_leader_cause_few_elections(nodes):
     cluster = start_sharded(nodes, 4)
-
-    def agreed_leader():
-        names = {ask(node, "/v1/cluster")["leader"] for node in cluster}
-        return next((node for node in cluster if names == {node.name}), None)
-
+    agreed_leader = partial(leader_of, cluster)
     first_term = ask(until(agreed_leader), "/v1/cluster")["term"]
     for _ in range(STALLS_COUNT):
         leader = until(agreed_leader)

@@ -31,6 +31,7 @@ from sprawl.cluster.control.wire import (
     PreVoteResponse,
     Propose,
     Quiesced,
+    Stalled,
     TakeOver,
     Vote,
     VoteRequest,
@@ -68,6 +69,7 @@ FRAMES: tuple[Frame, ...] = (
     PreVoteRequest(5, 6, 4),
     PreVoteResponse(5, 5, is_granted=True),
     Quiesced(5, 8),
+    Stalled(),
 )
 LOAD: Final = Load(
     uptime_s=1.0,

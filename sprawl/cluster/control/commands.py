@@ -56,7 +56,7 @@ FEATURE_EXTRA_HEADERS: Final = 9
 FEATURE_ENVELOPE_FLAGS: Final = 9
 # Progress pages, and the subscription options that 0.3.0 would drop.
 FEATURE_QUEUES: Final = 10
-# The Raft frame `Quiesced`.
+# The Raft frames `Quiesced` and `Stalled`.
 FEATURE_QUIESCENCE: Final = 10
 # The command `OverrideLeaders`.
 FEATURE_LEADER_OVERRIDES: Final = 10

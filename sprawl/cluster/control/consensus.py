@@ -7,7 +7,7 @@ on a virtual clock. Opening raises StartError, and any step may raise DiskFailed
 
 import dataclasses
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
@@ -17,13 +17,13 @@ from msgspec import Struct
 
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import FEATURE_QUIESCENCE
+from sprawl.cluster.control.commands import FEATURE_QUIESCENCE, Member
 from sprawl.cluster.control.engine import Engine, Timing
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.snapshot import load_snapshot
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Machine, Outcome, decode_state
-from sprawl.cluster.control.wire import Propose, decode_frame, encode_frame
+from sprawl.cluster.control.wire import Propose, Stalled, decode_frame, encode_frame
 from sprawl.errors import DiskFull, StartError
 from sprawl.limits import (
     CONTROL_JOURNAL_BYTES_COMPACT,
@@ -64,6 +64,11 @@ class _Proposal(Struct):
     sent_ns: int = 0
 
 
+def supports_quiescence(members: Iterable[Member]) -> bool:
+    """Return whether all members accept the frames ``Quiesced`` and ``Stalled``."""
+    return min((member.feature_level for member in members), default=0) >= FEATURE_QUIESCENCE
+
+
 class Consensus:
     """A Raft node whose files are in ``folder``.
 
@@ -93,6 +98,8 @@ class Consensus:
         self._invalid_frame_count = 0
         self._report_at_ns = now_ns
         self._live_peers: frozenset[str] = frozenset()
+        # The peers whose latest frame was `Stalled`.
+        self._stalled_peers: set[str] = set()
         self._revision = -1
         self._wanted_revision = -1
         self._wanted_names: tuple[frozenset[str], frozenset[str]] = frozenset(), frozenset()
@@ -150,9 +157,9 @@ class Consensus:
         The caller must report a failure promptly, because Raft takes seconds to notice it.
         """
         self._now_ns, self._live_peers = now_ns, node_ids
-        levels = (member.feature_level for member in self._machine.state.members.values())
-        is_supported = min(levels, default=0) >= FEATURE_QUIESCENCE
-        self._engine.set_live_peers(node_ids if is_supported else frozenset(), now_ns)
+        is_supported = supports_quiescence(self._machine.state.members.values())
+        live = node_ids - self._stalled_peers if is_supported else frozenset()
+        self._engine.set_live_peers(live, now_ns)
 
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
         """Handle a peer's frame. Malformed frames are counted and dropped."""
@@ -163,6 +170,13 @@ class Consensus:
         if frame is None or node_id == self._node_id:
             self._invalid_frame_count += 1
             return
+        if isinstance(frame, Stalled):
+            self._stalled_peers.add(node_id)
+            self.set_live_peers(self._live_peers, now_ns)
+            return
+        if node_id in self._stalled_peers:
+            self._stalled_peers.remove(node_id)
+            self.set_live_peers(self._live_peers, now_ns)
         if isinstance(frame, Propose) and (self._is_journal_full() or self._is_transferring()):
             return
         self._engine.receive(node_id, frame, now_ns)

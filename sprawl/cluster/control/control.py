@@ -19,9 +19,11 @@ from typing import Any, Final, TypeVar
 
 from sprawl.clock import Clock
 from sprawl.cluster.control.commands import KEY_BYTES, Command, CreateCluster, encode_request
-from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output
+from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output, supports_quiescence
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.cluster.control.watchdog import Watchdog
+from sprawl.cluster.control.wire import Stalled, encode_frame
 from sprawl.errors import Closed, DiskFailed, SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     CONTROL_INBOX_MAX,
@@ -68,6 +70,7 @@ class Control:
     ) -> None:
         assert bootstrap is None or not voters, "a node either bootstraps or joins a cluster"
         self.state = ClusterState(node_id)
+        self.watchdog: Final = Watchdog()
         self._folder = directory / FOLDER_NAME
         self._node_id = node_id
         self._clock = clock
@@ -135,6 +138,12 @@ class Control:
             self._inbox.put(
                 lambda consensus: consensus.set_live_peers(node_ids, self._clock.monotonic_ns())
             )
+
+    def report_stall(self) -> None:
+        """Tell the voters that Raft cannot run on this node, although its links respond."""
+        if supports_quiescence(self.state.members.values()):
+            for node_id in sorted(self.state.voters - {self._node_id}):
+                self._send(node_id, encode_frame(Stalled()))
 
     async def propose(self, command: Command, timeout_s: float = CONTROL_TIMEOUT_S) -> Outcome:
         """Commit a command through the Raft leader. ``state`` includes its effect on return.
@@ -344,8 +353,10 @@ class Control:
             while True:
                 if not is_more and not self._take_work(consensus):
                     return
+                self.watchdog.start_iteration()
                 consensus.tick(now_ns())
                 output = consensus.take()
+                self.watchdog.end_iteration()
                 is_more = output.is_more
                 if output.frames or output.outcomes or output.state is not None:
                     self._outbox.append(output)
@@ -361,6 +372,7 @@ class Control:
         try:
             wait_s = _IDLE_TICK_S if consensus.is_alone else max(CONTROL_TICK_S, consensus.idle_s)
             work = self._inbox.get(timeout=wait_s)
+            self.watchdog.start_iteration()
             while work is not None:
                 work(consensus)
                 work = self._inbox.get_nowait()

@@ -1,8 +1,8 @@
 """Slows the Raft leader's heartbeats to followers that have nothing to learn.
 
 A follower quiesces when it has committed the leader's whole log and both nodes consider the other
-live. Link heartbeats then detect failures, and the remaining Raft heartbeats only detect a Raft
-thread that hangs. Raft's safety does not depend on any of these timers.
+live. Link heartbeats and the watchdog of the Raft thread then detect failures, and the remaining
+Raft heartbeats are a fallback. Raft's safety does not depend on any of these timers.
 """
 
 from collections.abc import Set as AbstractSet

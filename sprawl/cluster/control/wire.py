@@ -102,6 +102,10 @@ class Quiesced(Struct, frozen=True, array_like=True, tag=10):
     index: _Number
 
 
+class Stalled(Struct, frozen=True, array_like=True, tag=11):
+    """Sent by the event loop while Raft cannot run. The sender is not live until another frame."""
+
+
 Frame = (
     VoteRequest
     | Vote
@@ -113,6 +117,7 @@ Frame = (
     | PreVoteRequest
     | PreVoteResponse
     | Quiesced
+    | Stalled
 )
 
 _encoder: Final = msgspec.msgpack.Encoder()

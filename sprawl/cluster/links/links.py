@@ -74,6 +74,7 @@ class LinkEvents:
         on_unresponsive: Called when ``unresponsive`` changes.
         on_overdue: Called when ``overdue`` changes.
         on_suspect: Receives a connected peer that has stopped responding to pings.
+        on_heartbeat: Called at each heartbeat, with whether this node ran it late.
     """
 
     on_up: Callable[[Identity], None] = lambda _: None
@@ -85,6 +86,7 @@ class LinkEvents:
     on_unresponsive: Callable[[], None] = lambda: None
     on_overdue: Callable[[], None] = lambda: None
     on_suspect: Callable[[str], None] = lambda _: None
+    on_heartbeat: Callable[[bool], None] = lambda _: None
 
 
 class Links:
@@ -243,6 +245,7 @@ class Links:
         for connection in tuple(self._pending_connections):
             connection.keep_alive()
         self._report_overdue()
+        self._events.on_heartbeat(is_late)
         if (unresponsive := self.unresponsive) != self._unresponsive:
             self._unresponsive = unresponsive
             self._events.on_unresponsive()

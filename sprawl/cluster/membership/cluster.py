@@ -400,6 +400,7 @@ class Cluster:
                 on_not_listening=lambda _: self._reapply_raft_state(),
                 on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
                 on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
+                on_heartbeat=self._on_heartbeat,
                 on_overdue=self._update_raft_liveness,
                 on_unresponsive=self._reapply_raft_state,
                 on_suspect=lambda node_id: self._peers.suspect(node_id),  # noqa: PLW0108
@@ -529,6 +530,9 @@ class Cluster:
         if self._replication is not None:
             self._replication.peer_disconnected(node_id)
         self._reapply_raft_state()
+
+    def _on_heartbeat(self, is_late: bool) -> None:
+        self._raft.check_progress(is_late)
 
     def _on_raft_message(self, node_id: str, body: bytes) -> None:
         # A stale journal may lack votes and entries. Raft resends the messages dropped here.

@@ -86,13 +86,31 @@ class RaftGroup:
 
         A node with a ``stalled`` disk still responds to pings, so it gets the regular timeouts.
         """
-        links = self._links
-        live = self._liveness.update(links.node_ids, links.overdue, self._clock.monotonic_ns())
+        live = self._update_live_nodes() - {self._node.node_id}
         if self.state.is_leader:
             # The followers in its minority accept publishes until a partitioned leader steps down.
-            live -= links.overdue
+            live -= self._links.overdue
         if self._control is not None:
             self._control.set_live_peers(live - stalled)
+
+    def check_progress(self, is_late: bool) -> None:
+        """Report a hung Raft leader thread or a full disk. Call it at each link heartbeat."""
+        if (control := self._control) is None:
+            return
+        me, watchdog = self._node.node_id, control.watchdog
+        was_stalled = watchdog.is_stalled
+        watchdog.check(is_late=is_late)
+        is_hung = (was_stalled or watchdog.is_stalled) and me not in self._update_live_nodes()
+        if (is_hung and control.state.leader_id == me) or not control.state.is_writable:
+            control.report_stall()
+
+    def _update_live_nodes(self) -> frozenset[str]:
+        """Run the failure detector, to which a stall of the local Raft thread is an overdue ping."""
+        me, overdue = self._node.node_id, self._links.overdue
+        if self._control is not None and self._control.watchdog.is_stalled:
+            overdue |= {me}
+        linked = (me, *self._links.node_ids)
+        return self._liveness.update(linked, overdue, self._clock.monotonic_ns())
 
     async def open(self) -> None:
         """Resume the cluster recorded in the data directory, or bootstrap one if there is none."""

@@ -76,6 +76,8 @@ PROGRAMS: Final = {
     ),
     # Holds back replication acks, or rejects the link to one peer.
     "impaired": [str(_ROOT / "tests/support/nodes/variants/impaired.py")],
+    # The Raft thread hangs while a file exists.
+    "hung-raft": ["-m", "tests.support.nodes.variants.hung_raft"],
     # Applies one Raft entry per tick.
     "slow-replay": ["-m", "tests.support.nodes.variants.slow_replay"],
     # Crashes while resyncing from a stale disk.

@@ -6,7 +6,7 @@ import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Barrier, Join
-from sprawl.cluster.control.wire import Append, Quiesced, decode_frame
+from sprawl.cluster.control.wire import Append, Quiesced, Stalled, decode_frame, encode_frame
 from sprawl.cluster.membership.raft_liveness import RaftLiveness
 from tests.unit.cluster.control.cluster import Cluster, member
 
@@ -57,6 +57,22 @@ def test_a_live_leader_survives_a_stall_but_not_a_hang(idle):
     assert all(idle.states[name] is state for name, state in states.items())
     idle.kill("a")
     assert idle.until(lambda: leaders(idle) in ({"b"}, {"c"})) < 4.1
+
+
+def test_a_leader_that_reports_a_stall_is_replaced_within_the_regular_timeout(idle):
+    idle.kill("a")
+    for name in "bc":
+        idle.hand("a", name, encode_frame(Stalled()))
+    assert idle.until(lambda: leaders(idle) in ({"b"}, {"c"})) < 1.1
+
+
+def test_a_leader_that_recovers_from_a_reported_stall_quiesces_again(idle):
+    states = dict(idle.states)
+    for name in "bc":
+        idle.hand("a", name, encode_frame(Stalled()))
+    idle.run(2)
+    assert all(idle.states[name] is state for name, state in states.items())
+    assert min(idle.nodes[name].idle_s for name in "bc") > 2
 
 
 def test_a_leader_without_a_live_majority_steps_down_and_tells_the_learners(idle):
@@ -117,3 +133,15 @@ def test_late_pings_are_tolerated_for_a_while_after_a_false_suspicion():
     assert liveness.update("ab", late, SECOND_NS) == {"a", "b"}
     assert liveness.update("b", late, SECOND_NS) == {"b"}
     assert liveness.update("ab", late, 60 * SECOND_NS) == {"b"}
+
+
+@pytest.mark.parametrize(
+    ("slow_at_s", "live"),
+    [({"b": 20}, "b"), ({"b": 20, "c": 30}, "abc"), ({"b": 0, "c": 20}, "c")],
+)
+def test_tolerance_extends_to_other_nodes_only_if_several_were_slow(slow_at_s, live):
+    liveness = RaftLiveness()
+    for name, at_s in slow_at_s.items():
+        liveness.update("abc", frozenset(name), at_s * SECOND_NS)
+        liveness.update("abc", frozenset(), at_s * SECOND_NS)
+    assert liveness.update("abc", frozenset("abc"), 40 * SECOND_NS) == set(live)
