@@ -359,6 +359,8 @@ KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.
 KAFKA_READ_AHEAD_BYTES_MAX: Final = 24 * MIB
 KAFKA_READ_AHEAD_S: Final = 1.0
+# Time for which a connection reads single pages after a read of many partitions has failed.
+KAFKA_READ_PLAN_BACKOFF_S: Final = 1.0
 # Age up to which a page is reused. Pages are unfiltered, so keep it below ABORTED_RANGES_TRIM_S.
 KAFKA_READ_AHEAD_AGE_S_MAX: Final = 30
 # Time for which one confirmation of leadership covers Kafka heartbeats.

@@ -59,8 +59,13 @@ async def _read_together(
 
     if (prefetched := pages.take_set(connection)) and (loaded := feed(await prefetched)):
         return loaded
-    plan = fetch.read_plan(_SEQUENTIAL_PARTITIONS_MAX)
-    return None if plan is None else feed(await reader.read_plan(plan))
+    plan = None if pages.is_backing_off(connection) else fetch.read_plan(_SEQUENTIAL_PARTITIONS_MAX)
+    if plan is None:
+        return None
+    # An empty plan, as at a gap, has read nothing and needs no backoff.
+    if (loaded := await reader.read_plan(plan)) is None and plan.ranges(0):
+        pages.start_backoff(connection)
+    return feed(loaded)
 
 
 async def _respond_from_separate_reads(

@@ -12,11 +12,15 @@ from sprawl.limits import (
     KAFKA_READ_AHEAD_AGE_S_MAX,
     KAFKA_READ_AHEAD_BYTES_MAX,
     KAFKA_READ_AHEAD_S,
+    KAFKA_READ_PLAN_BACKOFF_S,
     KAFKA_TURN_BYTES_MAX,
 )
 from sprawl.log.read.disk_loader import LoadedPlan
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
+
+# The buffer of a page set also holds its batches' envelopes, and is rounded up to whole pages.
+_SET_BYTES: Final = KAFKA_TURN_BYTES_MAX + DISK_PAGE_BYTES
 
 _Position = tuple[int, int, int]
 """Topic id, partition and offset."""
@@ -54,6 +58,7 @@ class ReadAhead:
         self._read_page: Final = read_page
         self._pending: dict[_Position, _Pending] = {}
         self._pending_sets: dict[KafkaConnection, _PendingSet] = {}
+        self._backing_off: set[KafkaConnection] = set()
         self._free_bytes = KAFKA_READ_AHEAD_BYTES_MAX
 
     def prefetch(self, want: ReadRequest, previous: PageRead | None = None) -> None:
@@ -81,23 +86,37 @@ class ReadAhead:
         self, connection: KafkaConnection, read: Callable[[], asyncio.Future[LoadedPlan | None]]
     ) -> None:
         """Start reading all pages of a connection's next response, unless the limit is reached."""
-        self.take_set(connection)
-        if self._free_bytes >= KAFKA_TURN_BYTES_MAX:
+        self._cancel_set(connection)
+        if self._free_bytes >= _SET_BYTES:
             loop = asyncio.get_running_loop()
-            expiry = loop.call_later(KAFKA_READ_AHEAD_S, self.take_set, connection)
+            expiry = loop.call_later(KAFKA_READ_AHEAD_S, self._cancel_set, connection)
             self._pending_sets[connection] = _PendingSet(read(), expiry)
-            self._free_bytes -= KAFKA_TURN_BYTES_MAX
+            self._free_bytes -= _SET_BYTES
 
     def take_set(self, connection: KafkaConnection) -> asyncio.Future[LoadedPlan | None] | None:
         """Take the read that ``prefetch_set`` started, unless it has expired."""
         if (pending := self._pending_sets.pop(connection, None)) is None:
             return None
         pending.expiry.cancel()
-        self._free_bytes += KAFKA_TURN_BYTES_MAX
+        self._free_bytes += _SET_BYTES
         return pending.future
 
+    def start_backoff(self, connection: KafkaConnection) -> None:
+        """Record that a connection's read plan has failed, so that it uses none for a while."""
+        self._backing_off.add(connection)
+        loop = asyncio.get_running_loop()
+        loop.call_later(KAFKA_READ_PLAN_BACKOFF_S, self._backing_off.discard, connection)
+
+    def is_backing_off(self, connection: KafkaConnection) -> bool:
+        """Return whether a connection must read single pages."""
+        return connection in self._backing_off
+
+    def _cancel_set(self, connection: KafkaConnection) -> None:
+        if (unused := self.take_set(connection)) is not None:
+            unused.cancel()
+
     def _keep(self, position: _Position, read: PageRead, size_bytes: int) -> None:
-        if position not in self._pending and self._free_bytes > 0:
+        if position not in self._pending and self._free_bytes >= size_bytes:
             self._add(position, read, size_bytes)
 
     def _start(self, want: ReadRequest, *, is_large: bool) -> None:

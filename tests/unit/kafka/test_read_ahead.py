@@ -4,10 +4,14 @@ import asyncio
 import time
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
 
 from sprawl.kafka.reads import read_ahead
+from sprawl.kafka.reads.fetch import _read_together
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
-from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX, KAFKA_TURN_BYTES_MAX
+from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
 
@@ -77,11 +81,36 @@ async def test_unused_pages_are_limited_and_expire(monkeypatch):
 
 async def test_page_sets_share_the_limit_and_expire(monkeypatch):
     monkeypatch.setattr(read_ahead, "KAFKA_READ_AHEAD_S", 0)
-    reads = count()
-    pages, sets_max = reading(reads), KAFKA_READ_AHEAD_BYTES_MAX // KAFKA_TURN_BYTES_MAX
+    pages, reads = reading(count()), [asyncio.Future() for _ in range(100)]
+    unstarted = iter(reads)
     for connection in range(100):
-        pages.prefetch_set(connection, reads.__next__)
-    pages.prefetch(want(0))
-    assert [pages.take_set(one) for one in (1, 1, sets_max)] == [1, None, None]
+        pages.prefetch_set(connection, unstarted.__next__)
+        pages.prefetch_set(connection, unstarted.__next__)
+    # Four buffers of 5 MiB leave room for four pages.
+    assert next(unstarted) is reads[8]
+    for offset in range(100):
+        pages.prefetch(want(offset))
+    assert [pages.take_set(one) for one in (1, 1, 4)] == [reads[3], None, None]
     await asyncio.sleep(0.01)
-    assert (pages.take_set(0), next(reads)) == (None, sets_max)
+    assert (pages.take_set(0), await pages.page(want(0)).future) == (None, 4)
+    assert [read for read in reads[:8] if not read.cancelled()] == [reads[3]]
+
+
+async def test_a_partly_sent_page_is_kept_only_if_it_fits():
+    pages, previous = reading(count()), finished_read(1000)
+    previous.future.result().size_bytes = KAFKA_READ_AHEAD_BYTES_MAX + 1
+    pages.prefetch(want(9), previous)
+    assert pages.page(want(9)) is not previous
+
+
+@pytest.mark.parametrize(("ranges", "expected"), [([(0, 100)], 2), ([], 3)])
+async def test_a_connection_backs_off_after_a_failed_read_plan(monkeypatch, ranges, expected):
+    monkeypatch.setattr(read_ahead, "KAFKA_READ_PLAN_BACKOFF_S", 0)
+    pages, reader = reading([]), SimpleNamespace(read_plan=AsyncMock(return_value=None))
+    fetch = SimpleNamespace(read_plan=lambda _: SimpleNamespace(ranges=lambda _: ranges))
+    for connection in "aab":
+        assert await _read_together(reader, pages, connection, fetch) is None
+    assert reader.read_plan.call_count == expected
+    await asyncio.sleep(0.01)
+    await _read_together(reader, pages, "a", fetch)
+    assert reader.read_plan.call_count == expected + 1
