@@ -166,11 +166,18 @@ class LogMaintenance:
             async with self._log.index_repair.rebuild_on_corruption():
                 await self.cleaner.clean(full_scan=True)
             percent = await limit.measure_percent()
-        can_discard = False
+        # Until the oldest window can be tried, `discard=old` topics get backpressure and not 507.
+        can_discard = not self._log.has_cloud and self._is_oldest_data_waiting_for_seal()
         while percent >= DISK_REJECT_PERCENT and await self._discard_oldest_window():
             can_discard = True
             percent = await limit.measure_percent()
         limit.apply(percent, can_discard=can_discard)
+
+    def _is_oldest_data_waiting_for_seal(self) -> bool:
+        windows, engine = self._log.windows.all, self._log.engine
+        # A window's last memory chunk can be evicted only once the next window is sealed too.
+        is_in_memory = not windows or windows[0].end_lsn > engine.tail_lsn()
+        return is_in_memory and self._sealer.sealed_lsn < engine.head_lsn()
 
     async def _discard_oldest_window(self) -> bool:
         """Drop the oldest window if its topics allow that and there is no cloud tier."""

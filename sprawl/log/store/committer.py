@@ -15,6 +15,7 @@ commit meanwhile, so the source bounds the backlog. Jobs continue, and may free 
 
 import asyncio
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -144,6 +145,7 @@ class Committer:
         self._on_failed = on_failed
         self._loop = asyncio.get_running_loop()
         self._jobs: deque[_Job] = deque()
+        self._job_stall_detector: Final = _StallDetector()
         self._signal: Final = CommitSignal()
         self._stop = threading.Event()
         self._job_wakeup: Final = threading.Event()
@@ -185,6 +187,10 @@ class Committer:
             sum_ns=ours.sum_ns + sum_ns,
             seconds_log2=[sum(both) for both in zip(ours.seconds_log2, seconds_log2, strict=True)],
         )
+
+    def check_jobs_stalled(self) -> bool:
+        """Return True if a job has waited too long for a transaction; see ``_StallDetector``."""
+        return self._job_stall_detector.check(is_waiting=bool(self._jobs))
 
     def observe_commits(self, observer: Callable[[int], bool]) -> None:
         """Call ``observer(end_lsn)`` after each ``on_durable``, until it returns False."""
@@ -401,6 +407,7 @@ class Committer:
         except SprawlError:
             job.steps = None
             raise
+        self._job_stall_detector.progress_at_s = time.monotonic()
         if is_done:
             self._jobs.popleft()
             self._stats.jobs += 1
@@ -454,9 +461,7 @@ class SyncProgress:
         self._loop = asyncio.get_running_loop()
         self._synced_lsn = synced_lsn
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
-        # The last time at which the disk completed a sync or had nothing to sync.
-        self._healthy_at_s = 0.0
-        self._stall_checked_at_s = 0.0
+        self._stall_detector: Final = _StallDetector()
 
     async def wait(self, end_lsn: int) -> None:
         """Request a commit, and wait until the log is synced up to ``end_lsn``."""
@@ -469,7 +474,7 @@ class SyncProgress:
 
     def advance(self, end_lsn: int) -> None:
         """Record that the log is synced up to ``end_lsn``. Call ``wake_waiters`` afterwards."""
-        self._synced_lsn, self._healthy_at_s = end_lsn, self._loop.time()
+        self._synced_lsn, self._stall_detector.progress_at_s = end_lsn, time.monotonic()
 
     def wake_waiters(self) -> None:
         """Resume the tasks whose position has been synced."""
@@ -482,17 +487,30 @@ class SyncProgress:
                     reached.set_result(None)
 
     def check_stalled(self, head_lsn: int) -> bool:
-        """Return True if data below ``head_lsn`` has waited ``DISK_STUCK_S`` without any sync.
+        """Return True if data below ``head_lsn`` has waited too long; see ``_StallDetector``."""
+        return self._stall_detector.check(is_waiting=head_lsn > self._synced_lsn)
 
-        Call this every second. Data appended after an idle period counts as waiting since the
-        previous call.
+
+class _StallDetector:
+    """Detects that a thread has had work for ``DISK_STUCK_S`` without making progress."""
+
+    def __init__(self) -> None:
+        self.progress_at_s = 0.0
+        """The ``time.monotonic`` at which the thread last made progress. Any thread may set it."""
+        self._idle_at_s = 0.0
+        self._checked_at_s = 0.0
+
+    def check(self, *, is_waiting: bool) -> bool:
+        """Return whether the thread is stalled. Call this every second.
+
+        Work that arrives after an idle period counts as waiting since the previous call.
         """
-        now_s = self._loop.time()
-        if head_lsn <= self._synced_lsn or now_s - self._stall_checked_at_s >= DISK_STUCK_S:
+        now_s = time.monotonic()
+        if not is_waiting or now_s - self._checked_at_s >= DISK_STUCK_S:
             # A long gap between checks, as when the process was paused, is not a disk stall.
-            self._healthy_at_s = now_s
-        self._stall_checked_at_s = now_s
-        return now_s - self._healthy_at_s >= DISK_STUCK_S
+            self._idle_at_s = now_s
+        self._checked_at_s = now_s
+        return now_s - max(self._idle_at_s, self.progress_at_s) >= DISK_STUCK_S
 
 
 def _single_step(action: Callable[[], None]) -> Iterator[None]:
