@@ -419,7 +419,7 @@ class SyscallTrace(_Traced):
 
     CALLS: Final = (
         "openat,/^rename,/^unlink,pwrite64,pwritev,pwritev2,fdatasync,fsync,"
-        "write,writev,sendto,sendmsg"
+        "io_submit,io_getevents,write,writev,sendto,sendmsg"
     )
 
     # Bytes traced per buffer. On a busy machine one write can hold a message from every producer,

@@ -6,6 +6,9 @@ has a synchronous descriptor (the model node's commit marker), so must the next 
 message written after its response left early. One whose write is missing from the trace is counted
 separately and never assumed durable.
 
+An asynchronous write completes once ``io_getevents`` has returned all writes of its AIO context in
+full, because the trace does not show which event belongs to which request.
+
 A message also moves: from the journal to a log file, and from there to a rewritten file. Its old
 copy may be overwritten, unlinked or recycled only after the new one is durable.
 
@@ -24,6 +27,12 @@ _CALL: Final = re.compile(r"^(\w+)\((?:(\d+)<([^>]*)>)?")
 _RESUMED: Final = re.compile(r"^<\.\.\. (\w+) resumed>")
 _RESULT: Final = re.compile(r"\)\s+= (\d+)[^)]*$")
 _OFFSET: Final = re.compile(r", (\d+)(?:\)\s+= [^\"]*| <unfinished \.\.\.>\s*)$")
+_AIO_CONTEXT: Final = re.compile(r"^io_\w+\((\w+)")
+_AIO_WRITE: Final = re.compile(
+    r'IOCB_CMD_PWRITE, aio_fildes=(\d+)<([^>]*)>, aio_buf=("(?:[^"\\]++|\\.)*+")'
+    r", aio_nbytes=(\d+), aio_offset=(\d+)"
+)
+_AIO_RESULT: Final = re.compile(r"\bres=(-?\d+)")
 _QUOTED: Final = re.compile(r'"([^"]*)"')
 # Starts with a letter, because a digit would merge with a preceding octal escape.
 _MARK: Final = re.compile(r"(m\d+-\d+-\d+) [0-9a-f]{8}")
@@ -47,11 +56,12 @@ class Order:
 
     ``early`` lists messages that were sent before they were durable, and ``exposed`` those whose
     only durable copy was destroyed during a move. ``new_files`` were created or renamed, and then
-    received messages.
+    received messages. ``async_count`` counts the messages in completed asynchronous writes.
     """
 
     checked_count: int = 0
     syncs_count: int = 0
+    async_count: int = 0
     unseen: set[str] = field(default_factory=set)
     early: list[str] = field(default_factory=list)
     exposed: list[str] = field(default_factory=list)
@@ -79,6 +89,14 @@ class _Call(NamedTuple):
     path: str
     text: str
     covered: frozenset[str] = frozenset()
+
+
+@dataclass(slots=True)
+class _AioContext:
+    """The submitted writes of an AIO context with their sizes, and the results so far."""
+
+    writes: list[tuple[_Call, int]] = field(default_factory=list)
+    results: list[int] = field(default_factory=list)
 
 
 def dsync_files(pid: int) -> dict[int, str]:
@@ -129,6 +147,7 @@ class _Trace:
         self._unanswered: Final = dict(messages)
         self._dsync: Final = dsync
         self._files: Final[dict[str, _File]] = {}
+        self._aio_contexts: Final[dict[str, _AioContext]] = {}
         # Messages that have no copy left. Retention may delete one, but then never writes it again.
         self._destroyed: Final[set[str]] = set()
 
@@ -148,6 +167,10 @@ class _Trace:
 
     def begin(self, call: _Call) -> _Call:
         """Apply what a call may destroy at once, and note what it will make durable."""
+        if call.name == "io_submit":
+            for write, _ in _submitted_writes(call):
+                self.begin(write)
+            return call
         if call.name in _RENAMES | _UNLINKS:
             paths = _QUOTED.findall(call.text)
             is_released = call.name in _UNLINKS or paths[-1].endswith(_SPARE_SUFFIX)
@@ -168,9 +191,17 @@ class _Trace:
 
     def end(self, call: _Call, text: str) -> None:
         """Apply a call that has returned, unless it failed."""
-        if _RESULT.search(text[-_TAIL_CHARS:]) is None:
+        if (result := _RESULT.search(text[-_TAIL_CHARS:])) is None:
             return
-        if call.name in _SYNCS:
+        if found := _AIO_CONTEXT.match(call.text):
+            context = self._aio_contexts.setdefault(found[1], _AioContext())
+            if call.name == "io_submit":
+                context.writes += _submitted_writes(call)[: int(result[1])]
+            else:
+                context.results += map(int, _AIO_RESULT.findall(text))
+            if len(context.results) >= len(context.writes):
+                self._end_async_writes(self._aio_contexts.pop(found[1]))
+        elif call.name in _SYNCS:
             self._end_sync(call)
         elif call.name in _WRITES:
             self._end_write(call)
@@ -179,6 +210,12 @@ class _Trace:
             file = self._files.pop(paths[0], None) or _File(has_mark=False)
             file.is_new, file.is_name_durable = True, False
             self._files[paths[-1]] = file
+
+    def _end_async_writes(self, context: _AioContext) -> None:
+        if sorted(context.results) == sorted(size for _, size in context.writes):
+            for write, _ in context.writes:
+                self._end_write(write)
+                self.order.async_count += len(_MARK.findall(write.text))
 
     def _end_sync(self, call: _Call) -> None:
         self.order.syncs_count += 1
@@ -224,6 +261,14 @@ class _Trace:
             mark in file.written or mark in file.synced or mark in file.stored
             for file in self._files.values()
         )
+
+
+def _submitted_writes(call: _Call) -> list[tuple[_Call, int]]:
+    """Return the writes of an ``io_submit`` as the equivalent ``pwrite64`` calls, with their sizes."""
+    return [
+        (_Call("pwrite64", int(handle), path, f"{data}, {size}, {offset}) = {size}"), int(size))
+        for handle, path, data, size, offset in _AIO_WRITE.findall(call.text)
+    ]
 
 
 def _offset_of(call: _Call) -> int | None:

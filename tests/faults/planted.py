@@ -19,10 +19,11 @@ from sprawl.log import startup
 from sprawl.log.recovery import tail
 from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.committer import Commit, Committer
-from sprawl.log.store.environment import FOLDER_NAME, Environment
+from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.files.file_store import FileStore
 from sprawl.log.store.files.recovery import FileRecovery
 from sprawl.log.store.files.space import FileSpace
+from sprawl.log.store.full_disk import FullDiskHandler
 from sprawl.log.store.log_writer import EngineSource, JournaledWriter
 from tests.faults import io_shim
 from tests.faults.io_shim import IoFault
@@ -162,22 +163,8 @@ def _space_kept() -> None:
 
 
 def _stuck_after_full() -> None:
-    """Never retry writes after the disk has been full."""
-    writing, was_full = Environment.writing, False
-
-    @contextlib.contextmanager
-    def stuck(self: Environment, *args: Any) -> Any:
-        nonlocal was_full
-        if was_full:
-            raise errors.DiskFull("the disk was full once")
-        try:
-            with writing(self, *args) as txn:
-                yield txn
-        except errors.DiskFull:
-            was_full = True
-            raise
-
-    Environment.writing = stuck  # type: ignore[method-assign]
+    """Keep rejecting publishes after the disk has been full."""
+    FullDiskHandler.restore_reserve = lambda _: None  # type: ignore[method-assign]
 
 
 def _drop_tail() -> None:
@@ -229,6 +216,7 @@ PRODUCT_BUGS: Final[dict[str, tuple[Callable[[], None] | IoFault, str, str]]] = 
     "no-journal-sync-in-order": (IoFault("skip-sync", io_shim.JOURNAL), "order", "left early"),
     "no-file-sync": (IoFault("skip-sync", io_shim.LOG_FILES), "power-churn", _LOSS),
     "no-file-sync-in-order": (IoFault("skip-sync", io_shim.LOG_FILES), "order-churn", "left early"),
+    "no-direct-sync": (IoFault("skip-sync", io_shim.LOG_FILES), "order-direct", "left early"),
     "no-folder-sync": (IoFault("skip-sync", io_shim.FILES_FOLDER), "order-churn", "left early"),
     "no-rewrite-sync": (
         IoFault("skip-sync", io_shim.UNFINISHED_FILES),

@@ -68,6 +68,7 @@ SCENARIOS: dict[str, Scenario] = MODEL_SCENARIOS | {
         lambda h, v: test_crashes.churn_cycles(h, PowerCut(h.history, v), 2), VOLUME_BYTES
     ),
     "order-churn": Scenario(lambda h, _: test_syscalls.trace_file_changes(h, 2)),
+    "order-direct": Scenario(lambda h, _: test_syscalls.trace_direct_writes(h)),
     "eio-large": Scenario(lambda h, _: test_syscalls.fail_sync(h, 1, is_large=True)),
     "enospc": Scenario(lambda h, _: test_syscalls.fail_writes(h)),
     "flips-large": Scenario(lambda h, _: test_corruption.flip_newest_extents(h, 2)),

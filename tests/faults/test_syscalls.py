@@ -131,6 +131,25 @@ def test_acks_and_file_reuse_wait_for_file_and_directory_syncs(harness: Harness)
     trace_file_changes(harness, per_form(2, 2, 20))
 
 
+@pytest.mark.P6
+def test_acks_wait_for_direct_writes_and_their_sync(harness: Harness) -> None:
+    trace_direct_writes(harness)
+
+
+def trace_direct_writes(harness: Harness) -> None:
+    """Trace commits that are large enough to start with an asynchronous write."""
+    harness.node.program = "direct-writes"
+    workload = harness.begin(**_LARGE | {"body_bytes": 700_000, "readers": 0})
+    workload.wait_for(2)
+
+    def run() -> None:
+        workload.wait_for(16)
+        workload.stop()
+
+    order = _trace(harness, run)
+    assert order.checked_count >= 10 and order.async_count >= 5 and not order.unseen, order
+
+
 def trace_file_changes(harness: Harness, rewrites_count: int) -> None:
     """Trace large and small commits, from the first log file until windows are rewritten."""
     churn = Churn(harness)

@@ -274,6 +274,37 @@ def test_a_new_file_needs_a_directory_sync_and_an_old_copy_outlives_the_move(
     assert order_of(*(call.replace(DATA, "9</d/1>") for call in calls)) == verdict
 
 
+SUBMIT = (
+    f"io_submit(0x7f00, 1, [{{aio_data=0x1000, aio_lio_opcode=IOCB_CMD_PWRITE, aio_fildes={DATA}, "
+    r'aio_buf="\"\20m0-1-2 00ff00ff", aio_nbytes=4096, aio_offset=8192}]) = 1'
+)
+EVENTS = "[{data=0x1000, obj=0x7e00, res=4096, res2=0}], NULL) = 1"
+COMPLETE = f"io_getevents(0x7f00, 1, 1, {EVENTS}"
+WAIT = "2 1.0 io_getevents(0x7f00, 1, 1,  <unfinished ...>"
+RESUME = f"2 1.0 <... io_getevents resumed>{EVENTS}"
+
+
+@pytest.mark.parametrize(
+    ("calls", "verdict"),
+    [
+        ((SUBMIT, COMPLETE, SYNC, SENT), "durable"),
+        ((SUBMIT, WAIT, RESUME, SYNC, SENT), "durable"),
+        ((SUBMIT, COMPLETE, SENT), "early"),
+        ((SUBMIT, WAIT, SYNC, RESUME, SENT), "early"),
+        ((SUBMIT, SYNC, SENT, COMPLETE), "early"),
+        ((SUBMIT, SUBMIT, COMPLETE, SYNC, COMPLETE, SENT), "early"),
+        ((SUBMIT, COMPLETE.replace("0x7f00", "0x8f00"), SYNC, SENT), "unseen"),
+        ((SUBMIT, COMPLETE.replace("res=4096", "res=512"), SYNC, SENT), "unseen"),
+        ((SUBMIT, COMPLETE.replace("res=4096", "res=-5"), SYNC, SENT), "unseen"),
+        ((WRITE, SYNC, SENT, SUBMIT, COMPLETE), "exposed"),
+    ],
+)
+def test_an_asynchronous_write_must_complete_before_its_sync(
+    calls: tuple[str, ...], verdict: str
+) -> None:
+    assert order_of(*calls) == verdict
+
+
 def test_every_bug_can_be_injected() -> None:
     """Runs in a subprocess, because the patches are permanent."""
     names = [*PRODUCT_BUGS, *CLOUD_BUGS]
