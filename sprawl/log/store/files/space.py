@@ -139,7 +139,7 @@ class FileSpace:
         self._reclaimable: Final[dict[int, _File]] = {}
         self._append_numbers: Final[list[int]] = []
         self._spares: Final[list[_Spare]] = []
-        self._headroom_bytes = 0
+        self._allocated_bytes_max = 0
         self._requested_ns: int | None = None
         self._stop: Final = threading.Event()
         self._thread: threading.Thread | None = None
@@ -186,10 +186,14 @@ class FileSpace:
             self._thread.start()
 
     def set_headroom(self, size_bytes: int) -> None:
-        """Limit the reclaimable space to ``size_bytes``."""
-        self._headroom_bytes = max(0, size_bytes)
+        """Limit the reclaimable space to ``size_bytes``, plus what the log then shrinks by."""
+        self._allocated_bytes_max = self.used_bytes + size_bytes
         if self.reclaimable_bytes() > self._headroom_bytes:
             self.writer.interrupt_wait()
+
+    @property
+    def _headroom_bytes(self) -> int:
+        return max(0, self._allocated_bytes_max - self.used_bytes)
 
     def close(self) -> None:
         """Stop the thread, return all reclaimable space and close the files."""

@@ -96,6 +96,16 @@ def test_files_are_recycled_while_retention_deletes(busy_log: Log) -> None:
     assert corrupt_ranges(log.payloads, first, log.end_lsn) == []
 
 
+def test_a_log_at_its_limit_keeps_the_files_that_it_releases(busy_log: Log) -> None:
+    log = busy_log
+    log.append(20)
+    log.store.limit_reclaimable_bytes(log.space.reclaimable_bytes() + LOG_FILE_BYTES_MIN // 2)
+    inodes = log.inodes()
+    log.drop(log.end_lsn)
+    log.space.reclaim(keeps_recent=True)
+    assert log.inodes() == inodes
+
+
 @pytest.mark.parametrize("cause", ["delay", "limit", "close"])
 def test_deleted_data_leaves_the_file_system(busy_log: Log, cause: str) -> None:
     log = busy_log
