@@ -1035,6 +1035,8 @@ CLOUD_TRANSIENT_RETRY_S: Final = 0.2
 # Windows that transfer their segments at once, and the size of those segments in the worker.
 CLOUD_UPLOAD_WINDOWS_MAX: Final = 8
 CLOUD_UPLOAD_BUFFER_BYTES: Final = 200 * MIB
+# Windows that are built at once while the disk is filling. Each build uses one CPU.
+CLOUD_EXPEDITED_BUILDS_MAX: Final = 2
 # Windows whose upload has begun and is not committed yet.
 CLOUD_UNCOMMITTED_WINDOWS_MAX: Final = 32
 # A segment that uploads within this time allows one more concurrent window, a slower one one less.

@@ -3,6 +3,7 @@
 Each window is built, announced, uploaded, read back and committed, and several are at different
 steps at once. The invariants:
 
+- Builds start and are announced in log order.
 - Windows are committed in log order, each after all of its objects were read back.
 - A topics object marks a build as complete. It is uploaded only after all earlier windows are
   verified, so a restore from the bucket never finds a later build without an earlier one.
@@ -132,6 +133,8 @@ class UploadPipeline:
     def __init__(self) -> None:
         self.concurrency = CLOUD_UPLOAD_WINDOWS_MAX // 2
         """How many windows may transfer at once. It falls when a put is slow or a step fails."""
+        self.builds_max = 1
+        """How many windows may be built at once."""
         self._uploads: list[_Upload] = []
         self._is_group = False
         self._needs_permit = False
@@ -156,8 +159,10 @@ class UploadPipeline:
     @property
     def can_add(self) -> bool:
         """Whether a standalone node may add another window."""
-        is_built = not self._uploads or self._uploads[-1].is_built
-        return is_built and len(self._uploads) < CLOUD_UNCOMMITTED_WINDOWS_MAX
+        unbuilt_count = sum(not upload.is_built for upload in self._uploads)
+        return (
+            unbuilt_count < self.builds_max and len(self._uploads) < CLOUD_UNCOMMITTED_WINDOWS_MAX
+        )
 
     def add(self, window: LocalWindow) -> None:
         """Start uploading a window without a permit."""
@@ -243,6 +248,9 @@ class UploadPipeline:
             self.abandon()
         elif needs_rebuild:
             self._abandon(later)
+        elif isinstance(step, Build):
+            # The retry may select other slots, and needs the memory of the later builds.
+            self._abandon(later[1:])
         else:
             for upload in later:
                 # The bucket may have changed hands by the time of the retry.
@@ -269,15 +277,17 @@ class UploadPipeline:
         is_complete = not self._is_group or len(verified) == len(self._uploads)
         if verified and is_complete and Record not in running:
             return Record(_windows(verified)), verified
-        unannounced = [upload for upload in uploads if upload.is_built and not upload.is_announced]
+        built = takewhile(lambda upload: upload.is_built, uploads)
+        unannounced = [upload for upload in built if not upload.is_announced]
         if unannounced and Announce not in running:
             return Announce(_windows(unannounced)), unannounced
         if (upload := self._next_transfer(uploads[len(verified) :])) is not None:
             return upload.transfers[0], [upload]
-        upload = next((upload for upload in uploads if not upload.is_built), None)
-        if upload is not None and Build not in running and self._may_build(upload.window):
-            built = [one for one in self._uploads if one.is_built]
-            return Build(upload.window, _windows(built)), [upload]
+        building = [step.window for step in self._running_steps if isinstance(step, Build)]
+        started = [one for one in self._uploads if one.is_built or one.window in building]
+        upload = next((upload for upload in uploads if upload not in started), None)
+        if upload is not None and self._may_build(upload.window, building):
+            return Build(upload.window, _windows(started)), [upload]
         return None
 
     def _next_transfer(self, unverified: list[_Upload]) -> _Upload | None:
@@ -292,10 +302,13 @@ class UploadPipeline:
             free -= not is_marker
         return None
 
-    def _may_build(self, window: LocalWindow) -> bool:
+    def _may_build(self, window: LocalWindow, building: Sequence[LocalWindow]) -> bool:
+        if len(building) >= self.builds_max:
+            return False
         if any(one.is_abandoned for _, uploads in self._running_steps.values() for one in uploads):
             return False
         sizes = [size for upload in self._uploads if (size := upload.buffered_bytes)]
+        sizes += (one.used_bytes for one in building)
         return not sizes or (
             len(sizes) < self.concurrency
             and sum(sizes) + window.used_bytes <= CLOUD_UPLOAD_BUFFER_BYTES

@@ -37,6 +37,7 @@ from sprawl.cloud.plan.pipeline import (
 from sprawl.cloud.store.layout import object_day, object_name
 from sprawl.cloud.store.objects import ObjectInfo, Upload
 from sprawl.limits import (
+    CLOUD_EXPEDITED_BUILDS_MAX,
     CLOUD_MISMATCHES_MAX,
     CLOUD_PACED_CPU_PERCENT_MIN,
     CLOUD_PACED_DOUBLING_S,
@@ -371,6 +372,7 @@ class UploadPlanner:
         that one permit may cover, and with 0 no further upload starts.
         """
         self._track_backlog()
+        self._pipeline.builds_max = CLOUD_EXPEDITED_BUILDS_MAX if self._is_expedited else 1
         is_backing_off = self._now_ns < self._retry_at_ns
         oldest = self.droppable
         if oldest is not None and not (is_backing_off and self._has_drop_failed):

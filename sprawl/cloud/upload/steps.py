@@ -52,6 +52,8 @@ class UploadSteps:
         self._committed: Final[set[LocalWindow]] = set()
         # The windows whose builds have waited for the retry of a failed step.
         self._delayed: set[LocalWindow] = set()
+        # Makes concurrent builds select their slots in log order.
+        self._selection_lock: Final = asyncio.Lock()
         self._permit: HeldPermit | None = None
         # Each window's part of the permit, or None if this node has nothing to upload there.
         self._window_permits: dict[LocalWindow, HeldPermit | None] = {}
@@ -146,10 +148,14 @@ class UploadSteps:
             self._permit = HeldPermit(number, Assignment(epochs, assignment.coordinator), [])
 
     async def _build(self, window: LocalWindow, keep: Sequence[LocalWindow]) -> WindowBuild:
-        builds = self._builds = {one: self._builds[one] for one in keep if one in self._builds}
+        # If `forget_builds` replaces this dictionary meanwhile, the result is forgotten too.
+        builds = self._builds
+        for unused in builds.keys() - keep:
+            del builds[unused]
         self._committed.intersection_update(builds)
         if self._coordinator.assignment is None:
-            slots = await self._deferred.select_standalone(window)
+            async with self._selection_lock:
+                slots = await self._deferred.select_standalone(window)
             build = await self._builder.build(window, None, keep, slots)
         elif window not in self._window_permits:
             raise _prefix_changed()

@@ -137,6 +137,8 @@ class Node:
 
     def step(self) -> bool:
         """Complete one effect or advance to the next deadline. Return False when finished."""
+        if self.choose and self.choose.random() < 0.2:
+            self.planner.receive(Expedited(), self.now_ns)
         self.running += iter(self.planner.take, None)
         if not self.running:
             if not self.world.local:
@@ -339,6 +341,23 @@ def test_pacing_settles_at_the_share_that_sustained_writes_need(needed_percent, 
                 cpu_time -= needed_percent
                 build = builds.pop(0)
                 planner.complete(build, build_result(build.window), now)
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_filling_disk_builds_two_windows_at_once_and_announces_them_in_order(has_failed):
+    planner, now = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000), START + 100 * SECOND
+    for number in range(2):
+        planner.receive(Sealed(window(number)), now)
+    [first] = iter(planner.take, None)
+    planner.receive(Expedited(), now)
+    [second] = iter(planner.take, None)
+    assert second == Build(window(1), keep=(window(0),))
+    planner.complete(second, build_result(window(1)), now)
+    assert planner.take() is None
+    planner.complete(first, Failed("timed out") if has_failed else build_result(window(0)), now)
+    planner.receive(Tick(), now + 5 * SECOND)
+    expected = Build(window(0)) if has_failed else Announce((window(0), window(1)))
+    assert list(iter(planner.take, None)) == [expected]
 
 
 def test_cleaned_bytes_do_not_count_towards_the_backlog() -> None:
