@@ -210,3 +210,28 @@ def test_a_failed_add_node_changes_nothing(tmp_path, capsys, host, error):
     before = contents()
     assert main(["secure", "add-node", str(tmp_path), "--host", host]) != 0
     assert error in capsys.readouterr().err and contents() == before
+
+
+def test_admin_env_follows_added_and_removed_nodes(tmp_path):
+    def secure(command, *options):
+        return main(["secure", command, str(tmp_path), *options])
+
+    def urls():
+        return shlex.split(env.read_text())[1].removeprefix("SPRAWL_URL=")
+
+    env = tmp_path / "admin.env"
+    assert secure("init", "--hosts=2001:db8::1,b.test", "--config-dir=/etc/sprawl") == 0
+    other_lines = env.read_text().splitlines()[1:]
+    assert secure("remove-node", "--node-id=node2") == 0
+    assert urls() == "https://[2001:db8::1]:8080"
+    assert (tmp_path / "removed/node2/tls.key").exists()
+    for rejected in ("node1", "node2", ".."):
+        assert secure("remove-node", f"--node-id={rejected}") != 0
+    assert secure("add-node", "--host=c.test") == 0
+    assert urls() == "https://[2001:db8::1]:8080,https://c.test:8080"
+    assert sorted(path.name for path in tmp_path.glob("node*")) == ["node1", "node3"]
+    assert env.read_text().splitlines()[1:] == other_lines
+
+    env.write_text("export SPRAWL_URL=https://lb.test\n")
+    assert secure("add-node", "--host=d.test") == 0
+    assert urls() == "https://lb.test"

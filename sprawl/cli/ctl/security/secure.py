@@ -1,4 +1,4 @@
-"""``sprawlctl secure``: create the files of a secured cluster, add nodes and renew certificates."""
+"""``sprawlctl secure``: create and maintain the files of a secured cluster."""
 
 import re
 import shlex
@@ -173,15 +173,33 @@ def add_node(
     """Issue the certificate and settings of another node.
 
     DIRECTORY is the one that `secure init` wrote, including ca.key. The other nodes' certificates
-    are renewed too, because each lists every host.
+    are renewed too, because each lists every host, and the node's URL is added to admin.env.
     """
     from sprawl.cli.ctl.security import secure_files
 
     with _file_errors(directory):
         node = secure_files.add_node(directory, host, http_port, bind_port, days)
-    print(f"Wrote {directory / node.name} for https://{node.address(node.http_port)}.")
+    print(f"Wrote {directory / node.name} for {node.url}.")
     if not node.is_loopback:
         print("Copy it to that host, and each renewed tls.crt to its node.")
+    print(f"Once it runs, reload the URLs: . {shlex.quote(str(directory / 'admin.env'))}")
+
+
+@secure.command("remove-node")
+@_directory_argument
+@click.option("--node-id", required=True, help="The node to remove, such as node3.")
+def remove_node(directory: Path, node_id: str) -> None:
+    """Archive the files of a node that has left the cluster.
+
+    Run it after `cluster remove`. It removes the node's URL from admin.env, and moves its directory
+    to DIRECTORY/removed. The node's certificate is not revoked.
+    """
+    from sprawl.cli.ctl.security import secure_files
+
+    with _file_errors(directory):
+        path = secure_files.remove_node(directory, clean_value(node_id))
+    print(f"Moved the node's files to {path}. Remove it from your Prometheus targets.")
+    print(f"Reload the URLs: . {shlex.quote(str(directory / 'admin.env'))}")
 
 
 @secure.command()

@@ -17,10 +17,12 @@ from sprawl.pem import read_pem
 from sprawl.security.auth_file import create_token, replace_private
 from sprawl.security.authority import KeyPair, create_authority, issue, reissue
 from sprawl.security.principal import Principal
-from sprawl.settings import TABLE, load, parse_flags
+from sprawl.settings import TABLE, Settings, load, parse_flags
 from sprawl.settings.kinds import Value
 
 _LOOPBACK_NAMES: Final = ("localhost", "127.0.0.1", "::1")
+_REMOVED_FOLDER: Final = "removed"
+_URL_LINE: Final = re.compile(r"""^export SPRAWL_URL=(['"]?)([^\s'"$]+)\1""", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,10 @@ class NodePlan:
             return ip_address(self.host).is_loopback
         except ValueError:
             return False
+
+    @property
+    def url(self) -> str:
+        return f"https://{self.address(self.http_port)}"
 
     def address(self, port: int) -> str:
         """Return ``host:port``."""
@@ -117,20 +123,17 @@ def write_cluster(
 def add_node(
     folder: Path, host: str, http_port: int | None, bind_port: int | None, days: int
 ) -> NodePlan:
-    """Write the next node's directory, and add its host to all certificates. Raises OSError."""
-    matches = (re.fullmatch(r"node([0-9]+)", path.name) for path in folder.glob("node*"))
-    numbers = sorted(int(match[1]) for match in matches if match)
-    if not numbers:
-        raise NotFound(f"{folder} has no nodes; create them with sprawlctl secure init")
-    settings = [
-        load(parse_flags([f"-settings={folder}/node{number}/sprawl.toml"]), {}).settings
-        for number in numbers
-    ]
-    nodes = [NodePlan(s.node_id, s.advertise_addr, s.http_port, s.bind_port) for s in settings]
+    """Write the next node's directory, and add it to all certificates and admin.env.
+
+    Raises OSError.
+    """
+    settings = list(_read_node_settings(folder).values())
+    nodes = [_plan_of(one) for one in settings]
+    number = max(_node_numbers(folder) + _node_numbers(folder / _REMOVED_FOLDER)) + 1
     first, host = settings[0], _node_host(host)
     colocated = [node for node in nodes if node.host == host]
     node = NodePlan(
-        f"node{numbers[-1] + 1}",
+        f"node{number}",
         host,
         http_port or max((n.http_port + 2 for n in colocated), default=first.http_port),
         bind_port or max((n.bind_port + 1 for n in colocated), default=first.bind_port),
@@ -150,10 +153,66 @@ def add_node(
         for name, text in _node_files(node, authority, pair, nodes, layout).items():
             _create_file(folder / name, text)
         _replace_certificates(renewed)
+        _update_admin_urls(folder, nodes, [*nodes, node])
     except BaseException:
         shutil.rmtree(folder / node.name, ignore_errors=True)
         raise
     return node
+
+
+def remove_node(folder: Path, name: str) -> Path:
+    """Remove a node from admin.env, archive its directory and return the new path.
+
+    The directory is not deleted, because it may contain the node's data. Raises OSError.
+    """
+    nodes = {key: _plan_of(one) for key, one in _read_node_settings(folder).items()}
+    if name not in nodes:
+        raise NotFound(f"{folder} has no node {name!r}; its nodes are {', '.join(nodes)}")
+    remaining = [node for key, node in nodes.items() if key != name]
+    if not remaining:
+        raise Conflict(f"{name} is the only node in {folder}; add its replacement first")
+    archive = folder / _REMOVED_FOLDER
+    archive.mkdir(mode=0o700, exist_ok=True)
+    _update_admin_urls(folder, list(nodes.values()), remaining)
+    return (folder / name).rename(archive / name)
+
+
+def _node_numbers(folder: Path) -> list[int]:
+    matches = (re.fullmatch(r"node([0-9]+)", path.name) for path in folder.glob("node*"))
+    return sorted(int(match[1]) for match in matches if match)
+
+
+def _read_node_settings(folder: Path) -> dict[str, Settings]:
+    """Return each node's settings by directory name. Raises NotFound if there are no nodes."""
+    names = [f"node{number}" for number in _node_numbers(folder)]
+    if not names:
+        raise NotFound(f"{folder} has no nodes; create them with sprawlctl secure init")
+    return {
+        name: load(parse_flags([f"-settings={folder}/{name}/sprawl.toml"]), {}).settings
+        for name in names
+    }
+
+
+def _plan_of(settings: Settings) -> NodePlan:
+    return NodePlan(
+        settings.node_id, settings.advertise_addr, settings.http_port, settings.bind_port
+    )
+
+
+def _update_admin_urls(folder: Path, before: Sequence[NodePlan], after: Sequence[NodePlan]) -> None:
+    """Replace the nodes' URLs in admin.env. Other URLs, such as a load balancer's, are kept."""
+    path, old = folder / "admin.env", {node.url for node in before}
+
+    def replace_urls(line: re.Match[str]) -> str:
+        listed = line[2].split(",")
+        if old.isdisjoint(listed):
+            return line[0]
+        urls = [url for url in listed if url not in old] + [node.url for node in after]
+        return f"export SPRAWL_URL={shlex.quote(','.join(dict.fromkeys(urls)))}"
+
+    if path.exists():
+        text = os.fsdecode(path.read_bytes())
+        replace_private(path, os.fsencode(_URL_LINE.sub(replace_urls, text)))
 
 
 def renew_certificates(folder: Path, days: int) -> list[Path]:
@@ -196,7 +255,7 @@ def _cluster_files(
 ) -> dict[str, str]:
     now = datetime.now(UTC)
     authority = create_authority(f"Sprawl CA {secrets.token_hex(4)}", now)
-    urls = ",".join(f"https://{node.address(node.http_port)}" for node in nodes)
+    urls = ",".join(node.url for node in nodes)
     files = {
         "ca.crt": authority.certificate_pem,
         "ca.key": authority.key_pem,
