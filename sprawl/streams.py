@@ -64,8 +64,7 @@ def application(
         from quixstreams.kafka.configuration import ConnectionConfig
     except ModuleNotFoundError as error:
         raise ModuleNotFoundError(
-            "sprawl.streams requires Quix Streams; run pip install '.[streams]' in Sprawl's "
-            "source directory",
+            "sprawl.streams requires Quix Streams; run pip install 'quixstreams>=3.28,<4'",
             name=error.name,
         ) from error
 

@@ -67,7 +67,13 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
     from sprawl.node.launch import launch, launch_group
 
     start = launch if loaded.settings.processes == 1 else launch_group
-    status = start(loaded, lambda: load(invocation, environment))
+    try:
+        status = start(loaded, lambda: load(invocation, environment))
+    except SprawlError as error:
+        if loaded.settings.log_format != "json":
+            raise
+        _log_json_error(error)
+        return EXIT_USAGE if isinstance(error, SettingsError) else EXIT_FAILED
     if status == RESTART:
         restart_process()
     return status
@@ -85,6 +91,17 @@ def _print_error(line: str) -> None:
     from sprawl.node.logs import escaped
 
     sys.stderr.write(escaped(line, 4_096) + "\n")
+
+
+def _log_json_error(error: SprawlError) -> None:
+    """Log a fatal error as JSON. It may have occurred before logging was configured."""
+    import logging
+
+    from sprawl.clock import SystemClock
+    from sprawl.node import logs
+
+    logs.configure(log_format="json", level="error", clock=SystemClock())
+    logging.getLogger("sprawl.node").error(error.detail, extra={"code": error.code})
 
 
 def _exit_before_start(_number: int, _frame: FrameType | None) -> None:

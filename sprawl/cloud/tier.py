@@ -473,7 +473,10 @@ class CloudTier:
         return await self._usage_meter.reclaimable_bytes()
 
     def fault(self) -> tuple[str, str]:
-        """Return ``fenced``, ``unreachable``, ``failing`` or ``blocked`` and the cause, or empty strings."""
+        """Return the state that prevents uploads and its cause, or empty strings.
+
+        The state is ``fenced``, ``unreachable``, ``failing``, ``blocked`` or ``pending``.
+        """
         if reason := self._ownership.fence_reason:
             return "fenced", reason
         if self._health.error is None:
@@ -482,6 +485,8 @@ class CloudTier:
             led = set(self._engine.transactions.open_transactions()) if blocking else set()
             reason = describe_blocked_uploads([one for one in blocking if one in led])
             return "blocked" if reason else "", reason
+        if self._health.error == self.binding.pending_reason:
+            return "pending", self._health.error
         return "failing" if self.session.is_connected else "unreachable", self._health.error
 
     async def _run_after_bucket_agreed(self) -> None:

@@ -93,6 +93,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "warning",
         "Wait for the transaction to end, or run: sprawlctl transaction abort ID",
     ),
+    "cloud_tier_pending": (
+        "warning",
+        "Continue the rolling restart. Uploads start once every node has the cloud tier.",
+    ),
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
     "limit_nearly_reached": ("warning", "{remedy}"),
 }
@@ -108,6 +112,7 @@ _BUCKET_STATES: Final = {
     "unreachable": "bucket_unreachable",
     "fenced": "bucket_fenced",
     "blocked": "uploads_blocked",
+    "pending": "cloud_tier_pending",
     "failing": "uploads_failing",
 }
 

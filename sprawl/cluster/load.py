@@ -69,7 +69,8 @@ class Load(Struct, frozen=True, array_like=True):
         is_store_unreachable: The node gives up its slots because only its peers can use the object store.
         rules_digest: Identifies the access rules in use. Empty without authentication.
         disk_state: The state of the disk tier, as in ``DiskStats``. Empty without that tier.
-        bucket_state: ``unreachable``, ``fenced``, ``failing`` or ``blocked``, with a ``bucket_error``.
+        bucket_state: ``unreachable``, ``fenced``, ``failing``, ``blocked`` or ``pending``, with a
+            ``bucket_error``.
         lagging_followers: The followers that stay far behind this node.
         snapshot_bytes: Received so far, of about ``snapshot_total_bytes``, in running transfers.
         blocked_slots: The number of slots whose election waits for the node's corrupt log.

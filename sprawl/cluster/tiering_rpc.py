@@ -429,7 +429,7 @@ class TieringRpc:
         if isinstance(request, _GetBucketStatus):
             return msgspec.msgpack.encode(await self._local_status(request.claim))
         if self._cloud is None:
-            raise NotAvailable("this node has no cloud tier")
+            raise NotAvailable(f"node {short_id(self.node_id)} has no cloud tier")
         if isinstance(request, _CallLeader) and self._require_slot_table().leader_id(0) != node_id:
             raise Unavailable(
                 f"node {short_id(node_id)} is no longer the coordinator", retry_after_s=1

@@ -123,10 +123,16 @@ def load(
     warnings = list(invocation.warnings)
     values: dict[str, Value] = {}
     origins: dict[str, Origin] = {}
+    empty_sources: dict[str, str] = {}
 
     def assign(row: Setting, text: str, origin: Origin) -> None:
         cleaned = row.clean(text)
+        # Templates routinely leave variables empty, so those cause no warning.
+        if not cleaned and origin.source != "environment":
+            empty_sources.setdefault(row.name, origin.where)
         if cleaned and row.name not in origins:
+            if empty := empty_sources.get(row.name):
+                warnings.append(f"{empty} is empty, so it does not override {origin.where}")
             values[row.name] = row.parse(text, origin.where)
             origins[row.name] = origin
             if origin.source == "environment" and (syntax := _env_file_syntax(row, cleaned)):

@@ -7,11 +7,13 @@ from typing import Any
 import httpx
 import pytest
 
+from sprawl.cli.ctl.app import main
 from tests.support.api.calls import ask, call, payloads, publish, store
 from tests.support.api.compaction import start, write
 from tests.support.cloud.queries import BUCKET, rows_of, settings_of
 from tests.support.nodes.cluster import Nodes, until_both_replicate
 from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.nodes.sharded import start_sharded
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.timeout(300)]
@@ -147,3 +149,25 @@ def test_values_that_a_peer_may_have_compacted_away_are_not_uploaded(nodes, tmp_
         until_both_replicate(pair)
     move_all(pair)
     assert rows_of(tmp_path / "objects", 'select "offset" from messages order by 1') == [(1,), (2,)]
+
+
+@pytest.mark.long
+def test_doctor_passes_after_each_restart_of_the_rollout(nodes, tmp_path, capsys):
+    made = *others, last = start_sharded(nodes, 4)
+
+    def passing_report():
+        status, report = main(["doctor", "-n", last.url]), capsys.readouterr().out
+        return report if status == 0 else ""
+
+    send(last, [])
+    for node in others:
+        restart(node, settings_of(tmp_path / "objects"))
+        until_reported(node, "its cloud tier is off")
+        until(lambda: "WARNING cloud_tier_pending" in passing_report())
+    assert main(["tier", "move", "--to", "cloud", "-n", last.url]) != 0
+    assert "the cloud tier is off on node n3" in capsys.readouterr().err
+    restart(last, settings_of(tmp_path / "objects"))
+    until(lambda: (report := passing_report()) and "cloud_tier_pending" not in report)
+    for node in made:
+        for advice in ("configure the same bucket", "the same store", "the node that wrote"):
+            assert advice not in node.log.read_text()

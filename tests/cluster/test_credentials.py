@@ -183,6 +183,7 @@ def test_doctor_names_the_nodes_whose_rules_differ(nodes, file, admin, capsys):
     assert status == 1
     for text in ("access rules differ", "on one;", "on two;", "no authentication on three"):
         assert text in output
+    until(lambda: main(["doctor", "-n", first.url, "--token", admin, "--ignore", "rules"]) == 0)
     nodes.all[2].stop()
     copy.write_text(f"# A copy.\n{file.read_text()}")
     nodes.all[2].settings["SPRAWL_AUTH_FILE"] = str(file)

@@ -119,7 +119,7 @@ def test_a_node_with_messages_does_not_discard_them_to_join(nodes: Nodes) -> Non
     assert rejected.value.status == 1
     *_, line = rejected.value.text.splitlines()
     assert line.startswith("this node holds 1 message in 1 topic and would lose them")
-    assert "start it without -seeds" in line
+    assert "start it without seeds" in line and "settings files" in line
     del second.settings["SPRAWL_CLUSTER_SEEDS"]
     second.start()
     assert payloads(second, "mine") == ["x"]

@@ -25,7 +25,7 @@ def renew(nodes: list[NodeProcess], file: Path, secrets: str) -> None:
 
 def has_reloaded(node: NodeProcess, since: int) -> bool:
     """Return True if the log reports a reload after the given character offset."""
-    return "cluster secrets read again" in node.log.read_text()[since:]
+    return "cluster secrets reloaded" in node.log.read_text()[since:]
 
 
 @pytest.mark.long
@@ -41,6 +41,7 @@ def test_secret_rotation_fails_no_requests(nodes: Nodes, tmp_path: Path) -> None
         renew([first, second], file, secrets)
         sent.append(secrets)
         assert publish(second, "kept", secrets).status_code == 201
+    assert "0 added, 0 removed; the secret that encrypts has changed" in first.log.read_text()
     file.write_text("")
     until(lambda: "holds no cluster secret; keeping the previous secrets" in first.log.read_text())
     file.write_text(NEW)

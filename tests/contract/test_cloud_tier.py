@@ -531,7 +531,7 @@ def test_wrong_credentials_fail_startup_with_one_line(
     assert failed.value.status == 1
     assert "not-the-secret" not in failed.value.text
     (line,) = failed.value.text.splitlines()
-    assert "does not accept the keys" in line and "MINIO_SECRET_KEY" in line
+    assert "does not accept the keys" in line and "SPRAWL_S3_SECRET_KEY" in line
     assert not (tmp_path / "data").exists()
 
 

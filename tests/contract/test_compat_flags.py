@@ -206,12 +206,16 @@ def test_invalid_setting_prints_error_and_usage_and_exits_2(
 @pytest.mark.parametrize(
     ("argv", "environment", "line"),
     [
-        ([], {"SPRAWL_STORAGE_TYPE": "s3"}, "the cloud tier needs an endpoint: set MINIO_ENDPOINT"),
-        (["-storageType=s3"], {}, "the cloud tier needs an endpoint: set MINIO_ENDPOINT"),
+        (
+            [],
+            {"SPRAWL_STORAGE_TYPE": "s3"},
+            "the cloud tier needs an endpoint: set SPRAWL_S3_ENDPOINT",
+        ),
+        (["-storageType=s3"], {}, "the cloud tier needs an endpoint: set SPRAWL_S3_ENDPOINT"),
         (
             [],
             {"SPRAWL_STORAGE_CLOUD_ENABLED": "true", "MINIO_ENDPOINT": "localhost:9000"},
-            "the cloud tier at localhost:9000 needs keys: set MINIO_ACCESS_KEY and MINIO_SECRET_KEY",
+            "the cloud tier at localhost:9000 needs keys: set SPRAWL_S3_ACCESS_KEY and SPRAWL_S3_SECRET_KEY",
         ),
         (
             ["-storageType=memory"],

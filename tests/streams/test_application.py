@@ -103,5 +103,5 @@ def test_a_node_without_a_listener_names_the_flag(tmp_path):
 
 def test_a_missing_extra_names_the_install_command(secure, monkeypatch):
     monkeypatch.setitem(sys.modules, "quixstreams", None)
-    with pytest.raises(ModuleNotFoundError, match=r"pip install '\.\[streams\]'"):
+    with pytest.raises(ModuleNotFoundError, match="pip install 'quixstreams"):
         streams.application(secure.url, consumer_group="job")

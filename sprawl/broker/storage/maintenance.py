@@ -13,7 +13,7 @@ _RECLAIM_WAIT_S: Final = 10
 
 
 async def move_topic(
-    engine: Engine, disk: Disk | None, cloud: Cloud | None, topic: str, tier: str
+    engine: Engine, disk: Disk | None, cloud: Cloud | None, topic: str, tier: str, *, node_id: str
 ) -> None:
     """Move a topic's current messages to ``tier`` or a slower one.
 
@@ -29,7 +29,7 @@ async def move_topic(
     if tier == "memory":
         return
     if disk is None or (tier == "cloud" and cloud is None):
-        raise NotAvailable(f"the {tier} tier is off")
+        raise NotAvailable(f"the {tier} tier is off on node {node_id}")
     if tier == "cloud" and cloud is not None and (why := await cloud.check_store()):
         raise Unavailable(f"the cloud tier is unavailable: {why}", retry_after_s=1)
     # All topics share one log, so this evicts the messages of other topics too.

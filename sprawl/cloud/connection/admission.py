@@ -89,7 +89,7 @@ class ReplicaAdmission:
             return ""
         return (
             f"its bucket {self._bucket_location.bucket} at {self._bucket_location.url} is not the cluster's bucket; "
-            "set the same MINIO_ENDPOINT and SPRAWL_S3_BUCKET on all nodes"
+            "set the same SPRAWL_S3_ENDPOINT and SPRAWL_S3_BUCKET on all nodes"
         )
 
     async def _resume_partial_commit(self) -> str:

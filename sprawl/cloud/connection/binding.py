@@ -16,6 +16,7 @@ from sprawl.cloud.connection.binding_plan import (
     Step,
     Wait,
     WriteMarker,
+    markers_differ,
     next_step,
 )
 from sprawl.cloud.fencing.history import (
@@ -37,6 +38,9 @@ from sprawl.log.catalogue.bucket_identity import (
     new_history,
 )
 from sprawl.log.catalogue.segments import Catalogue
+
+MARKER_GRACE_ROUNDS: Final = 15
+"""The rounds for which a marker that this node did not write is assumed to be a peer's."""
 
 
 class BucketBinding:
@@ -62,6 +66,9 @@ class BucketBinding:
         """The bound claim. Empty if unbound, or if the cloud tier predates replication."""
         self.is_waiting = disk.is_replica and not catalogue.cluster_id()
         """Whether the log is replicated and has not started to use a bucket."""
+        self.pending_reason = ""
+        """The last reason to wait that is a normal part of the rollout, rather than a fault."""
+        self._marker_wait_rounds = 0
 
     async def require_consensus(self) -> None:
         """Run one round of the protocol by which all replicas agree on one bucket.
@@ -73,13 +80,16 @@ class BucketBinding:
         if isinstance(step, WriteMarker):
             await self._write_marker()
             step = await self._next_step()
+        if isinstance(step, Bind) and step.is_first and not await self._wrote_marker(step.claim):
+            step = self._wait_for_marker_writer(step.claim)
+        else:
+            self._marker_wait_rounds = 0
         if isinstance(step, Bind):
-            if step.is_first:
-                await self._require_own_marker(step.claim)
             step = await self._next_step(step.claim)
         if not isinstance(step, Activate):
-            reason = step.reason if isinstance(step, Wait) else "waiting for the other nodes"
-            raise Unavailable(reason, retry_after_s=1)
+            wait = step if isinstance(step, Wait) else Wait("waiting for the other nodes")
+            self.pending_reason = "" if wait.is_fault else wait.reason
+            raise Unavailable(wait.reason, retry_after_s=1)
         # If a peer is already active, a snapshot transfer may have erased the local binding.
         await self.bind(step.claim)
 
@@ -142,11 +152,19 @@ class BucketBinding:
         Members that find the identity ``claim`` in their bucket commit to it first.
         """
         peers = self._require_peers()
+        own, statuses = await self._poll_statuses(peers, claim)
+        if markers_differ(own, statuses):
+            # The marker may have been written between two nodes' reads. All later reads find it.
+            own, statuses = await self._poll_statuses(peers, claim)
+        return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
+
+    async def _poll_statuses(
+        self, peers: Peers, claim: str
+    ) -> tuple[BucketStatus, dict[str, BucketStatus]]:
         own, responses = await asyncio.gather(
             self.status(peers.cluster_id, claim), peers.bucket_statuses(claim)
         )
-        statuses = {node_id: BucketStatus(*one) for node_id, one in responses.items()}
-        return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
+        return own, {node_id: BucketStatus(*one) for node_id, one in responses.items()}
 
     def _require_peers(self) -> Peers:
         peers = self._peers()
@@ -187,16 +205,21 @@ class BucketBinding:
         await self._disk.put_states({HISTORY_STATE: history})
         await put_history(self._object_store, cluster_id, history.hex())
 
-    async def _require_own_marker(self, claim: str) -> None:
-        """Raise Unavailable unless this node wrote the bucket identity ``claim``.
+    async def _wrote_marker(self, claim: str) -> bool:
+        """Return whether this node wrote the bucket identity ``claim``.
 
         Only the history id proves that, because unrelated clusters can have the same cluster id.
         """
-        cluster_id, history = split_claim(claim)
-        if history != await asyncio.to_thread(self._catalogue.history):
-            raise Unavailable(
-                f"waiting for the node that wrote {cluster_prefix(cluster_id)}{HISTORY_KEY} to "
-                f"{self._bucket_description}; if that node is not in this cluster, use another bucket, or "
-                "delete the object if no other cluster uses it",
-                retry_after_s=1,
-            )
+        return split_claim(claim)[1] == await asyncio.to_thread(self._catalogue.history)
+
+    def _wait_for_marker_writer(self, claim: str) -> Wait:
+        """Count a round in which no node is bound to the marker, and report a fault if it lasts."""
+        self._marker_wait_rounds += 1
+        if self._marker_wait_rounds <= MARKER_GRACE_ROUNDS:
+            return Wait(f"waiting for the other nodes to confirm {self._bucket_description}")
+        return Wait(
+            f"waiting for the node that wrote {cluster_prefix(split_claim(claim)[0])}{HISTORY_KEY} "
+            f"to {self._bucket_description}; if that node is not in this cluster, use another "
+            "bucket, or delete the object if no other cluster uses it",
+            is_fault=True,
+        )

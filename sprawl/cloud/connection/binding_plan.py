@@ -31,9 +31,13 @@ class BucketStatus(NamedTuple):
 
 
 class Wait(Struct, frozen=True):
-    """No progress is possible now, for the given reason."""
+    """No progress is possible now, for the given reason.
+
+    ``is_fault`` means that this node's bucket is unusable or differs from a peer's.
+    """
 
     reason: str
+    is_fault: bool = False
 
 
 class WriteMarker(Struct, frozen=True):
@@ -64,7 +68,7 @@ def next_step(
 ) -> Step:
     """Choose this node's next step towards agreeing on one bucket. ``peers`` is by node id."""
     if reason := own.reason or _binding_error(own):
-        return Wait(reason)
+        return Wait(reason, is_fault=True)
     if own.found and any(one.is_active and one.bound == own.found for one in peers.values()):
         # An active peer proves that all members were bound, so offline ones need not be awaited.
         return Activate(own.found)
@@ -72,7 +76,7 @@ def next_step(
     if named := [
         f"node {short_id(node_id)}: {reason}" for node_id, reason in faults.items() if reason
     ]:
-        return Wait(f"waiting for {'; and for '.join(named)}")
+        return Wait(f"waiting for {'; and for '.join(named)}", is_fault=markers_differ(own, peers))
     bindings = [one.bound for one in (own, *peers.values())]
     if not own.found:
         return (
@@ -83,10 +87,17 @@ def next_step(
     return Activate(own.found) if all(bindings) else Bind(own.found, is_first=not any(bindings))
 
 
+def markers_differ(own: BucketStatus, peers: Mapping[str, BucketStatus]) -> bool:
+    """Return whether the nodes that could read their bucket found different history markers."""
+    return len({one.found for one in (own, *peers.values()) if not one.reason}) > 1
+
+
 def _peer_error(own: BucketStatus, other: BucketStatus) -> str:
     if other.reason:
         return other.reason
     if other.found != own.found:
+        if other.place == own.place:
+            return f"it finds other objects in {own.place}; all nodes must reach the same store"
         return f"its {other.place} is not {own.place}; configure the same bucket on all nodes"
     return _binding_error(other)
 
@@ -98,7 +109,7 @@ def _binding_error(status: BucketStatus) -> str:
     """
     if status.bound not in {"", status.found}:
         return (
-            f"{status.place} is not the bucket that all nodes agreed on; check MINIO_ENDPOINT "
+            f"{status.place} is not the bucket that all nodes agreed on; check SPRAWL_S3_ENDPOINT "
             "and SPRAWL_S3_BUCKET, or restore the bucket's objects"
         )
     return ""

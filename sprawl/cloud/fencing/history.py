@@ -93,7 +93,7 @@ def missing_history_error(place: StoreLocation, prefix: str) -> StartError:
     """Return the error for a bucket that lacks the history marker that this log expects."""
     return StartError(
         f"bucket {place.bucket} at {place.url} does not belong to this log: it has no "
-        f"{prefix}{HISTORY_KEY}; check SPRAWL_S3_BUCKET and MINIO_ENDPOINT, "
+        f"{prefix}{HISTORY_KEY}; check SPRAWL_S3_BUCKET and SPRAWL_S3_ENDPOINT, "
         "or restore the bucket's objects",
         location="SPRAWL_S3_BUCKET",
     )

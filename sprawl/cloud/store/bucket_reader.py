@@ -61,7 +61,10 @@ def choose_cluster(store: ObjectStore, clock: Clock, requested: str, display_nam
     if not found:
         raise StoreRefused(f"{display_name} has no cluster: no objects found under {ROOT_PREFIX}")
     if len(found) > 1:
-        raise StoreRefused(f"{display_name} has {len(found)} clusters; specify one of: {named}")
+        raise StoreRefused(
+            f"{display_name} has {len(found)} clusters; pass --cluster with one of: {named}. "
+            "A running cluster's id is in the prefix shown by: sprawlctl tier status -o json"
+        )
     return found[0]
 
 

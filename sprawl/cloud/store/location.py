@@ -66,7 +66,7 @@ def parse_location(
     """
     if not endpoint:
         raise _settings_error(
-            "the cloud tier needs an endpoint: set MINIO_ENDPOINT", "MINIO_ENDPOINT"
+            "the cloud tier needs an endpoint: set SPRAWL_S3_ENDPOINT", "MINIO_ENDPOINT"
         )
     if not _BUCKET_NAME_REGEX.fullmatch(bucket):
         raise _settings_error(
@@ -97,7 +97,7 @@ def parse_location(
     )
     if not (role or (access_key and secret_key)):
         raise _settings_error(
-            f"the cloud tier at {host} needs keys: set MINIO_ACCESS_KEY and MINIO_SECRET_KEY",
+            f"the cloud tier at {host} needs keys: set SPRAWL_S3_ACCESS_KEY and SPRAWL_S3_SECRET_KEY",
             "MINIO_ACCESS_KEY" if not access_key else "MINIO_SECRET_KEY",
         )
     return StoreLocation(
@@ -126,7 +126,7 @@ def _match_aws(host: str) -> re.Match[str] | None:
 def _parse_host(endpoint: str, rest: str) -> str:
     if "@" in rest:
         raise _invalid_endpoint(
-            "", "must not contain keys; set MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
+            "", "must not contain keys; set SPRAWL_S3_ACCESS_KEY and SPRAWL_S3_SECRET_KEY"
         )
     host = rest.removesuffix("/")
     if not _HOST_REGEX.fullmatch(host):

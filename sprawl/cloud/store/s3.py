@@ -622,7 +622,8 @@ class S3Store:
             detail = "rejected the expired session token: restart with a new one, or use a role"
         else:
             detail = (
-                f"does not accept the keys ({code}): check MINIO_ACCESS_KEY and MINIO_SECRET_KEY"
+                f"does not accept the keys ({code}): check SPRAWL_S3_ACCESS_KEY and "
+                "SPRAWL_S3_SECRET_KEY, or their MINIO_* aliases"
             )
             detail += ", and the session token" if self._location.session_token else ""
         return StoreRefused(f"{here} {detail}"), bool(

@@ -33,7 +33,7 @@ _TIMESTAMP_ADVICE: Final = (
     "select * exclude (create_time)"
 )
 _MISSING_PACKAGES_MESSAGE: Final = (
-    "tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout"
+    "tier query needs the sql extra: run pip install 'duckdb>=2,<3' 'fsspec>=2025.3' 'pytz>=2025.1'"
 )
 
 

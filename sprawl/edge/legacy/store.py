@@ -77,7 +77,14 @@ async def set_tier(call: Call) -> Response:
     if tier is None:
         raise missing("Tier is required")
     try:
-        await move_topic(call.engine, call.broker.disk_tier, call.broker.cloud, topic, tier)
+        await move_topic(
+            call.engine,
+            call.broker.disk_tier,
+            call.broker.cloud,
+            topic,
+            tier,
+            node_id=call.view.node_id,
+        )
         if tier != "memory" and call.broker.peers is not None:
             await call.broker.peers.evict_memory()
     except (InvalidRequest, NotAvailable, Unavailable) as error:

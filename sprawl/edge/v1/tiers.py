@@ -74,7 +74,7 @@ async def fork(call: Call) -> Response:
     ``GET /v1/tiers`` reports the progress.
     """
     if (cloud := call.broker.cloud) is None:
-        raise NotAvailable("the cloud tier is off")
+        raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
     await cloud.fork()
     return json_response({"state": cloud.stats().state})
 

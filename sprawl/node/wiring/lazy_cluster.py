@@ -234,7 +234,12 @@ class LazyCluster:
         before, self._secrets = self._secrets, secrets
         if self._cluster is not None:
             self._cluster.use_ring(KeyRing(accepted_secrets(secrets)))
-        _log.warning("cluster secrets read again: %d instead of %d", len(secrets), len(before))
+        _log.warning(
+            "cluster secrets reloaded: %d added, %d removed; the secret that encrypts %s",
+            len(set(secrets) - set(before)),
+            len(set(before) - set(secrets)),
+            "is unchanged" if secrets[:1] == before[:1] else "has changed",
+        )
 
     @property
     def tiering_rpc(self) -> "TieringRpc | None":

@@ -53,3 +53,12 @@ def test_blocked_uploads_alone_do_not_fail_doctor(run, others, expected):
     code, output = run({"problems": problems}, "doctor")
     assert code == expected
     assert "uploads_blocked" in output
+
+
+@pytest.mark.parametrize(("others", "expected"), [([], 0), (["under_replicated_slots"], 1)])
+def test_an_ignored_problem_is_reported_and_hides_no_other(run, others, expected):
+    problem = {"severity": "warning", "node_id": "a", "action": "", "detail": ""}
+    problems = [problem | {"code": code} for code in ("disk_nearly_full", *others)]
+    code, output = run({"problems": problems}, "doctor", "--ignore", "disk_nearly_full")
+    assert code == expected
+    assert "disk_nearly_full" in output

@@ -190,3 +190,21 @@ def test_json_lines_are_json(sprawl: Command) -> None:
     _, err = process.communicate(timeout=DEADLINE_S)
     messages = [json.loads(line)["message"] for line in err.splitlines()]
     assert any(message.startswith("HTTP server listening on ") for message in messages)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("flag", "expected", "text"),
+    [("-diskStoragePath=bad", 1, "not JSON"), ("-cloudEnabled", 2, "needs an endpoint")],
+)
+def test_fatal_startup_error_follows_the_log_format(
+    sprawl: Command, tmp_path: Path, flag: str, expected: int, text: str
+) -> None:
+    (tmp_path / "bad").mkdir()
+    (tmp_path / "bad/node.json").write_text("{")
+    (bind,) = free_ports(1)
+    ports = f"-bindPort={bind}", "-httpPort=0", "-healthPort=0"
+    status, _, err = sprawl.run(*ports, "-httpAddr=127.0.0.1", "-logFormat=json", flag)
+    record = json.loads(err)
+    assert (status, record["level"]) == (expected, "error")
+    assert text in record["message"]

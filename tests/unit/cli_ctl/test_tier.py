@@ -69,7 +69,7 @@ def test_verify_names_each_fault_and_ends_with_1(tmp_path: Path) -> None:
     ("arguments", "status", "expected"),
     [
         (["--from", "nowhere"], 2, 'invalid location "nowhere"; use s3://BUCKET[/CLUSTER_ID]'),
-        (["--from", "s3://x"], 2, "needs an endpoint: set MINIO_ENDPOINT"),
+        (["--from", "s3://x"], 2, "needs an endpoint: set SPRAWL_S3_ENDPOINT"),
         (["--from", "s3://messages", "--s3-endpoint", "http://127.0.0.1:1"], 2, "needs keys: set "),
         (["--from", "file:///x/A"], 2, "bucket 'A': use 3 to 63 lowercase letters"),
         (["--from", "{url}", "--cluster", "nobody"], 1, "has no cluster nobody; it has 7c0ffee0"),
@@ -166,7 +166,8 @@ def test_query_without_duckdb_prints_an_install_hint(tmp_path: Path) -> None:
     done = tier("query", "select 1", "--from", made.url, PYTHONPATH=path)
     assert done.returncode == 1
     assert done.stderr == (
-        "sprawlctl: tier query needs more packages: run pip install '.[sql]' in a Sprawl checkout\n"
+        "sprawlctl: tier query needs the sql extra: "
+        "run pip install 'duckdb>=2,<3' 'fsspec>=2025.3' 'pytz>=2025.1'\n"
     )
 
 

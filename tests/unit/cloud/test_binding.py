@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sprawl._native import Replicas, SlotTable, slot_of
+from sprawl.cloud.connection.binding import MARKER_GRACE_ROUNDS
 from sprawl.cloud.connection.binding_plan import BucketStatus
 from sprawl.cloud.fencing.history import put_history
 from sprawl.cloud.store.client import RemoteStore
@@ -152,9 +153,22 @@ async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
 ) -> None:
     await replica_storage_of(replica.storage, replica.cloud if has_cloud else None).inherit()
     await replica.start()
+    for _ in range(MARKER_GRACE_ROUNDS):
+        with pytest.raises(Unavailable, match="other nodes to confirm"):
+            await replica.cloud.binding.require_consensus()
     with pytest.raises(Unavailable, match="not in this cluster"):
         await replica.cloud.binding.require_consensus()
-    assert replica.cloud.admission.claim == ""
+    assert replica.cloud.admission.claim == replica.cloud.binding.pending_reason == ""
+
+
+async def test_marker_written_between_two_reads_is_no_mismatch(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    statuses = BucketStatus(), BucketStatus(found=CLAIM), BucketStatus(found=CLAIM, bound=CLAIM)
+    poll = AsyncMock(side_effect=[{"b": one} for one in statuses])
+    monkeypatch.setattr(replica.members, "bucket_statuses", poll)
+    await replica.cloud.binding.require_consensus()
+    assert replica.cloud.binding.claim == CLAIM
 
 
 async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica: Replica) -> None:

@@ -68,3 +68,23 @@ def test_no_step_can_lead_to_two_buckets() -> None:
             case Activate(claim):
                 assert own.found == claim == OURS
                 assert ACTIVE in peers or all(one.bound == claim for one in members)
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "is_fault"),
+    [
+        (EMPTY, OFF, False),
+        (MARKED, OFF, False),
+        (EMPTY, EMPTY, False),
+        (MARKED, EMPTY, True),
+        (MARKED, OTHER_BUCKET, True),
+        (BucketStatus("its object store cannot be used"), OFF, True),
+    ],
+)
+def test_only_an_unusable_or_different_bucket_is_a_fault(
+    own: BucketStatus, other: BucketStatus, is_fault: bool
+) -> None:
+    step = next_step(own, {"b": other}, is_coordinator=False)
+    assert isinstance(step, Wait)
+    assert step.is_fault == is_fault
+    assert "bucket x is not bucket x" not in step.reason

@@ -43,7 +43,7 @@ def test_a_directory_needs_no_keys(endpoint: str, folder: str) -> None:
 @pytest.mark.parametrize(
     ("endpoint", "says"),
     [
-        ("", "set MINIO_ENDPOINT"),
+        ("", "set SPRAWL_S3_ENDPOINT"),
         ("ftp://host", "must start with"),
         ("http://", "must be http"),
         ("http://host/path", "without a path"),

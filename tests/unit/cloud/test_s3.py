@@ -273,7 +273,7 @@ def test_wrong_credentials_give_a_one_line_error_without_secrets(
         replace(minio_place, access_key="unknown-key", secret_key="not-the-secret"),
     ):
         store = _store(place)
-        with pytest.raises(StoreRefused, match="MINIO_ACCESS_KEY") as caught:
+        with pytest.raises(StoreRefused, match="SPRAWL_S3_ACCESS_KEY") as caught:
             store.prepare(soon())
         assert "\n" not in caught.value.detail
         assert "not-the-secret" not in repr(caught.value)

@@ -171,7 +171,7 @@ def test_missing_packages_give_an_install_hint(
 ) -> None:
     monkeypatch.setitem(__import__("sys").modules, "duckdb", None)
     with (
-        pytest.raises(NotAvailable, match=r"pip install '\.\[sql\]' in a Sprawl checkout"),
+        pytest.raises(NotAvailable, match="sql extra: run pip install 'duckdb"),
         run_query(CountingStore(filled(tmp_path)), "select 1"),
     ):
         pass

@@ -250,7 +250,10 @@ def test_cluster_selection_in_a_shared_bucket(tmp_path: Path) -> None:
     FolderBucket(tmp_path, cluster_id=FIRST)
     assert list(clusters(store, clock)) == [FIRST, CLUSTER, OTHER]
     assert choose_cluster(store, clock, CLUSTER, "s3://x") == CLUSTER
-    with pytest.raises(StoreRefused, match=r"has 3 clusters; specify one of: 0+, 7c0ffee0+, f+$"):
+    with pytest.raises(
+        StoreRefused,
+        match=r"has 3 clusters; pass --cluster with one of: 0+, 7c0ffee0+, f+\. .*tier status",
+    ):
         choose_cluster(store, clock, "", "s3://x")
     with pytest.raises(StoreRefused, match=r"s3://x has no cluster unknown; it has 0+, 7c0ffee"):
         choose_cluster(store, clock, "unknown", "s3://x")

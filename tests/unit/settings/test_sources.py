@@ -104,6 +104,14 @@ def test_empty_value_is_unset() -> None:
     assert not read.is_given("node_id")
 
 
+def test_empty_flag_warns_that_another_source_applies() -> None:
+    read = loaded("-seeds=", "-settings=f.toml", file=b'seeds = "a:1"')
+    assert read.settings.seeds == ("a:1",)
+    assert read.warnings == ("-seeds is empty, so it does not override f.toml: seeds",)
+    assert not loaded("-seeds=").warnings
+    assert not loaded("-seeds=a:1", "-settings=f.toml", file=b"seeds = []").warnings
+
+
 def test_settings_file_accepts_flag_names() -> None:
     file = b'bind_port = 1\n"http-port" = 2\nseeds = ["a:1", "b:2"]\ninsecure = true\n'
     read = loaded(SPRAWL_SETTINGS_FILE="f.toml", file=file).settings
@@ -236,7 +244,8 @@ def test_settings_files_merge_in_order() -> None:
     result = load(flags, {}, files.__getitem__)
     read = result.settings
     assert (read.auth_file, read.http_port, read.bind_port, read.health_port) == ("auth", 2, 3, 4)
-    assert (read.seeds, result.warnings) == (("b:1",), ())
+    assert read.seeds == ("b:1",)
+    assert result.warnings == ("last: authFile is empty, so it does not override base: authFile",)
     assert str(read.origin("http_port")) == "file a,b: httpPort"
 
 

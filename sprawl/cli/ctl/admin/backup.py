@@ -112,7 +112,7 @@ def restore(
             if not store["s3_endpoint"]:
                 raise click.UsageError(
                     "this backup has messages in the cloud tier; name the object store to restore "
-                    "them to with --s3-endpoint or MINIO_ENDPOINT"
+                    "them to with --s3-endpoint or SPRAWL_S3_ENDPOINT"
                 )
             bucket, _ = Source(from_=None, cluster_id="", **store).locate()
         cluster_id, clock = secrets.token_hex(16), SystemClock()

@@ -216,7 +216,7 @@ def restore(
 def query(sql: str, output: str, **bucket: Any) -> None:
     """Run a SELECT on a bucket's `messages` view.
 
-    Requires DuckDB: run pip install '.[sql]' in a checkout. Bytes are shown as text if they are
+    Requires the sql extra, which installs DuckDB. Bytes are shown as text if they are
     valid UTF-8, otherwise as {"base64": …}. Quote "offset", which is an SQL keyword.
     value->>'name' is a field of a JSON payload. The view has only messages that have been uploaded.
     """

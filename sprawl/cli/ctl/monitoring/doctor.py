@@ -24,6 +24,10 @@ from sprawl.units import approximate_duration
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 _TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
 _CERTIFICATE_WARNING_S: Final = 14 * 86_400
+# Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
+# ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
+# ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
+_ADVISORY_CODES: Final = frozenset({"uploads_blocked", "disk_filling", "cloud_tier_pending"})
 
 
 class _Problem(Struct, frozen=True):
@@ -98,8 +102,9 @@ async def _get_health(client: Client) -> _Health:
 class _Report:
     """The results of all checks. ``status`` is the exit status of the first failure."""
 
-    def __init__(self) -> None:
+    def __init__(self, ignored: Iterable[str]) -> None:
         self.status = exits.OK
+        self._tolerated = _ADVISORY_CODES.union(ignored)
         self._rows: list[dict[str, object]] = []
         self._problems: dict[tuple[str, str | None, str], _Problem] = {}
         self._subscriptions = SubscriptionWarnings()
@@ -156,11 +161,7 @@ class _Report:
                 url, "cluster", "unknown", "the node is too old to report problems"
             )
         elif problems:
-            # Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
-            # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
-            has_failed = any(
-                one.code not in {"uploads_blocked", "disk_filling"} for one in problems
-            )
+            has_failed = any(one.code not in self._tolerated for one in problems)
             status = "failed" if has_failed else "warning"
             self._add_check_result(url, "cluster", status, _join_problem_codes(problems))
             named = await _with_names(client, problems)
@@ -175,7 +176,10 @@ class _Report:
             if summary := compare_rules(response):
                 self._add_check_result(url, "rules", "ok", summary)
         except SprawlError as error:
-            self._add_failed_check(url, "rules", error)
+            if isinstance(error, Conflict) and "rules" in self._tolerated:
+                self._add_check_result(url, "rules", "warning", error.detail)
+            else:
+                self._add_failed_check(url, "rules", error)
 
     async def check_subscriptions(self, url: str, client: Client) -> None:
         # Any node reports on the whole cluster. A stuck queue is no broker fault, so it only warns.
@@ -225,9 +229,17 @@ def health(nodes: tuple[str, ...], output: str) -> None:
 
 
 @click.command()
+@click.option(
+    "--ignore",
+    "ignored",
+    metavar="CODE",
+    multiple=True,
+    help='Report this problem code, or "rules" for differing access rules, without failing. '
+    "Use it during a rolling restart that resolves the problem. Repeatable.",
+)
 @nodes_option
 @output_option
-def doctor(nodes: tuple[str, ...], output: str) -> None:
+def doctor(ignored: tuple[str, ...], nodes: tuple[str, ...], output: str) -> None:
     """Check the whole cluster; exit 1 on a problem and say what to do.
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
@@ -235,11 +247,13 @@ def doctor(nodes: tuple[str, ...], output: str) -> None:
     It also warns about subscriptions that are stuck or lose messages, and about certificates that
     expire within 14 days. These warnings do not change the exit status.
     """
-    run(_run_checks(nodes, output, is_thorough=True))
+    run(_run_checks(nodes, output, is_thorough=True, ignored=ignored))
 
 
-async def _run_checks(nodes: tuple[str, ...], output: str, *, is_thorough: bool) -> int:
-    report = _Report()
+async def _run_checks(
+    nodes: tuple[str, ...], output: str, *, is_thorough: bool, ignored: Iterable[str] = ()
+) -> int:
+    report = _Report(ignored)
     for url in nodes:
         async with Client(url, tries_max=1, timeout_s=10) as client:
             await report.check_health(url, client, with_problems=not is_thorough)
@@ -319,6 +333,7 @@ def compare_rules(cluster: object) -> str:
     if len(groups) > 1:
         raise Conflict(
             f"access rules differ: {'; '.join(parts)}; "
-            "give every node the same auth file and JWT settings"
+            "give every node the same auth file and JWT settings "
+            "(during a rolling restart, pass --ignore rules)"
         )
     return "; ".join(parts)

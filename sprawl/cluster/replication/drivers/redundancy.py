@@ -48,4 +48,7 @@ class RedundancyFlag:
             if is_shared:
                 _log.info("Replication caught up: other nodes have a full copy of this node's data")
             else:
-                _log.info("This node has data that no other node has a copy of")
+                _log.info(
+                    "Replica sets changed: other nodes are not yet confirmed to have a full copy "
+                    "of this node's data"
+                )
