@@ -158,8 +158,9 @@ class Connection(asyncio.BufferedProtocol):
         if buffered and self._native.buffered < buffered + size and not self._native.is_streaming:
             # A request was completed.
             self._active_s = time.monotonic()
-        # A paused Produce request may depend on work that only a tick starts.
-        if isinstance(step, int) or self._services.broker.engine.is_dirty():
+        # A paused Produce request may depend on work that only a tick starts. With marks,
+        # `when_synced` schedules the tick.
+        if not marks and (isinstance(step, int) or self._services.broker.engine.is_dirty()):
             listener.schedule_tick()
         for mark in marks:
             self._commits_pending += 1
@@ -288,7 +289,9 @@ class Connection(asyncio.BufferedProtocol):
             # The outcome is unknown. The client reconnects and retries its batches in order.
             self.abort()
             return
-        self._write(self._native.release(self._now_ns()))
+        # The first callback of a commit releases the responses of the others too.
+        if responses := self._native.release(self._now_ns()):
+            self._write(responses)
         if self._is_closing:
             self.close()
         elif self._is_blocked:
