@@ -164,25 +164,27 @@ def retention_candidates(
     """
     assert overdue.cloud_end == 0, f"the oldest data of {overdue.partition} is in the cloud"
     found: list[IndexedBatch] = []
+    summaries: list[BatchSummary] = []
     records = size = 0
+    # This loop runs for every batch that retention removes, so it avoids property calls.
+    memory_offset, cutoff_ns = overdue.memory_offset, overdue.cutoff_ns
+    excess_records, excess_bytes = overdue.excess_records, overdue.excess_bytes
     for batch in windows.batches(*overdue.partition, offset, RETIRE_LOOKUP_BYTES):
-        if batch.base >= overdue.memory_offset:
+        base, end = batch.base, batch.base + batch.records
+        if base >= memory_offset:
             break
         found.append(batch)
-        records += batch.end - max(batch.base, offset)
+        summaries.append((base, batch.records, batch.length, batch.append_ns))
+        records += batch.records if base >= offset else end - offset
         size += batch.length
-        is_over = (
-            batch.append_ns < overdue.cutoff_ns
-            or records <= overdue.excess_records
-            or size <= overdue.excess_bytes
-        )
+        is_over = batch.append_ns < cutoff_ns or records <= excess_records or size <= excess_bytes
         is_enough = records >= RETIRE_RECORDS_MAX or len(found) >= RETIRE_BATCHES_MAX
         # Looking for a batch after the last one would search every later window.
-        if is_enough or not is_over or batch.end >= overdue.memory_offset:
+        if is_enough or not is_over or end >= memory_offset:
             break
     if not found:
         return None
-    return [batch.summary for batch in found], windows.ttls_of(*overdue.partition, found)
+    return summaries, windows.ttls_of(*overdue.partition, found)
 
 
 def indexed_expiry(

@@ -117,11 +117,11 @@ class FileStore:
         """Store extents, whose data must be synced, in a transaction from ``writing``."""
         self.extents.put(txn, extents)
         self._added += extents
-        for extent in extents:
-            if extent.end_lsn > self._next_checkpoint.end_lsn:
-                self._next_checkpoint = self._next_checkpoint._replace(end_lsn=extent.end_lsn)
-            if extent.kind == ExtentKind.APPEND:
-                self.advance_tail(extent.file_number, extent.end_offset)
+        end_lsn = max((extent.end_lsn for extent in extents), default=0)
+        if end_lsn > self._next_checkpoint.end_lsn:
+            self._next_checkpoint = self._next_checkpoint._replace(end_lsn=end_lsn)
+        if appended := [extent for extent in extents if extent.kind == ExtentKind.APPEND]:
+            self.advance_tail(*max((one.file_number, one.end_offset) for one in appended))
 
     def advance_tail(self, file_number: int, offset: int) -> None:
         """Record, in a transaction from ``writing``, that recovery need not search before this."""
