@@ -323,6 +323,8 @@ WRITE_BUFFER_BYTES_RESUME: Final = 64 * KIB
 PENDING_INPUT_BYTES_MAX: Final = 64 * KIB
 # The buffer that the connections of a port share for socket reads.
 SOCKET_READ_BYTES: Final = 256 * KIB
+# The same for Kafka, whose producers pipeline five requests. One that is split between reads is copied.
+KAFKA_SOCKET_READ_BYTES: Final = 512 * KIB
 # Bytes a stream takes from the log at once.
 STREAM_PULL_BYTES: Final = 64 * KIB
 # Time that a response waits for fsync; then 504 `publish_timeout` with an unknown outcome.

@@ -20,7 +20,7 @@ from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.handlers import build_apis
 from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
-from sprawl.limits import LISTEN_BACKLOG_MAX, SOCKET_READ_BYTES
+from sprawl.limits import KAFKA_SOCKET_READ_BYTES, LISTEN_BACKLOG_MAX
 from sprawl.settings.kafka_listeners import KafkaListener
 
 _log: Final = logging.getLogger("sprawl.kafka")
@@ -35,7 +35,7 @@ class KafkaServer:
         self._services: Final = services
         self._apis: Final = build_apis(services.broker, spawn)
         self._pages: Final = ReadAhead(services.listener.read_page)
-        self._read_buffer: Final = bytearray(SOCKET_READ_BYTES)
+        self._read_buffer: Final = bytearray(KAFKA_SOCKET_READ_BYTES)
         self._spawn: Final = spawn
         self._connections: Final[set[Connection]] = set()
         services.caps.idle.add_source(self._connections)
