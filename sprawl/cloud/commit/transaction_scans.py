@@ -27,7 +27,7 @@ class TransactionScanner:
     def __init__(self, log: LocalLog, window_queries: WindowQueries) -> None:
         self.writes: Callable[[], TransactionWrites] = TransactionWrites
         self.last_built: Window | None = None
-        """The window of the last build that had transactional batches."""
+        """The newest window whose build had transactional batches."""
         self._log: Final = log
         self._query: Final = window_queries.query
         self._sealed_markers_count = 0
@@ -69,7 +69,8 @@ class TransactionScanner:
         if any(
             kind == BATCH_KIND and slot in slots for *_, slot, kind in ENTRY.iter_unpack(entries)
         ):
-            self.last_built = window
+            # Concurrent builds scan in any order.
+            self.last_built = max(window, self.last_built or window, key=lambda one: one.newest_ns)
         if window.cleaned_bytes:
             return None
         keys = map(_producer_key, ENTRY.iter_unpack(entries))

@@ -118,8 +118,8 @@ class SegmentBuilder:
         """Convert a sealed log window to Parquet segments and metadata objects, in the worker.
 
         Include only the slots of an upload ``permit``, or ``only_slots``. Corrupt ranges are replaced
-        with the batches that other replicas have. The worker discards all earlier builds but those
-        of ``keep``. Nothing is uploaded yet.
+        with the batches that other replicas have. The worker discards all other builds but those
+        that are in ``keep`` when the request is sent. Nothing is uploaded yet.
         """
         epoch = self._recorder.epoch
         await self._require_intact_index(window)
@@ -248,14 +248,14 @@ class SegmentBuilder:
             sections["transactions_bytes"] = transactions
         fields = {
             "window": window.first_lsn,
-            "keep": [one.first_lsn for one in keep],
             **self._pacing.request_fields(window.used_bytes),
             **{name: len(value) for name, value in sections.items()},
             **scope,
         }
 
         async def request(*entries: Body, has_file_ranges: bool) -> Response:
-            members = {**fields, "has_file_ranges": has_file_ranges}
+            kept = [one.first_lsn for one in keep if one != window]
+            members = {**fields, "keep": kept, "has_file_ranges": has_file_ranges}
             body = *sections.values(), *entries
             return await self._object_store.call(
                 "segments.build", members, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S

@@ -52,6 +52,8 @@ class UploadSteps:
         self._committed: Final[set[LocalWindow]] = set()
         # The windows whose builds have waited for the retry of a failed step.
         self._delayed: set[LocalWindow] = set()
+        # Shared by concurrent builds, so that a late request does not discard a later build.
+        self._needed_windows: Final[list[LocalWindow]] = []
         # Makes concurrent builds select their slots in log order.
         self._selection_lock: Final = asyncio.Lock()
         self._permit: HeldPermit | None = None
@@ -148,6 +150,7 @@ class UploadSteps:
             self._permit = HeldPermit(number, Assignment(epochs, assignment.coordinator), [])
 
     async def _build(self, window: LocalWindow, keep: Sequence[LocalWindow]) -> WindowBuild:
+        self._needed_windows[:] = *keep, window
         # If `forget_builds` replaces this dictionary meanwhile, the result is forgotten too.
         builds = self._builds
         for unused in builds.keys() - keep:
@@ -156,14 +159,14 @@ class UploadSteps:
         if self._coordinator.assignment is None:
             async with self._selection_lock:
                 slots = await self._deferred.select_standalone(window)
-            build = await self._builder.build(window, None, keep, slots)
+            build = await self._builder.build(window, None, self._needed_windows, slots)
         elif window not in self._window_permits:
             raise _prefix_changed()
         elif (permit := self._window_permits[window]) is None:
             build = WindowBuild(None, window, [], ())
         else:
             self._coordinator.require_valid(self._permit)
-            build = await self._builder.build(window, permit, keep)
+            build = await self._builder.build(window, permit, self._needed_windows)
         builds[window] = build
         self._delayed.discard(window)
         return build

@@ -84,16 +84,17 @@ class DiskLimit:
             self._is_map_nearly_full = False
             await self._log.committer.execute(environment.grow_map)
 
-    def apply(self, percent: float, *, can_discard: bool) -> None:
+    def apply(self, percent: float, *, can_discard: bool, awaits_seal: bool = False) -> None:
         """Accept or reject publishes, given the usage that is left after freeing space.
 
         ``can_discard`` means that windows could be dropped, so ``discard=old`` topics may continue.
+        They also may with ``awaits_seal``, which means that no window could be tried yet.
         """
         reject_lsn, reject_all_lsn = self._rejection_lsns()
         is_rejecting = percent >= DISK_REJECT_PERCENT
         self.is_out_of_space = is_rejecting and not can_discard and not self._configured_bytes
         if is_rejecting:
-            self._set_rejection_lsns(0, reject_all_lsn if can_discard else 0)
+            self._set_rejection_lsns(0, reject_all_lsn if can_discard or awaits_seal else 0)
             self._log_usage("refusing", percent)
         else:
             self._set_rejection_lsns(reject_lsn, reject_all_lsn)

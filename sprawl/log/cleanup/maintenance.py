@@ -167,11 +167,12 @@ class LogMaintenance:
                 await self.cleaner.clean(full_scan=True)
             percent = await limit.measure_percent()
         # Until the oldest window can be tried, `discard=old` topics get backpressure and not 507.
-        can_discard = not self._log.has_cloud and self._is_oldest_data_waiting_for_seal()
+        awaits_seal = not self._log.has_cloud and self._is_oldest_data_waiting_for_seal()
+        can_discard = False
         while percent >= DISK_REJECT_PERCENT and await self._discard_oldest_window():
             can_discard = True
             percent = await limit.measure_percent()
-        limit.apply(percent, can_discard=can_discard)
+        limit.apply(percent, can_discard=can_discard, awaits_seal=awaits_seal)
 
     def _is_oldest_data_waiting_for_seal(self) -> bool:
         windows, engine = self._log.windows.all, self._log.engine

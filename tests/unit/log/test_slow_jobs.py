@@ -83,3 +83,16 @@ async def test_discard_old_gets_backpressure_while_jobs_are_behind(storage, seal
     await tier.sealer.seal_synced()
     await tier.maintain()
     await storage.publish("t", 1)
+
+
+async def test_a_nearly_full_file_system_is_reported_before_the_first_seal(tmp_path, monkeypatch):
+    storage = Storage(tmp_path, 1, disk_bytes_max=0)
+    storage.open()
+    tier = storage.tier
+    try:
+        await storage.publish("t", 1)
+        monkeypatch.setattr(tier.store, "capacity_bytes", tier.store.used_bytes)
+        await tier.maintain()
+        assert tier.is_stuck
+    finally:
+        await tier.stop()
