@@ -176,6 +176,9 @@ class _Trace:
             is_released = call.name in _UNLINKS or paths[-1].endswith(_SPARE_SUFFIX)
             if is_released and (old := self._files.pop(paths[0], None)) is not None:
                 self._destroy(old, set(old.stored))
+            elif paths[0].endswith(_SPARE_SUFFIX) and (new := self._files.get(paths[0])):
+                # Once a rewritten file has its name, LMDB may stop referring to the old copies.
+                self.order.exposed += sorted(new.written)
             return call
         file = self._files.get(call.path)
         if file is None:
