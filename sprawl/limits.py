@@ -358,8 +358,12 @@ KAFKA_IDLE_TIMEOUT_S: Final = 600
 KAFKA_STALLED_PRODUCER_TIMEOUT_S: Final = 5
 # Time without progress after which a Kafka connection with unread responses is closed.
 KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
-# Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.
-KAFKA_READ_AHEAD_BYTES_MAX: Final = 24 * MIB
+# A node prefetches disk pages for Kafka consumers into this fraction of the host's or container's
+# memory, within these bounds.
+KAFKA_READ_AHEAD_MEMORY_SHARE: Final = 128
+KAFKA_READ_AHEAD_BYTES_MIN: Final = 24 * MIB
+KAFKA_READ_AHEAD_BYTES_MAX: Final = 256 * MIB
+# How long it keeps an unused page.
 KAFKA_READ_AHEAD_S: Final = 1.0
 # Time for which a connection reads single pages after a read of many partitions has failed.
 KAFKA_READ_PLAN_BACKOFF_S: Final = 1.0
@@ -938,8 +942,7 @@ DISK_PAGE_BYTES: Final = MIB
 DISK_PAGE_BATCHES_MAX: Final = 4_096
 # Bytes of a page that is read ahead for a consumer that stays on one partition.
 DISK_LARGE_PAGE_BYTES: Final = 2 * MIB
-# Page buffers that are kept for reuse, and how long they outlast the last disk read.
-DISK_PAGE_POOL_BYTES_MAX: Final = 28 * MIB
+# How long page buffers are kept for reuse after the last disk read.
 DISK_PAGE_BUFFERS_IDLE_S: Final = 5.0
 # Threads that read from disk and build index blocks.
 DISK_READERS_COUNT: Final = 2
@@ -1034,11 +1037,14 @@ CLOUD_RETRY_S_MAX: Final = 60
 # retry interval.
 CLOUD_TRANSIENT_S: Final = 10
 CLOUD_TRANSIENT_RETRY_S: Final = 0.2
-# Windows that transfer their segments at once, and the size of those segments in the worker.
+# Windows that transfer their segments at once, and the size of those segments in the worker for every
+# two concurrent builds.
 CLOUD_UPLOAD_WINDOWS_MAX: Final = 8
 CLOUD_UPLOAD_BUFFER_BYTES: Final = 200 * MIB
-# Windows that are built at once while the disk is filling. Each build uses one CPU.
-CLOUD_EXPEDITED_BUILDS_MAX: Final = 2
+# Windows that are built at once while the disk is filling, and the memory that the host or container
+# must have for each. A build uses one CPU.
+CLOUD_EXPEDITED_BUILDS_MAX: Final = 6
+CLOUD_HOST_BYTES_PER_BUILD: Final = 1 * GIB
 # Windows whose upload has begun and is not committed yet.
 CLOUD_UNCOMMITTED_WINDOWS_MAX: Final = 32
 # A segment that uploads within this time allows one more concurrent window, a slower one one less.

@@ -21,7 +21,9 @@ from msgspec import Struct
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.store.layout import DATA_PREFIX, TOPICS_PREFIX
 from sprawl.limits import (
+    CLOUD_EXPEDITED_BUILDS_MAX,
     CLOUD_FAST_PUT_S,
+    CLOUD_HOST_BYTES_PER_BUILD,
     CLOUD_UNCOMMITTED_WINDOWS_MAX,
     CLOUD_UPLOAD_BUFFER_BYTES,
     CLOUD_UPLOAD_WINDOWS_MAX,
@@ -309,10 +311,20 @@ class UploadPipeline:
             return False
         sizes = [size for upload in self._uploads if (size := upload.buffered_bytes)]
         sizes += (one.used_bytes for one in building)
+        buffer_bytes = CLOUD_UPLOAD_BUFFER_BYTES * max(2, self.builds_max) // 2
         return not sizes or (
-            len(sizes) < self.concurrency
-            and sum(sizes) + window.used_bytes <= CLOUD_UPLOAD_BUFFER_BYTES
+            len(sizes) < self.concurrency and sum(sizes) + window.used_bytes <= buffer_bytes
         )
+
+
+def expedited_builds_max(cpu_cores: float, memory_bytes: int) -> int:
+    """Return how many windows a host builds at once while its disk is filling.
+
+    A large host leaves half of its CPUs to the node and the transfers.
+    """
+    by_cpu = max(min(cpu_cores, 2), cpu_cores / 2)
+    by_memory = memory_bytes / CLOUD_HOST_BYTES_PER_BUILD
+    return max(1, round(min(by_cpu, by_memory, CLOUD_EXPEDITED_BUILDS_MAX)))
 
 
 def _windows(uploads: Sequence[_Upload]) -> tuple[LocalWindow, ...]:

@@ -37,7 +37,6 @@ from sprawl.cloud.plan.pipeline import (
 from sprawl.cloud.store.layout import object_day, object_name
 from sprawl.cloud.store.objects import ObjectInfo, Upload
 from sprawl.limits import (
-    CLOUD_EXPEDITED_BUILDS_MAX,
     CLOUD_MISMATCHES_MAX,
     CLOUD_PACED_CPU_PERCENT_MIN,
     CLOUD_PACED_DOUBLING_S,
@@ -230,10 +229,13 @@ class UploadPlanner:
 
     Pass events to ``receive``, perform the effects from ``take`` concurrently, and pass their
     results to ``complete``. With ``leads=False``, it uploads nothing until it receives ``Elected``
-    or ``Assigned``.
+    or ``Assigned``. After ``Expedited``, it builds up to ``builds_max`` windows at once.
     """
 
-    def __init__(self, *, age_s: int, local_bytes_max: int, leads: bool = True) -> None:
+    def __init__(
+        self, *, age_s: int, local_bytes_max: int, leads: bool = True, builds_max: int = 2
+    ) -> None:
+        self._expedited_builds_max: Final = builds_max
         self._is_coordinator = leads
         self._has_removed_orphans = True
         """Whether the objects orphaned by earlier coordinators have been removed."""
@@ -372,7 +374,7 @@ class UploadPlanner:
         that one permit may cover, and with 0 no further upload starts.
         """
         self._track_backlog()
-        self._pipeline.builds_max = CLOUD_EXPEDITED_BUILDS_MAX if self._is_expedited else 1
+        self._pipeline.builds_max = self._expedited_builds_max if self._is_expedited else 1
         is_backing_off = self._now_ns < self._retry_at_ns
         oldest = self.droppable
         if oldest is not None and not (is_backing_off and self._has_drop_failed):

@@ -17,6 +17,8 @@ from sprawl.cloud.plan.pipeline import (
     Put,
     Record,
     RequestPermit,
+    UploadPipeline,
+    expedited_builds_max,
 )
 from sprawl.cloud.plan.planner import (
     Assigned,
@@ -51,11 +53,13 @@ from sprawl.limits import (
     CLOUD_RETRY_S_MIN,
     CLOUD_UPLOAD_BUFFER_BYTES,
     CLOUD_UPLOAD_WINDOWS_MAX,
+    GIB,
     JANITOR_INTERVAL_S,
     JANITOR_LATE_S,
     JANITOR_OBJECT_AGE_S,
     UPLOAD_AGE_S,
     UPLOADS_INTERVAL_S,
+    WINDOW_BYTES,
 )
 from sprawl.log.index.windows import Window
 
@@ -129,7 +133,8 @@ class Node:
         self, world: World, faults: Iterator[str], now_ns: int, choose: random.Random | None = None
     ) -> None:
         self.world, self.faults, self.now_ns, self.choose = world, faults, now_ns, choose
-        self.planner = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000)
+        builds_max = choose.randint(1, 6) if choose else 2
+        self.planner = UploadPlanner(age_s=AGE_S, local_bytes_max=10_000, builds_max=builds_max)
         self.running: list[Effect] = []
         self.announced: set[LocalWindow] = set()
         for known in world.local:
@@ -550,6 +555,20 @@ def test_segments_in_memory_are_bounded_by_count_and_size(permit_windows_max: in
         permit_windows_max=permit_windows_max, size_bytes=CLOUD_UPLOAD_BUFFER_BYTES // 4
     )
     assert len(large.run(is_put_from(first))) == 2
+
+
+@pytest.mark.parametrize(
+    ("cpu_cores", "memory_gib", "count"),
+    [(0.5, 8, 1), (2, 1.9, 2), (4, 16, 2), (8, 16, 4), (64, 256, 6), (64, 0.5, 1), (64, 3, 3)],
+)
+def test_concurrent_builds_of_full_windows_scale_with_the_host(cpu_cores, memory_gib, count):
+    pipeline = UploadPipeline()
+    pipeline.concurrency = CLOUD_UPLOAD_WINDOWS_MAX
+    pipeline.builds_max = expedited_builds_max(cpu_cores, int(memory_gib * GIB))
+    for lsn in range(0, 10 * WINDOW_BYTES, WINDOW_BYTES):
+        pipeline.add(LocalWindow(lsn, lsn + WINDOW_BYTES, START, START))
+    steps = iter(lambda: pipeline.take(START, is_backing_off=False), None)
+    assert [type(step) for step in steps] == [Build] * count
 
 
 def test_later_windows_wait_for_a_failed_one_and_earlier_ones_do_not() -> None:
