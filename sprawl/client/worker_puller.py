@@ -10,7 +10,9 @@ briefly, because they have already counted against ``max_rate`` and would count 
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -22,6 +24,7 @@ from sprawl.client.subscription import Subscription
 _log: Final = logging.getLogger("sprawl.client.worker")
 
 _UNCONFIRMED_MAX: Final = 10_000
+_LINGER_S_MAX: Final = 0.05
 
 
 class Source:
@@ -157,7 +160,7 @@ class Puller:
             await asyncio.gather(*polls, return_exceptions=True)
 
     async def _fill_free_capacity(self) -> None:
-        """Offer the free capacity to each subscription once."""
+        """Offer the free capacity to each subscription once, up to the first with a backlog."""
         for source in self._sources:
             if (poll := source.long_poll) is not None and poll.done():
                 source.long_poll = None
@@ -172,6 +175,11 @@ class Puller:
                 await self._pull(source, source.turns_count)
         for source in self._sources:
             await self._pull(source, bounds.PAGE_MESSAGES_MAX)
+            if not source.is_empty and source.long_poll is None:
+                # It also gets the capacity that was freed during its pull, in the next round.
+                for lower in self._sources[source.rank + 1 :]:
+                    _flush_acks(lower)
+                break
         if not self._free_count():
             for source in self._sources:
                 _flush_acks(source)
@@ -197,17 +205,36 @@ class Puller:
             return
         finished = source.finished[: bounds.ACK_IDS_MAX]
         del source.finished[: len(finished)]
+        began_s = time.monotonic()
         try:
             messages, expired = await subscription.ack_and_fetch(finished, count)
         except BaseException:
-            source.finished += finished
+            # The node may have applied these acks, so a stale result is no sign of an expired lease.
+            for message in finished:
+                message.ack().add_done_callback(partial(_report_failed, subscription.name, message))
             raise
         if expired:
             source.ack_late(expired, {message.id for message in messages})
         source.is_empty = len(messages) < count
         self._dispatch(source, messages)
         if self._free_count():
+            if not source.is_empty:
+                await self._linger(count, (time.monotonic() - began_s) / 2)
             self._changed.set()
+
+    async def _linger(self, last_count: int, timeout_s: float) -> None:
+        """Wait briefly for handlers to finish if the next pull would be much smaller than the last.
+
+        Otherwise small and large pulls keep alternating. That halves the throughput of quick
+        handlers, and a node that alternates between partitions sends little from half of them.
+        """
+        if self._free_count() >= last_count // 2:
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(timeout_s, _LINGER_S_MAX)):
+                while not self.is_stopping and self._free_count() < last_count:
+                    self._changed.clear()
+                    await self._changed.wait()
 
     def _dispatch(self, source: Source, messages: list[LeasedMessage]) -> None:
         """Start as many messages as possible. Buffer those whose capacity was taken meanwhile."""
@@ -258,6 +285,11 @@ def report_settled(name: str, message: LeasedMessage, result: "asyncio.Future[Ef
         _log.warning("Worker %s: cannot settle message %s: %r", name, message.id, error)
     elif result.result() is False:
         report_expired(name, message)
+
+
+def _report_failed(name: str, message: LeasedMessage, result: "asyncio.Future[Effect]") -> None:
+    if not result.cancelled() and result.exception() is not None:
+        report_settled(name, message, result)
 
 
 def _flush_acks(source: Source) -> None:

@@ -272,6 +272,23 @@ test("a worker serves its subscriptions by priority, and starves none", async (c
   for (const name in topics) assert.equal((await show(client, name)).backlog, 0);
 });
 
+test("one slow job does not split all later pulls", async (context) => {
+  let pullsCount = 0;
+  let startedCount = 0;
+  const client = connect(context, async ({ url }) => {
+    if (!url.endsWith(":pull")) return;
+    await sleep(40);
+    pullsCount++;
+  });
+  await createQueue(client, "split", Array(1000).fill("x"));
+  const handle = () => (pullsCount <= 10 ? sleep(startedCount++ ? 0 : 20) : undefined);
+  const worker = client.worker("split", handle, { concurrency: 50 });
+  worker.run();
+  await until(() => pullsCount > 10);
+  await worker.stop();
+  assert.ok(startedCount >= 350, `ten pulls started ${startedCount} jobs`);
+});
+
 test("a job that arrives while the worker is full is released without using an attempt", async (context) => {
   let onStart, isReleased;
   const started = new Promise((resolve) => (onStart = resolve));

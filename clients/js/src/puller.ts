@@ -20,6 +20,7 @@ export interface Executor {
 // The second subscription gets one message for this many from the first, so that it cannot starve.
 const PRIORITY_RATIO = 10;
 const WAIT_MS_MAX = 60_000;
+const LINGER_MS_MAX = 50;
 
 export class Puller {
   readonly #consumers: Consumer[];
@@ -90,14 +91,31 @@ export class Puller {
     const count = Math.min(this.#freeCount, countMax);
     const wasBuffered = consumer.buffer.length > 0;
     this.#skippedCounts[rank] = 0;
+    const beganMs = performance.now();
     if (!wasBuffered && !consumer.isLongPolling) await consumer.pull(count);
+    const pullMs = performance.now() - beganMs;
     const startedCount = await this.#startHandlers(consumer, count);
     if (!startedCount) return false;
     this.#consumers.forEach((other, otherRank) => {
       if (otherRank > rank) this.#skippedCounts[otherRank]! += startedCount;
       if (other !== consumer) other.flushAcks(); // Its next pull may be far off.
     });
+    if (startedCount === count) await this.#linger(count, pullMs / 2);
     return wasBuffered || startedCount === count;
+  }
+
+  /**
+   * Waits briefly for handlers to finish if the next pull would be much smaller than the last.
+   * Otherwise small and large pulls keep alternating, which halves the throughput of quick handlers.
+   */
+  async #linger(lastCount: number, timeoutMs: number): Promise<void> {
+    if (this.#freeCount >= Math.floor(lastCount / 2)) return;
+    const endMs = performance.now() + Math.min(timeoutMs, LINGER_MS_MAX);
+    while (this.#freeCount && this.#freeCount < lastCount && endMs - performance.now() >= 1) {
+      this.#hasChanged = false;
+      await this.#changed.waitFor(() => this.#hasChanged, endMs - performance.now());
+      this.#hasChanged = true;
+    }
   }
 
   async #startHandlers(consumer: Consumer, countMax: number): Promise<number> {
