@@ -22,7 +22,8 @@ def format_sample(sample: dict[str, Any]) -> str:
         f"minute {sample['minute']:4.1f}: p99 {sample['p99_ms']:.1f} ms;"
         f" memory {per_node('memory_mib')} MiB,"
         f" {per_node('node_memory_mib')} without workers; descriptors {per_node('descriptors')};"
-        f" disk {per_node('disk_used_bytes', 2**-20)} MiB"
+        f" disk {per_node('disk_used_bytes', 2**-20)} MiB;"
+        f" clients {per_node('client_connections')}; backlog {sum(sample['backlogs'].values())}"
     )
 
 

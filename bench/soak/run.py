@@ -102,6 +102,7 @@ class Soak:
             self.result |= {
                 "acknowledged": {one.topic: one.acknowledged_count for one in workload.ledgers},
                 "undelivered": workload.count_undelivered(),
+                "backlogs": workload.backlogs(),
                 "unreadable": await workload.count_unreadable(),
                 "deleted": min(
                     n["retired_messages_total"] for n in self.result["samples"][-1]["nodes"]
@@ -139,6 +140,7 @@ class Soak:
                 "minute": index * interval_s / 60,
                 "p50_ms": latencies_s[len(latencies_s) // 2] * 1e3,
                 "p99_ms": latencies_s[len(latencies_s) * 99 // 100] * 1e3,
+                "backlogs": workload.backlogs(),
                 "client_cpu_s": time.process_time(),
                 "nodes": [await asyncio.to_thread(sample_node, node) for node in cluster.nodes],
             }

@@ -3,6 +3,8 @@
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from bench.sustained.meter import MIB, anonymous_bytes, cpu_seconds
 from bench.sustained.sprawl_cluster import Node
 
@@ -24,11 +26,18 @@ def sample_node(node: Node) -> dict[str, float]:
     for pid in node.server.tree():
         with suppress(FileNotFoundError):
             descriptors += len(list(Path(f"/proc/{pid}/fd").iterdir()))
+    clients_count = sum(
+        one.status == psutil.CONN_ESTABLISHED
+        and one.laddr[1:] in {(node.port,), (node.kafka_port,)}
+        for one in psutil.Process(node.server.process.pid).net_connections("tcp")
+    )
     metrics = node.metrics()
     return {
         "memory_mib": anonymous_bytes([node.server]) / MIB,
         "node_memory_mib": node.server.first_bytes() / MIB,
-        "descriptors": descriptors,
+        # Clients move their connections to another node at each failover.
+        "descriptors": descriptors - clients_count,
+        "client_connections": clients_count,
         "cpu_s": cpu_seconds([node.server]),
         **{name: metrics[name] for name in METRICS},
     }

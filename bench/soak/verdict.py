@@ -5,7 +5,13 @@ from statistics import median
 from typing import Any
 
 # The largest ratio of the last third's median to the middle third's. The first third is warm-up.
-GROWTH_MAX = {"memory_mib": 1.1, "descriptors": 1.1, "disk_used_bytes": 1.5, "p99_ms": 1.5}
+GROWTH_MAX = {
+    "memory_mib": 1.1,
+    "descriptors": 1.1,
+    "disk_used_bytes": 1.5,
+    "p99_ms": 1.5,
+    "client_connections": 1.5,
+}
 TIERS = ("memory", "disk", "cloud")
 
 
@@ -15,13 +21,17 @@ def _growth(values: Sequence[float]) -> float:
 
 
 def growth(samples: Sequence[Mapping[str, Any]]) -> dict[str, float]:
-    """Return the growth of the publish p99, and the worst node's growth of each resource."""
+    """Return the growth of the p99, of all client connections, and of the worst node's resources."""
     nodes = list(zip(*(sample["nodes"] for sample in samples), strict=True))
     found = {
         name: max(_growth([sample[name] for sample in node]) for node in nodes)
         for name in ("memory_mib", "descriptors", "disk_used_bytes")
     }
-    return found | {"p99_ms": _growth([sample["p99_ms"] for sample in samples])}
+    connections = [sum(node["client_connections"] for node in one["nodes"]) for one in samples]
+    return found | {
+        "p99_ms": _growth([sample["p99_ms"] for sample in samples]),
+        "client_connections": _growth(connections),
+    }
 
 
 def failures(result: Mapping[str, Any]) -> list[str]:

@@ -63,8 +63,12 @@ class Workload:
         streams = (self.singles, self.batches, self.records)
         return [*map(self._follow, streams), self.jobs.work(), self.jobs.read_dead_letters()]
 
+    def backlogs(self) -> dict[str, int]:
+        """Return the number of acknowledged messages that are not delivered yet, by topic."""
+        return {one.topic: one.count_missing(one.delivered) for one in self.ledgers}
+
     def count_undelivered(self) -> int:
-        return sum(ledger.count_missing(ledger.delivered) for ledger in self.ledgers)
+        return sum(self.backlogs().values())
 
     async def count_unreadable(self) -> int:
         """Read all topics from the start, and count missing messages that should be retained."""

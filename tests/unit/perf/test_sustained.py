@@ -90,6 +90,7 @@ def soak_result(memory_mib: list[float], **changes: object) -> dict[str, Any]:
     node = {
         "memory_mib": 90,
         "descriptors": 40,
+        "client_connections": 10,
         "disk_used_bytes": 1,
         "cloud_reads_total": 1,
         "disk_windows_dropped_total": 1,
@@ -108,6 +109,17 @@ def soak_result(memory_mib: list[float], **changes: object) -> dict[str, Any]:
         "reads": dict.fromkeys(verdict.TIERS, 1),
         **changes,
     }
+
+
+def test_soak_allows_client_connections_to_move_but_not_to_accumulate() -> None:
+    def failures(*counts):
+        result = soak_result([100] * 3)
+        last = result["samples"][-1]
+        last["nodes"] = [last["nodes"][0] | {"client_connections": count} for count in counts]
+        return verdict.failures(result | {"growth": verdict.growth(result["samples"])})
+
+    assert failures(20, 0) == []
+    assert "client_connections grew" in failures(20, 20)[0]
 
 
 def test_soak_ignores_growth_during_warm_up_but_not_after_it() -> None:
