@@ -358,12 +358,8 @@ KAFKA_IDLE_TIMEOUT_S: Final = 600
 KAFKA_STALLED_PRODUCER_TIMEOUT_S: Final = 5
 # Time without progress after which a Kafka connection with unread responses is closed.
 KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
-# A node prefetches disk pages for Kafka consumers into this fraction of the host's or container's
-# memory, within these bounds.
-KAFKA_READ_AHEAD_MEMORY_SHARE: Final = 128
-KAFKA_READ_AHEAD_BYTES_MIN: Final = 24 * MIB
-KAFKA_READ_AHEAD_BYTES_MAX: Final = 256 * MIB
-# How long it keeps an unused page.
+# Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.
+KAFKA_READ_AHEAD_BYTES_MAX: Final = 24 * MIB
 KAFKA_READ_AHEAD_S: Final = 1.0
 # Time for which a connection reads single pages after a read of many partitions has failed.
 KAFKA_READ_PLAN_BACKOFF_S: Final = 1.0
@@ -942,7 +938,8 @@ DISK_PAGE_BYTES: Final = MIB
 DISK_PAGE_BATCHES_MAX: Final = 4_096
 # Bytes of a page that is read ahead for a consumer that stays on one partition.
 DISK_LARGE_PAGE_BYTES: Final = 2 * MIB
-# How long page buffers are kept for reuse after the last disk read.
+# Page buffers that are kept for reuse, and how long they outlast the last disk read.
+DISK_PAGE_POOL_BYTES_MAX: Final = 28 * MIB
 DISK_PAGE_BUFFERS_IDLE_S: Final = 5.0
 # Threads that read from disk and build index blocks.
 DISK_READERS_COUNT: Final = 2

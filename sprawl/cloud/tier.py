@@ -45,7 +45,6 @@ from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
-from sprawl.cloud.plan.pipeline import expedited_builds_max
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries
@@ -68,7 +67,6 @@ from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
-from sprawl.metrics.capacity import Capacity
 from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -117,6 +115,7 @@ class CloudTier:
         run: RunInPool,
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
         compact_keys: Callable[[], Awaitable[None]] | None = None,
+        builds_max: int = 2,
     ) -> None:
         engine, disk, catalogue, peers = log.engine, log.disk, log.catalogue, membership.peers
         self.place: Final[StoreLocation] = remote.place
@@ -134,12 +133,11 @@ class CloudTier:
         self._can_flush_metadata: Final = membership.can_flush_metadata
         cluster_id = catalogue.owner_record().for_history(catalogue.history()).fork_id or cluster_id
         window_queries = WindowQueries(log.store, log.windows, catalogue, disk)
-        capacity = Capacity()
         self._planner: Final = UploadPlanner(
             age_s=int(age_s),
             local_bytes_max=local_bytes_max,
             leads=not disk.is_replica,
-            builds_max=expedited_builds_max(capacity.cpu_cores(), capacity.memory_bytes()),
+            builds_max=builds_max,
         )
         self._scheduler: Final = Scheduler(self._planner, log.now_ns)
         self.binding: Final = BucketBinding(remote, catalogue, disk, peers)

@@ -98,6 +98,8 @@ class SegmentBuilder:
         self._transactions: Final = transactions
         self._is_upgrading: Final = is_upgrading
         self._pacing: Final = pacing
+        # More requests that carry a whole window could exceed `WORKER_REQUEST_BYTES_MAX`.
+        self._window_copies: Final = asyncio.Semaphore(2)
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
@@ -263,10 +265,11 @@ class SegmentBuilder:
 
         response = None if patches else await self._build_from_files(window, slots, request)
         if response is None:
-            async with self._disk.with_pruned_batches(window.first_lsn, slots) as dead:
-                patches = sorted([*patches, *((start, end, b"") for start, end in dead)])
-                entries = await asyncio.to_thread(list, self._read_window(window, patches))
-            response = await request(*entries, has_file_ranges=False)
+            async with self._window_copies:
+                async with self._disk.with_pruned_batches(window.first_lsn, slots) as dead:
+                    patches = sorted([*patches, *((start, end, b"") for start, end in dead)])
+                    entries = await asyncio.to_thread(list, self._read_window(window, patches))
+                response = await request(*entries, has_file_ranges=False)
         return await asyncio.to_thread(
             _decode_build, epoch, window, response.members, response.body
         )

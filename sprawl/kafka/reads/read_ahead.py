@@ -10,11 +10,11 @@ from sprawl.limits import (
     DISK_LARGE_PAGE_BYTES,
     DISK_PAGE_BYTES,
     KAFKA_READ_AHEAD_AGE_S_MAX,
+    KAFKA_READ_AHEAD_BYTES_MAX,
     KAFKA_READ_AHEAD_S,
     KAFKA_READ_PLAN_BACKOFF_S,
     KAFKA_TURN_BYTES_MAX,
 )
-from sprawl.log.read.buffer_budget import read_ahead_bytes_max
 from sprawl.log.read.disk_loader import LoadedPlan
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
@@ -59,7 +59,7 @@ class ReadAhead:
         self._pending: dict[_Position, _Pending] = {}
         self._pending_sets: dict[KafkaConnection, _PendingSet] = {}
         self._backing_off: set[KafkaConnection] = set()
-        self._free_bytes = read_ahead_bytes_max()
+        self._free_bytes = KAFKA_READ_AHEAD_BYTES_MAX
 
     def prefetch(self, want: ReadRequest, previous: PageRead | None = None) -> None:
         """Start reading a page, unless the limit is reached. It is discarded if not used soon.

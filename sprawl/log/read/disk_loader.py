@@ -16,9 +16,8 @@ from sprawl._native import (
     RecordRead,
 )
 from sprawl.errors import SprawlError
-from sprawl.limits import DISK_PAGE_BYTES, KAFKA_TURN_BYTES_MAX, KIB
+from sprawl.limits import DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX, KIB
 from sprawl.log.index.windows import IndexedBatch, Windows
-from sprawl.log.read.buffer_budget import read_ahead_bytes_max
 from sprawl.log.read.planning import fill_plan
 from sprawl.log.read.read_policy import LogRange, ReadPolicy
 from sprawl.log.read.window_cache import WindowCache
@@ -50,9 +49,7 @@ class DiskLoader:
         self._store: Final = store
         self._windows: Final = windows
         self._cache: Final = WindowCache(store, windows)
-        # The pool covers all prefetched pages and the response that is being sent.
-        pool_bytes_max = read_ahead_bytes_max() + KAFKA_TURN_BYTES_MAX
-        self._native: Final = PageLoader(DISK_PAGE_BYTES, pool_bytes_max)
+        self._native: Final = PageLoader(DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX)
         self._policy: Final = ReadPolicy()
 
     def load(

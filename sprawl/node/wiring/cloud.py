@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sprawl import limits
 from sprawl.cluster.alone import has_joined
+from sprawl.metrics.capacity import Capacity
 from sprawl.node.object_store import object_store
 from sprawl.node.wiring.context import NodeContext
 
@@ -29,6 +30,7 @@ def build_cloud_tier(
     """Build the cloud tier. ``peers`` returns None while this node is standalone."""
     from sprawl._native import Replicas
     from sprawl.cloud.plan.interfaces import LocalLog
+    from sprawl.cloud.plan.pipeline import expedited_builds_max
     from sprawl.cloud.pressure.monitor import DiskPressure
     from sprawl.cloud.store.client import RemoteStore
     from sprawl.cloud.tier import CloudTier, Membership
@@ -44,6 +46,7 @@ def build_cloud_tier(
         timeout_s=limits.COLD_TIMEOUT_S,
         upload_bytes_per_s=settings.cloud_upload_rate,
     )
+    host, count = Capacity(), settings.processes
     cloud = CloudTier(
         LocalLog(
             engine=engine,
@@ -75,6 +78,7 @@ def build_cloud_tier(
         ),
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
         age_s=settings.disk_to_cloud_age,
+        builds_max=expedited_builds_max(host.cpu_cores() / count, host.memory_bytes() // count),
         local_bytes_max=settings.upload_threshold_bytes,
         run=disk.pool.run,
         locate=disk.reader.read_unverified,

@@ -11,15 +11,9 @@ import pytest
 from sprawl.kafka.reads import read_ahead
 from sprawl.kafka.reads.fetch import _read_together
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
-from sprawl.limits import DISK_PAGE_BYTES, GIB, KAFKA_READ_AHEAD_BYTES_MIN
+from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX
 from sprawl.log.read.pages import LARGE_PAGE
-from sprawl.metrics.capacity import Capacity
 from sprawl.native_types import ReadRequest
-
-
-@pytest.fixture(autouse=True)
-def _small_host(monkeypatch):
-    monkeypatch.setattr(Capacity, "memory_bytes", lambda _: GIB)
 
 
 def want(offset, end=1000):
@@ -82,7 +76,7 @@ async def test_unused_pages_are_limited_and_expire(monkeypatch):
     for offset in range(100):
         pages.prefetch(want(offset))
     await asyncio.sleep(0.01)
-    assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MIN // DISK_PAGE_BYTES
+    assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MAX // DISK_PAGE_BYTES
 
 
 async def test_page_sets_share_the_limit_and_expire(monkeypatch):
@@ -102,18 +96,9 @@ async def test_page_sets_share_the_limit_and_expire(monkeypatch):
     assert [read for read in reads[:8] if not read.cancelled()] == [reads[3]]
 
 
-@pytest.mark.parametrize(("memory_gib", "expected"), [(2, 4), (16, 25), (512, 51)])
-async def test_a_larger_host_prefetches_for_more_connections(monkeypatch, memory_gib, expected):
-    monkeypatch.setattr(Capacity, "memory_bytes", lambda _: memory_gib * GIB)
-    pages = reading(count())
-    for connection in range(100):
-        pages.prefetch_set(connection, asyncio.Future)
-    assert sum(pages.take_set(connection) is not None for connection in range(100)) == expected
-
-
 async def test_a_partly_sent_page_is_kept_only_if_it_fits():
     pages, previous = reading(count()), finished_read(1000)
-    previous.future.result().size_bytes = KAFKA_READ_AHEAD_BYTES_MIN + 1
+    previous.future.result().size_bytes = KAFKA_READ_AHEAD_BYTES_MAX + 1
     pages.prefetch(want(9), previous)
     assert pages.page(want(9)) is not previous
 

@@ -43,8 +43,7 @@ def stored(storage: Storage, batches) -> bytes:
 async def test_a_buffer_is_not_reused_while_its_page_exists(storage, monkeypatch):
     request, batches = located(storage)
     monkeypatch.setattr(disk_loader, "DISK_PAGE_BYTES", 3 * batches[0].length)
-    monkeypatch.setattr(disk_loader, "read_ahead_bytes_max", lambda: 12 * batches[0].length)
-    monkeypatch.setattr(disk_loader, "KAFKA_TURN_BYTES_MAX", 0)
+    monkeypatch.setattr(disk_loader, "DISK_PAGE_POOL_BYTES_MAX", 12 * batches[0].length)
     loader, kept = DiskLoader(storage.tier.store.payloads, storage.tier.windows), []
     for first in range(COUNT - 3):
         some = batches[first : first + 3]
