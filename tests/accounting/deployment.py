@@ -18,7 +18,9 @@ DEADLINE_S = 90
 class Deployment:
     """One node or a sharded cluster. ``bucket`` is the directory of the cloud tier, if any."""
 
-    def __init__(self, nodes: Nodes, count: int, bucket: Path | None, seed: int) -> None:
+    def __init__(
+        self, nodes: Nodes, count: int, bucket: Path | None, seed: int, program: str | None = None
+    ) -> None:
         settings = {"SPRAWL_ENABLE_AI": "false"}
         if bucket is not None:
             settings |= {
@@ -28,14 +30,15 @@ class Deployment:
         self._factory, self._settings = nodes, settings
         self.has_bucket = bucket is not None
         self.is_cluster = count > 1
-        # A cluster keeps its local data for ten minutes before it compacts or drops it. The variant
-        # "compacting" does not wait.
-        program = "compacting" if seed % 4 >= 2 else "sprawl"
-        self.nodes = (
-            start_sharded(nodes, count, program, **settings)
-            if self.is_cluster
-            else [nodes.start("n0", **settings)]
-        )
+        if self.is_cluster:
+            # A cluster keeps its local data for ten minutes before it compacts or drops it. The
+            # variant "compacting" does not wait.
+            program = program or ("compacting" if seed % 4 >= 2 else "sprawl")
+            self.nodes = start_sharded(nodes, count, program, **settings)
+        else:
+            self.nodes = [node := nodes.make("n0", **settings)]
+            node.program = program or node.program
+            node.start()
         self.stopped: list[NodeProcess] = []
         self.was_retried = False
         """Whether an earlier attempt of the last request may have taken effect."""

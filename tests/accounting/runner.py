@@ -35,13 +35,18 @@ _SUBSCRIPTIONS = {
 
 
 def run(
-    nodes: Nodes, count: int, bucket: Path | None, seed: int, steps: int | Iterable[Operation]
+    nodes: Nodes,
+    count: int,
+    bucket: Path | None,
+    seed: int,
+    steps: int | Iterable[Operation],
+    program: str | None = None,
 ) -> None:
     """Start ``count`` nodes and run that many random steps, or the given operations.
 
     Raises AssertionError with the seed and all steps so far.
     """
-    with closing(Deployment(nodes, count, bucket, seed)) as deployment:
+    with closing(Deployment(nodes, count, bucket, seed, program)) as deployment:
         model = Model(is_cluster=deployment.is_cluster, has_bucket=bucket is not None)
         runner = Runner(Context(deployment, random.Random(seed), model))
         try:

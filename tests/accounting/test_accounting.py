@@ -1,13 +1,16 @@
 """Every acknowledged message stays accounted for, however features and faults are combined."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.accounting import operations as op
 from tests.accounting.runner import run
 from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.variants import reordered_builds
 
 _FIRST = int(os.environ.get("SPRAWL_ACCOUNTING_FIRST", "0"))
 _SEEDS = range(_FIRST, _FIRST + int(os.environ.get("SPRAWL_ACCOUNTING_SEEDS", "2")))
@@ -35,6 +38,39 @@ def test_failover_on_four_nodes(nodes: Nodes) -> None:
         *(op.request, op.commit_transaction, op.commit_transactions_together, op.promote),
     ]
     run(nodes, 4, None, 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_concurrent_builds_that_finish_out_of_order(nodes, tmp_path, count):
+    def seal_windows(context):
+        for write in (op.publish, op.commit_transaction, op.abort_transaction, op.publish):
+            write(context)
+            op.move_to_disk(context)
+
+    def count_in_logs(text):
+        return sum(node.log.read_text().count(text) for node in nodes.all)
+
+    def during_upload(operation):
+        def upload_and_apply(context):
+            url, started = context.deployment.running[0].url, reordered_builds.RUNNING % 2
+            before = count_in_logs(started)
+            with ThreadPoolExecutor(1) as thread:
+                body = {"topic": "jobs", "tier": "cloud"}
+                thread.submit(httpx.post, f"{url}/store/tiers", json=body, timeout=60)
+                context.wait_until("builds overlap", lambda: count_in_logs(started) > before)
+                operation(context)
+
+        return upload_and_apply
+
+    steps = [
+        *(seal_windows, op.move_to_cloud, seal_windows, during_upload(op.purge_topic)),
+        *(seal_windows, during_upload(op.interrupt_transaction), op.rejoin, op.move_to_cloud),
+    ]
+    run(nodes, count, tmp_path / "bucket", 1, steps, "reordered-builds")
+    assert count_in_logs(reordered_builds.RUNNING % 3)
+    assert not count_in_logs(reordered_builds.LOST)
 
 
 @pytest.mark.long

@@ -16,6 +16,7 @@ from sprawl import errors
 from sprawl._native import CommitSignal, ExtentReader
 from sprawl.cloud.upload.builder import SegmentBuilder
 from sprawl.log import startup
+from sprawl.log.read.disk_loader import DiskLoader
 from sprawl.log.recovery import tail
 from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.committer import Commit, Committer
@@ -155,6 +156,8 @@ def _read_not_repeated() -> None:
         return read(ExtentReader(self.space.descriptors, self.extents.values(ranges)))
 
     FileStore.with_extents = once  # type: ignore[method-assign]
+    # A page that fails to load is read once more to find the cause, which is also a repetition.
+    DiskLoader.load = lambda *_: None  # type: ignore[method-assign]
 
 
 def _space_kept() -> None:

@@ -99,6 +99,8 @@ PROGRAMS: Final = {
     "stalled-commit": ["-m", "tests.support.nodes.variants.stalled_commit"],
     # Paced uploads sleep until they are expedited.
     "stalled-pacing": ["-m", "tests.support.nodes.variants.stalled_pacing"],
+    # Builds several windows at once, newest first.
+    "reordered-builds": ["-m", "tests.support.nodes.variants.reordered_builds"],
     # Subscriptions stay unsharded until a file exists.
     "rejected-sharding": ["-m", "tests.support.nodes.variants.rejected_sharding"],
     # Write and open the frozen data in tests/compat.
