@@ -287,7 +287,9 @@ class LocalShards:
             async with asyncio.timeout(SHARD_READ_WAIT_S):
                 batch = await live.pull(options, 0, is_shard=True)
         except TimeoutError:
-            batch = None
+            # The read may have just ended, and `is_exhausted` does not account for its result.
+            response.has_more = True
+            return
         response.has_more = not live.is_exhausted
         if batch is not None:
             response.data, response.messages, response.gaps = batch

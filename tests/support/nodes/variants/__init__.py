@@ -101,6 +101,12 @@ PROGRAMS: Final = {
     "stalled-pacing": ["-m", "tests.support.nodes.variants.stalled_pacing"],
     # Builds several windows at once, newest first.
     "reordered-builds": ["-m", "tests.support.nodes.variants.reordered_builds"],
+    # A subscription's disk read ends in the event loop iteration in which a shard stops waiting.
+    "late-shard-reads": _patched(
+        "import time; from sprawl.limits import SHARD_READ_WAIT_S as S; "
+        "from sprawl.delivery.subscriptions.live import LiveSubscription as L; done = L._on_disk_read; "
+        "L._on_disk_read = lambda *arguments: time.sleep(S) or done(*arguments)"
+    ),
     # Subscriptions stay unsharded until a file exists.
     "rejected-sharding": ["-m", "tests.support.nodes.variants.rejected_sharding"],
     # Write and open the frozen data in tests/compat.
