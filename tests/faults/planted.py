@@ -28,6 +28,7 @@ from sprawl.log.store.full_disk import FullDiskHandler
 from sprawl.log.store.log_writer import EngineSource, JournaledWriter
 from tests.faults import io_shim
 from tests.faults.io_shim import IoFault
+from tests.support.nodes.variants.held_reads import hold_reads
 from tests.support.patching import patch_existing
 
 # The product has more internal checks than the model, so it may also report a loss or fail to start.
@@ -158,6 +159,7 @@ def _read_not_repeated() -> None:
     FileStore.with_extents = once  # type: ignore[method-assign]
     # A page that fails to load is read once more to find the cause, which is also a repetition.
     DiskLoader.load = lambda *_: None  # type: ignore[method-assign]
+    hold_reads()
 
 
 def _space_kept() -> None:
@@ -242,7 +244,7 @@ PRODUCT_BUGS: Final[dict[str, tuple[Callable[[], None] | IoFault, str, str]]] = 
     "tail-ignored": (_tail_ignored, "kill-large", _LOSS),
     "corruption-taken-for-tear": (_corruption_taken_for_tear, "flips-large", "lost-"),
     "orphans-deleted": (_orphans_deleted, "old-lmdb", "live messages were deleted"),
-    "read-not-repeated": (_read_not_repeated, "backlog", "damaged|corrupt"),
+    "read-not-repeated": (_read_not_repeated, "held-read", "damaged|corrupt"),
     "space-kept": (_space_kept, "purge", "purged bytes remain"),
     "drop-tail": (_drop_tail, "kill", _LOSS),
     "twice-at-recovery": (_twice_at_recovery, "kill", _LOSS),

@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import struct
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,8 @@ from tests.faults.saved_directory import SavedDirectory, start_failure
 from tests.faults.stored_log import allocated_bytes, log_files
 from tests.models import envelope
 from tests.models.log_files import file_name
-from tests.support.api.tiers import post
+from tests.support.api.calls import payloads, store
+from tests.support.api.tiers import post, to_disk
 from tests.support.polling import until
 from tests.support.storage.payloads import live_extents
 
@@ -66,6 +68,37 @@ def read_during_retention(harness: Harness, rewrites_count: int) -> None:
         assert readers.seen_count > seen_count
     readers.stop()
     churn.verify()
+
+
+@pytest.mark.D3
+@pytest.mark.long
+def test_a_read_follows_data_that_is_rewritten_meanwhile(harness: Harness) -> None:
+    harness.node.program = "held-reads"
+    read_during_rewrite(harness)
+
+
+def read_during_rewrite(harness: Harness) -> None:
+    """Hold a read until the log file that it has located is deleted."""
+    node, hold = harness.node, harness.folder / "hold"
+    node.settings.update(SMALL_FILES, HOLD_READS=str(hold))
+    node.start()
+    store(node, "kept", "payload")
+    for _ in range(2 * MESSAGES_PER_FILE):
+        store(node, "purged", "x" * LARGE_BYTES)
+    to_disk(node, "kept")
+    first_file = min(log_files(harness.directory))
+    hold.touch()
+    with ThreadPoolExecutor(1) as thread:
+        reading = thread.submit(payloads, node, "kept")
+        try:
+            until(hold.read_text, "the read has located its data")
+            assert post(node, "/v1/topics/purged:purge", {}).status_code == 200
+            assert post(node, "/store/compact", {}).status_code == 200
+            until(lambda: not first_file.exists(), "the file is released", timeout_s=20)
+        finally:
+            hold.unlink()
+    assert not [line for line in node.log.read_text().splitlines() if "corrupt" in line]
+    assert reading.result() == ["payload"]
 
 
 @pytest.mark.B1

@@ -73,7 +73,7 @@ SCENARIOS: dict[str, Scenario] = MODEL_SCENARIOS | {
     "enospc": Scenario(lambda h, _: test_syscalls.fail_writes(h)),
     "flips-large": Scenario(lambda h, _: test_corruption.flip_newest_extents(h, 2)),
     "old-lmdb": Scenario(lambda h, _: test_log_files.restore_old_lmdb_file(h)),
-    "backlog": Scenario(lambda h, _: test_log_files.read_during_retention(h, 20)),
+    "held-read": Scenario(lambda h, _: test_log_files.read_during_rewrite(h)),
     "purge": Scenario(lambda h, _: test_log_files.purge_everything(h)),
 }
 # Each bug's program, detecting scenario and expected failure.

@@ -107,6 +107,8 @@ PROGRAMS: Final = {
         "from sprawl.delivery.subscriptions.live import LiveSubscription as L; done = L._on_disk_read; "
         "L._on_disk_read = lambda *arguments: time.sleep(S) or done(*arguments)"
     ),
+    # Disk reads wait while a file exists.
+    "held-reads": ["-m", "tests.support.nodes.variants.held_reads"],
     # Subscriptions stay unsharded until a file exists.
     "rejected-sharding": ["-m", "tests.support.nodes.variants.rejected_sharding"],
     # Write and open the frozen data in tests/compat.
