@@ -10,6 +10,8 @@ from sprawl.log.store.files.file_store import FileStore
 
 def hold_reads():
     """Patch the store. A read that waits writes to the file."""
+    if "HOLD_READS" not in os.environ:
+        return
     with_extents, path = FileStore.with_extents, Path(os.environ["HOLD_READS"])
 
     def with_held_read(self, ranges, read):
