@@ -63,10 +63,9 @@ class Soak:
         ):
             try:
                 asyncio.run(self._run_load(cluster))
-            except Exception:
-                self.result["logs"] = [server.tail() for server in cluster.servers]
-                raise
             finally:
+                if self.result["failures"]:
+                    self.result["logs"] = [server.tail() for server in cluster.servers]
                 self._save(self.result)
 
     async def _run_load(self, cluster: SprawlCluster) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import logging
 import random
 import time
 from collections import Counter, deque
@@ -16,6 +17,8 @@ from bench.soak.jobs import JobQueue
 from bench.soak.ledger import Ledger
 from sprawl.client import Client, Producer, Receipt
 from sprawl.errors import SprawlError
+
+_log = logging.getLogger(__name__)
 
 PARTITIONS = 3
 BATCH = 100
@@ -92,6 +95,7 @@ class Workload:
                 await request(due_s)
             except (SprawlError, KafkaError) as error:
                 self.errors[f"{request.__name__.lstrip('_')}: {type(error).__name__}"] += 1
+                _log.exception("A request failed after %.1f s", time.monotonic() - due_s)
 
         start_s = time.monotonic() + random.random() / rate
         async with asyncio.TaskGroup() as tasks:
