@@ -201,6 +201,8 @@ class Worker:
         while self._queued_requests:
             request = heapq.heappop(self._queued_requests)
             if request.response.done():
+                # Its caller has not resumed yet, and will no longer find it in the queue.
+                self._release(request)
                 continue
             self._in_flight_requests[request.id] = request
             left_s = self._left_s(request)

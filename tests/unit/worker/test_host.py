@@ -292,6 +292,16 @@ async def test_requests_over_the_queue_limit_are_rejected(worker: Worker) -> Non
     await worker.call("echo", {}, timeout_s=T)
 
 
+async def test_request_that_is_cancelled_while_queued_frees_its_capacity(worker, monkeypatch):
+    monkeypatch.setattr(host, "WORKER_REQUESTS_MAX", 1)
+    queued = asyncio.create_task(worker.call("echo", {}, timeout_s=T))
+    await asyncio.sleep(0)
+    queued.cancel()
+    assert worker.next_request() is None
+    await asyncio.gather(queued, return_exceptions=True)
+    assert (await worker.call("echo", {}, b"x", timeout_s=T)).body == b"x"
+
+
 async def test_total_body_size_is_limited(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "WORKER_REQUEST_BYTES_MAX", 1000)
     held = asyncio.create_task(worker.call("hold", {}, b"x" * 900, timeout_s=T))
