@@ -1,8 +1,10 @@
-"""TLS and retry rules shared by the requests to the object store and to credential endpoints."""
+"""Connection pools and retry rules for the object store and for credential endpoints."""
 
+from queue import LifoQueue
 from typing import Any, Final
 
 import urllib3
+from urllib3.connection import HTTPConnection
 
 from sprawl.errors import StoreUnreachable
 from sprawl.pem import PemError
@@ -46,8 +48,36 @@ def is_transient(status: int, code: str = "") -> bool:
     return status in _TRANSIENT_CLIENT_ERRORS
 
 
+class _IdleConnections(LifoQueue[HTTPConnection | None]):
+    """Closes the idle connections that the server has closed, whenever a request ends.
+
+    urllib3 checks only the connection that it reuses, so the others would stay in CLOSE_WAIT.
+    """
+
+    def _put(self, item: HTTPConnection | None) -> None:
+        # The caller holds the queue's lock. The first connection has been idle for the longest.
+        for connection in self.queue:
+            if connection is not None and not connection.is_closed:
+                if connection.is_connected:
+                    break
+                connection.close()
+        super()._put(item)
+
+
+class _HttpPool(urllib3.HTTPConnectionPool):
+    QueueCls = _IdleConnections
+
+
+class _HttpsPool(urllib3.HTTPSConnectionPool):
+    QueueCls = _IdleConnections
+
+
 class VerifiedPool(urllib3.PoolManager):
     """A pool whose HTTPS connections use the current ``service_context``."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.pool_classes_by_scheme = {"http": _HttpPool, "https": _HttpsPool}
 
     def connection_from_context(
         self, request_context: dict[str, Any]

@@ -1,0 +1,45 @@
+"""The connection pool against a server that closes idle connections."""
+
+import socket
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from sprawl.cloud.store.s3_transport import VerifiedPool
+from tests.support.polling import until
+
+
+class _Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        self.server.requesters.append(self.connection)
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+
+
+def test_connections_that_the_server_closed_are_released_and_can_be_used_again():
+    with (
+        ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server,
+        VerifiedPool(maxsize=4, block=True, retries=False) as pool,
+    ):
+        server.requesters = []
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}"
+
+        def send_burst(count):
+            options = {"preload_content": False, "pool_timeout": 1}
+            responses = [pool.urlopen("GET", url, **options) for _ in range(count)]
+            used = [response.connection for response in responses]
+            assert [response.read() for response in responses] == count * [b"ok"]
+            return used
+
+        try:
+            connections = send_burst(4)
+            for idle in server.requesters[:2]:
+                idle.shutdown(socket.SHUT_RDWR)
+            until(lambda: not any(one.is_connected for one in connections[:2]))
+            send_burst(1)
+            assert [one.is_closed for one in connections] == [True, True, False, False]
+            send_burst(4)
+            assert len(set(server.requesters)) == 6
+        finally:
+            server.shutdown()
