@@ -87,7 +87,7 @@ class Membership:
     prepare_log: Callable[[], Awaitable[None]] | None = None
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
     is_upgrading: Callable[[], bool] = lambda: False
-    """Returns whether a member runs an older release."""
+    """Returns whether a member runs version 0.2.0."""
     can_reclaim: Callable[[], bool] = lambda: True
     """Returns whether all members support the passes of ``Reclaimer``."""
     can_flush_metadata: Callable[[], bool] = lambda: False

@@ -45,7 +45,7 @@ _STEP_NAMES: Final = {
 class Uploader:
     """Drives the ``UploadPlanner`` state machine.
 
-    ``is_upgrading`` returns whether a member runs an older release.
+    ``is_upgrading`` returns whether a member runs version 0.2.0.
     """
 
     def __init__(
