@@ -136,9 +136,9 @@ class Server:
     ) -> None:
         self.stop()
 
-    def tail(self) -> str:
+    def tail(self, length: int = 600) -> str:
         """The last lines of the server's output."""
-        return self.log.read_text(errors="replace")[-600:]
+        return self.log.read_text(errors="replace")[-length:]
 
     def stop(self) -> None:
         """Send SIGTERM and wait. After ``STOP_S_MAX``, kill the process group."""

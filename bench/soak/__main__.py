@@ -1,6 +1,7 @@
 """The command line of the soak test."""
 
 import argparse
+import logging
 import sys
 from pathlib import Path
 from typing import Any
@@ -47,6 +48,7 @@ def main() -> int:
         if file:
             file.write(result)
 
+    logging.basicConfig(format="%(asctime)s %(message)s")
     exit_on_sigterm()
     run = Soak(options.minutes * 60, save)
     run.run()

@@ -29,6 +29,7 @@ DRAIN_S = 60.0
 SEQUENCE_RATE = 28_000
 SAMPLES_PER_KILL = 4
 DOWNTIME_S = 10.0
+LOG_TAIL_LENGTH = 1_000_000
 
 
 class Soak:
@@ -65,7 +66,9 @@ class Soak:
                 asyncio.run(self._run_load(cluster))
             finally:
                 if self.result["failures"]:
-                    self.result["logs"] = [server.tail() for server in cluster.servers]
+                    self.result["logs"] = [
+                        server.tail(LOG_TAIL_LENGTH) for server in cluster.servers
+                    ]
                 self._save(self.result)
 
     async def _run_load(self, cluster: SprawlCluster) -> None:

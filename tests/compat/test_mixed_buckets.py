@@ -1,4 +1,4 @@
-"""The tools of an earlier release work on the segments that this one uploads."""
+"""An earlier sprawlctl verifies and backs up the segments that this release uploads."""
 
 import os
 import subprocess

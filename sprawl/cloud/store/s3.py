@@ -175,7 +175,12 @@ class _Pool(VerifiedPool):
         if response.status in _SUCCESS_STATUSES and not preload_content:
             return response
         with _releasing_connection(response):
-            data = b"" if method == "HEAD" else _read(response, deadline, STORE_RESPONSE_BYTES_MAX)
+            if method == "HEAD":
+                # End the response before another thread can use or close its connection.
+                response.drain_conn()
+                data = b""
+            else:
+                data = _read(response, deadline, STORE_RESPONSE_BYTES_MAX)
         return HTTPResponse(
             body=io.BytesIO(data),
             headers=response.headers,

@@ -1,5 +1,6 @@
 """Connection pools and retry rules for the object store and for credential endpoints."""
 
+from contextlib import suppress
 from queue import LifoQueue
 from typing import Any, Final
 
@@ -55,21 +56,20 @@ class _IdleConnections(LifoQueue[HTTPConnection | None]):
     """
 
     def _put(self, item: HTTPConnection | None) -> None:
-        # The caller holds the queue's lock. The first connection has been idle for the longest.
-        for connection in self.queue:
-            if connection is not None and not connection.is_closed:
-                if connection.is_connected:
-                    break
-                connection.close()
+        # The caller holds the queue's lock. An exception would cost the pool a connection.
+        for connection in filter(None, self.queue):
+            with suppress(OSError):
+                if not (connection.is_closed or connection.is_connected):
+                    connection.close()
         super()._put(item)
 
 
 class _HttpPool(urllib3.HTTPConnectionPool):
-    QueueCls = _IdleConnections
+    QueueCls: type[LifoQueue[Any]] = _IdleConnections
 
 
 class _HttpsPool(urllib3.HTTPSConnectionPool):
-    QueueCls = _IdleConnections
+    QueueCls: type[LifoQueue[Any]] = _IdleConnections
 
 
 class VerifiedPool(urllib3.PoolManager):

@@ -276,7 +276,8 @@ class SegmentBuilder:
 
     async def _transaction_entries(self, window: LocalWindow, slots: Epochs) -> bytes | None:
         """Return the input of the build's transaction index, or None to omit the index."""
-        # Version 0.2.0 has no transactions, and its tools would take the index for a topic record.
+        # Earlier tools take the index for a topic record. Only 0.2.0, which has no transactions,
+        # can do without it.
         if self._is_upgrading() or (stored := self._find_window(window)) is None:
             return None
         return await self._transactions.entries_with_markers(stored, slots)

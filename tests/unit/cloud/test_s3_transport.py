@@ -34,11 +34,11 @@ def test_connections_that_the_server_closed_are_released_and_can_be_used_again()
 
         try:
             connections = send_burst(4)
-            for idle in server.requesters[:2]:
+            for idle in server.requesters[1:3]:
                 idle.shutdown(socket.SHUT_RDWR)
-            until(lambda: not any(one.is_connected for one in connections[:2]))
+            until(lambda: not any(one.is_connected for one in connections[1:3]))
             send_burst(1)
-            assert [one.is_closed for one in connections] == [True, True, False, False]
+            assert [one.is_closed for one in connections] == [False, True, True, False]
             send_burst(4)
             assert len(set(server.requesters)) == 6
         finally:
