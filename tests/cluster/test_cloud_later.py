@@ -165,7 +165,9 @@ def test_doctor_passes_after_each_restart_of_the_rollout(nodes, tmp_path, capsys
         until_reported(node, "its cloud tier is off")
         until(lambda: "WARNING cloud_tier_pending" in passing_report())
     assert main(["tier", "move", "--to", "cloud", "-n", last.url]) != 0
-    assert "the cloud tier is off on node n3" in capsys.readouterr().err
+    # The wording depends on whether n3 has become the coordinator.
+    error = capsys.readouterr().err
+    assert "the cloud tier is off on node n3" in error or "node n3: its cloud tier is off" in error
     restart(last, settings_of(tmp_path / "objects"))
     until(lambda: (report := passing_report()) and "cloud_tier_pending" not in report)
     for node in made:
