@@ -793,6 +793,8 @@ class Replicas:
         """Return whether this node is a replica or a learner of a slot."""
     def isolate(self, slots: Sequence[int]) -> None:
         """Set the led slots without a quorum, and abandon the responses that wait for them."""
+    def expect_offset_reuse(self, now_ns: int) -> None:
+        """Record that committed messages may be lost, so that readers check older cursors."""
     def caught_up(self, peer: int, slots: Sequence[int], entries_max: int) -> list[int]:
         """Return led slots in which ``peer`` lacks at most ``entries_max`` entries in total."""
     def rest(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:

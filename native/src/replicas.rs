@@ -58,6 +58,10 @@ impl Replicas {
         self.engine.get().lock().edge.log.isolate(&slots);
     }
 
+    fn expect_offset_reuse(&self, now_ns: i64) {
+        self.engine.get().lock().edge.log.storage.clock.expect_offset_reuse(now_ns);
+    }
+
     fn stores(&self, slot: u16) -> bool {
         self.engine.get().lock().edge.log.replication.stores(slot)
     }

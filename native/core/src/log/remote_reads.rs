@@ -33,7 +33,7 @@ pub struct Offsets {
     pub restored_end: u64,
     /// The latest append time.
     pub newest_ns: i64,
-    /// When the leader's process started, or 0 if a follower reported.
+    /// When the leader last started or accepted a loss of messages, or 0 if a follower reported.
     pub started_ns: i64,
 }
 
@@ -354,7 +354,7 @@ impl Log {
             restored_end: restored_end.map_or(0, |end| partition.memory_start().min(end)),
             newest_ns: partition.newest_ns,
             started_ns: if self.replication.leadership.leads(handle, &self.storage.partitions) {
-                self.remote.started_ns
+                self.remote.started_ns.max(self.storage.clock.offset_reuse_ns())
             } else {
                 0
             },

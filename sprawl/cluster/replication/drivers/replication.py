@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Final
 
-from sprawl.clock import SECOND_NS, until_next_tick
+from sprawl.clock import until_next_tick
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import (
     FEATURE_EXTRA_HEADERS,
@@ -229,9 +229,7 @@ class Replication:
             self._changed()
 
     def _expect_offset_reuse(self) -> None:
-        """Record a downtime interval, after which readers check their cursors."""
-        now_ns = self._now_ns()
-        self._storage.replicas.snapshots.install_downtime([(now_ns - SECOND_NS, now_ns)])
+        self._storage.replicas.expect_offset_reuse(self._now_ns())
 
     def _suspend_retention(self) -> None:
         """Suspend retention, because subscriptions unknown to this node may need old messages."""

@@ -30,11 +30,14 @@ impl Check {
         if log.is_remote(handle) {
             return Self::of_remote(log, handle, entry);
         }
-        let started_ns = log.storage.clock.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns);
+        let started_ns = log.storage.clock.offset_reuse_ns();
         let since_ns = tick_end_ns(entry.epoch, log.now_ns().max(started_ns));
         // A lagging follower or a deposed leader can also differ from the cursor, but only above what it has committed.
-        let is_authoritative =
-            log.leadership().leads(handle, log.partitions()) && since_ns - TICK_NS < started_ns;
+        let is_authoritative = if log.leadership().leads(handle, log.partitions()) {
+            since_ns - TICK_NS < started_ns
+        } else {
+            entry.next > partition.end && matches_leader_since(log, handle, since_ns)
+        };
         let mut resume_at = if is_authoritative { entry.next.min(partition.end) } else { entry.next };
         if log
             .partitions()
@@ -63,7 +66,7 @@ impl Check {
         else {
             return Self::Pending { since_ns, resume_at: entry.next };
         };
-        // A restore restarts every node.
+        // A restore restarts every node, and a forced removal counts as a restart.
         if leader.started_ns <= since_ns - TICK_NS {
             return Self::Valid;
         }
@@ -89,6 +92,14 @@ impl Check {
             Self::Valid
         }
     }
+}
+
+/// Returns whether a follower has committed the whole log of a leader that restarted after `since_ns`.
+fn matches_leader_since(log: &Log, handle: u32, since_ns: i64) -> bool {
+    let partition = log.partition(handle);
+    log.remote.reported(handle, log.topics(), log.partitions()).is_some_and(|leader| {
+        since_ns <= leader.started_ns && leader.end == partition.end && partition.visible == partition.end
+    })
 }
 
 fn stamp_of(append_ns: i64) -> u32 {

@@ -77,6 +77,19 @@ impl LogClock {
         Some(due_ns.saturating_add(lead_ns))
     }
 
+    /// Returns the latest time at which the log may have lost committed messages, or 0. A restore
+    /// looks like any other restart, so every downtime counts.
+    #[must_use]
+    pub fn offset_reuse_ns(&self) -> i64 {
+        self.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns)
+    }
+
+    /// Records that committed messages were lost without a restart.
+    pub fn expect_offset_reuse(&mut self, now_ns: i64) {
+        let now_ns = self.advance(now_ns);
+        self.downtime.add(now_ns - seconds(1), now_ns);
+    }
+
     /// Adds the source's downtime intervals, so that copied data is retained equally long.
     pub fn install_downtime(&mut self, spans: &[(i64, i64)]) {
         let mut all = [self.downtime.spans(), spans].concat();
