@@ -5,16 +5,20 @@ It is stored in the build's topics object, and only a restore reads it. See docs
 
 import struct
 import zlib
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable
 from typing import Final
 
 from msgspec import MsgspecError, Struct, msgpack
 
 from sprawl.errors import ObjectDamaged
-from sprawl.limits import TOPIC_STATE_BYTES_MAX
+from sprawl.limits import KEY_BYTES_MAX
 
 INDEX_KEY_PREFIX: Final = b"transactions"
 """Starts the keys of the index's records. It is longer than a topic's key."""
+
+_POSITION_BYTES: Final = 4
+_KEY_HEADER_BYTES: Final = len(INDEX_KEY_PREFIX) + _POSITION_BYTES
+_CHUNK_BYTES: Final = KEY_BYTES_MAX - _KEY_HEADER_BYTES
 
 ENTRY: Final = struct.Struct("<QQqq8xI4xhHHBx")
 """An entry of a window index's section 8: topic id, base offset, producer id, append time, record
@@ -64,23 +68,27 @@ def find_commits(entries: bytes, slots: Container[int]) -> list[PartitionCommit]
     return commits
 
 
-def encode_index(index: BuildTransactions | None) -> list[tuple[bytes, bytes | None]]:
-    """Return the records of an index. None stands for a window without transactions."""
+def encode_index(index: BuildTransactions | None) -> list[bytes]:
+    """Return the keys of an index's tombstones. None stands for a window without transactions.
+
+    The keys carry the data, because the tools of 0.3.0 parse every value as a topic record.
+    """
     if index is None:
-        return [(INDEX_KEY_PREFIX, None)]
+        return [INDEX_KEY_PREFIX]
     data = zlib.compress(msgpack.encode(index), level=1)
     return [
-        (INDEX_KEY_PREFIX + at.to_bytes(4), data[at : at + TOPIC_STATE_BYTES_MAX])
-        for at in range(0, len(data), TOPIC_STATE_BYTES_MAX)
+        INDEX_KEY_PREFIX + at.to_bytes(_POSITION_BYTES) + data[at : at + _CHUNK_BYTES]
+        for at in range(0, len(data), _CHUNK_BYTES)
     ]
 
 
-def decode_index(records: Mapping[bytes, bytes | None]) -> BuildTransactions | None:
-    """Return the index in a topics object, or None if it has none. Raises ObjectDamaged."""
-    if not (keys := sorted(key for key in records if key.startswith(INDEX_KEY_PREFIX))):
+def decode_index(keys: Iterable[bytes]) -> BuildTransactions | None:
+    """Return the index among a topics object's keys, or None. Raises ObjectDamaged."""
+    if not (chunks := sorted(key for key in keys if key.startswith(INDEX_KEY_PREFIX))):
         return None
-    if not (data := b"".join(records[key] or b"" for key in keys)):
+    if chunks == [INDEX_KEY_PREFIX]:
         return BuildTransactions()
+    data = b"".join(chunk[_KEY_HEADER_BYTES:] for chunk in chunks)
     try:
         return msgpack.decode(zlib.decompress(data), type=BuildTransactions)
     except (zlib.error, MsgspecError) as error:

@@ -379,7 +379,7 @@ def _read_transaction_index(bucket: Bucket, key: str) -> BuildTransactions | Non
     """Return the transaction index of a topics object, or None if it is absent or corrupt."""
     try:
         values = unpack_values(bucket.read(key))
-        return decode_index(dict(entry for value in values for entry in state_entries(value)))
+        return decode_index(name for value in values for name, _ in state_entries(value))
     except (LogDamaged, ObjectDamaged):
         return None
 

@@ -6,7 +6,6 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from sprawl.cloud.commit.metadata import BucketMetadata
-from sprawl.cloud.store.transaction_index import INDEX_KEY_PREFIX
 from sprawl.errors import ObjectDamaged
 
 # The fixed part of a topic record (docs/design/formats.md): version, flags, partitions, creation
@@ -65,8 +64,6 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
     topics: dict[bytes, Topic] = {}
     for source in sources:
         for key, record in source.items():
-            if key.startswith(INDEX_KEY_PREFIX):
-                continue
             topic = _parse_topic_record(record)
             previous = topics.pop(key, topic)
             # Topics only grow, so a record with fewer partitions came from a node that lagged.

@@ -31,6 +31,7 @@ from sprawl.cloud.store.layout import (
     manifest_key,
     unpack_values,
 )
+from sprawl.cloud.store.transaction_index import INDEX_KEY_PREFIX
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
@@ -201,7 +202,8 @@ def _check_topic_objects(bucket: Bucket, ledger: "_ManifestDatabase", report: Fa
         ledger.finish(info.key.rpartition("/")[2])
         try:
             for value in unpack_values(bucket.read(info.key)):
-                ledger.add_topics(key for key, _ in state_entries(value))
+                keys = (key for key, _ in state_entries(value))
+                ledger.add_topics(key for key in keys if not key.startswith(INDEX_KEY_PREFIX))
         except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
             report(info.key, error.detail)
 

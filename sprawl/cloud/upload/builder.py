@@ -276,8 +276,7 @@ class SegmentBuilder:
 
     async def _transaction_entries(self, window: LocalWindow, slots: Epochs) -> bytes | None:
         """Return the input of the build's transaction index, or None to omit the index."""
-        # Earlier tools take the index for a topic record. Only 0.2.0, which has no transactions,
-        # can do without it.
+        # A cluster with a member of 0.2.0 has no transactions.
         if self._is_upgrading() or (stored := self._find_window(window)) is None:
             return None
         return await self._transactions.entries_with_markers(stored, slots)

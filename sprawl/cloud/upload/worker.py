@@ -239,4 +239,5 @@ class SegmentBuildHandlers:
 def _pack_transaction_index(request: _BuildRequest, entries: bytes) -> bytes:
     slots = range(SLOTS_COUNT) if request.slots is None else set(request.slots)
     index = BuildTransactions(find_commits(entries, slots))
-    return pack_values(map(bytes, state_pack(encode_index(index if entries else None))))
+    keys = encode_index(index if entries else None)
+    return pack_values(map(bytes, state_pack([(key, None) for key in keys])))

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from sprawl._native import state_entries, state_pack
 from sprawl.cloud.store.transaction_index import (
     ENTRY,
     BuildTransactions,
@@ -14,6 +15,7 @@ from sprawl.cloud.store.transaction_index import (
     find_commits,
 )
 from sprawl.cloud.tools.restore_transactions import find_partial_transactions
+from sprawl.errors import ObjectDamaged
 
 TOPIC, PARTITIONS, BATCH, COMMIT = 9, range(3), 0, 2
 
@@ -52,7 +54,7 @@ def test_transactions_are_whole_or_hidden():
         for log, end in zip(logs, ends, strict=True):
             entries = log[:end] + [one for one in log[end:] if one[-1] == COMMIT]
             commits = find_commits(b"".join(ENTRY.pack(*one) for one in entries), {0})
-            indexes[len(indexes)] = decode_index(dict(encode_index(BuildTransactions(commits))))
+            indexes[len(indexes)] = decode_index(encode_index(BuildTransactions(commits)))
         lost = [ns for rows, _ in transactions for at, offset, ns in rows if offset >= ends[at]]
         hidden = find_partial_transactions(dict.fromkeys(indexes, 0), indexes.get, min(lost))
         assert hidden.is_exhaustive
@@ -76,3 +78,19 @@ def test_transactions_are_whole_or_hidden():
 def test_nothing_is_hidden_without_an_index_or_a_recovery_point(index, point_ns, is_exhaustive):
     hidden = find_partial_transactions({"build": 9}, lambda _: index, point_ns)
     assert (hidden.records_count, hidden.is_exhaustive) == (0, is_exhaustive)
+
+
+def test_a_large_index_spans_many_keys_and_needs_all_of_them():
+    random = Random(1)
+    index = BuildTransactions(
+        [
+            PartitionCommit(TOPIC, 0, 0, random.getrandbits(60), 0, 0, at, [(at, at + 1)])
+            for at in range(20_000)
+        ]
+    )
+    values = state_pack([(key, None) for key in encode_index(index)])
+    keys = [key for value in values for key, _ in state_entries(value)]
+    assert len(values) > 1
+    assert decode_index([TOPIC.to_bytes(8), *reversed(keys)]) == index
+    with pytest.raises(ObjectDamaged, match="corrupt transaction index"):
+        decode_index(keys[:-1])
