@@ -81,6 +81,7 @@ def test_old_sprawlctl_queries_and_restores_an_upload_with_a_transaction_index(r
         assert json.loads(rows) == [{"n": 2}]
         assert json.loads(ctl_tier(settings_of(objects), "verify").stdout)["topics"] == 1
         node = nodes.make("restored", **settings_of(objects))
-        run_old_sprawlctl(release, "tier", "restore", "--into", node.directory, *options)
+        target = "--path", node.directory, "--node-id", node.name, f"--bindPort={node.bind_port}"
+        run_old_sprawlctl(release, "tier", "restore", *target, *options)
         node.start()
         assert payloads(node, "a") == ["plain", "transactional"]
