@@ -59,7 +59,7 @@ impl Replicas {
     }
 
     fn expect_offset_reuse(&self, now_ns: i64) {
-        self.engine.get().lock().edge.log.storage.clock.expect_offset_reuse(now_ns);
+        self.engine.get().lock().edge.log.expect_offset_reuse(now_ns);
     }
 
     fn stores(&self, slot: u16) -> bool {

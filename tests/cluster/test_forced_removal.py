@@ -1,16 +1,15 @@
 """Forced removal after several nodes are permanently lost, with and without a Raft majority."""
 
-import json
 import shutil
 
 import httpx
 import pytest
 
-from sprawl._native import cursor_decode, slot_of
-from tests.support.api.calls import ask, call, payloads, retry_unavailable, store
+from sprawl._native import slot_of
+from tests.cluster.lost_nodes import force, lose, until_replicated
+from tests.support.api.calls import ask, payloads, retry_unavailable, store
 from tests.support.nodes.cluster import until_all_vote
 from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
-from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
@@ -21,12 +20,6 @@ TOPICS = [f"t{at}" for at in range(60)]
 def remove(node, name, query=""):
     url = f"{node.url}/v1/cluster/members/{name}:remove{query}"
     return retry_unavailable(lambda: httpx.post(url, timeout=60))
-
-
-def force(node, name):
-    done = run_ctl("cluster", "remove", name, "--force", "--yes", "-n", node.url, "-o", "json")
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
 
 
 def fill(cluster):
@@ -41,25 +34,6 @@ def fill(cluster):
 
     until(lambda: all(map(is_stored, cluster)))
     return {topic: set(rows[slot_of(topic, 0)]["replicas"]) for topic in TOPICS}
-
-
-def lose(lost, observer):
-    for node in lost:
-        node.kill()
-    names = {node.name for node in lost}
-    members = lambda: ask(observer, "/v1/cluster")["members"]  # noqa: E731
-    until(lambda: {m["node_id"] for m in members() if m["liveness"] == "dead"} == names)
-
-
-def until_replicated(survivors):
-    names = {node.name for node in survivors}
-
-    def is_replicated(row):
-        return row["leader"] and len(row["replicas"]) == min(3, len(names))
-
-    for node in survivors:
-        until(lambda node=node: all(map(is_replicated, slot_rows(node))), timeout_s=240)
-        assert {m["node_id"] for m in ask(node, "/v1/cluster")["members"]} == names
 
 
 def check_topics(survivors, emptied=()):
@@ -121,7 +95,7 @@ def test_one_of_three_nodes_continues_and_the_removed_majority_stops(nodes):
 
 
 def test_slots_without_a_survivor_restart_empty_and_keep_their_metadata(nodes):
-    cluster = start_sharded(nodes, 5, program="late-forced-removal")
+    cluster = start_sharded(nodes, 5)
     until_all_vote(cluster)
     replicas = fill(cluster)
     for topic in TOPICS:
@@ -155,48 +129,3 @@ def test_slots_without_a_survivor_restart_empty_and_keep_their_metadata(nodes):
     for topic in TOPICS:
         assert ask(survivors[-1], f"/v1/subscriptions/{topic}")["name"] == topic
     check_topics(survivors, emptied)
-
-
-def test_a_cursor_past_lost_messages_is_rejected_wherever_its_partition_is_stored(nodes):
-    cluster = start_sharded(nodes, 5)
-    until_all_vote(cluster)
-    lost, survivors = cluster[:3], cluster[3:]
-    node, path = survivors[0], "/v1/topics/wide/messages"
-    call(node, "PUT", "topics/wide", partitions=256)
-    slots, rows = [slot_of("wide", partition) for partition in range(256)], slot_rows(node)
-    emptied = [
-        at for at, slot in enumerate(slots) if {"n3", "n4"}.isdisjoint(rows[slot]["replicas"])
-    ]
-    for partition in emptied:
-        store(node, "wide", "lost", params={"partition": partition})
-    cursors = {
-        at: ask(node, f"{path}?from=latest&wait=0&partition={at}")["cursor"] for at in emptied
-    }
-    lose(lost, node)
-    for one in lost:
-        force(node, one.name)
-    until_replicated(survivors)
-    for name in ("n5", "n6"):
-        survivors.append(nodes.make(name, node))
-        survivors[-1].spawn()
-    until_settled(survivors)
-
-    # The leader of partition 0 serves the reads, both as a follower and without a replica.
-    rows = slot_rows(node)
-    server = rows[slots[0]]["leader"]
-    others = [rows[slots[at]] for at in emptied if rows[slots[at]]["leader"] != server]
-    assert any(server in row["replicas"] for row in others)
-    assert any(server not in row["replicas"] and row["leader"] in {"n3", "n4"} for row in others)
-
-    def resume_offset(partition):
-        url = f"{node.url}{path}?from=cursor:{cursors[partition]}&wait=0"
-        response = retry_unavailable(lambda: httpx.get(url, timeout=60))
-        if response.json().get("code") != "cursor_diverged":
-            return f"status {response.status_code}"
-        return cursor_decode(response.json()["cursor"])[partition][3]
-
-    while_empty = [resume_offset(partition) for partition in emptied]
-    for partition in emptied:
-        store(node, "wide", "new", params={"partition": partition})
-    after_reuse = [resume_offset(partition) for partition in emptied]
-    assert while_empty == after_reuse == [0] * len(emptied), f"{while_empty} {after_reuse}"

@@ -34,7 +34,7 @@ async def reject_diverged_cursor(
         _, partition, _, offset = next(iter(rewound.values()))
         cursor = cursor_encode([rewound.get(entry[:2], entry) for entry in entries])
         raise Expired(
-            "the log was restored to an earlier state after this cursor was issued: messages of "
+            "the log was restored or lost replicas after this cursor was issued: messages of "
             f"partition {partition} from offset {offset} on were lost and their ids are reused; "
             f"resume with from=cursor:{cursor}",
             code="cursor_diverged",

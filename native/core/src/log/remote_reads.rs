@@ -33,7 +33,8 @@ pub struct Offsets {
     pub restored_end: u64,
     /// The latest append time.
     pub newest_ns: i64,
-    /// When the leader last started or accepted a loss of messages, or 0 if a follower reported.
+    /// When the leader last started or accepted a loss of messages, or 0 if a follower reported or
+    /// the report is older than such a loss.
     pub started_ns: i64,
 }
 
@@ -338,6 +339,15 @@ impl Log {
                 &self.storage.partitions,
                 &self.replication.leadership,
             )
+    }
+
+    /// Records that committed messages may be lost, so that readers check their positions.
+    pub fn expect_offset_reuse(&mut self, now_ns: i64) {
+        self.storage.clock.loss_ns = self.storage.clock.advance(now_ns);
+        // These reports may describe the lost logs.
+        for offsets in self.remote.entries.values_mut().filter_map(|entry| entry.offsets.as_mut()) {
+            offsets.started_ns = 0;
+        }
     }
 
     /// Returns the offsets of the local replica.

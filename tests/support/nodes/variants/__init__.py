@@ -107,12 +107,6 @@ PROGRAMS: Final = {
         "from sprawl.delivery.subscriptions.live import LiveSubscription as L; done = L._on_disk_read; "
         "L._on_disk_read = lambda *arguments: time.sleep(S) or done(*arguments)"
     ),
-    # The event loop is busy for longer than a maintenance interval before a forced removal applies.
-    "late-forced-removal": _patched(
-        "import time; from sprawl.cluster.replication.drivers.replication import Replication as R; "
-        "expect = R._expect_offset_reuse; "
-        "R._expect_offset_reuse = lambda self: time.sleep(1.1) or expect(self)"
-    ),
     # Disk reads wait while a file exists.
     "held-reads": ["-m", "tests.support.nodes.variants.held_reads"],
     # Subscriptions stay unsharded until a file exists.

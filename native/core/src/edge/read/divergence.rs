@@ -9,7 +9,7 @@
 //! without the top bit are not checked. Append times are replicated, so every node reaches the same result.
 
 use super::page::{Page, Want};
-use super::reader_partition::{Check, ReadPosition};
+use super::reader_partition::{Check, ReadPosition, Recheck};
 use crate::cursor::{self, Entry};
 use crate::log::Log;
 use crate::problem::{Code, Problem};
@@ -94,6 +94,25 @@ impl Check {
     }
 }
 
+/// Checks a position, and schedules another check if reused offsets could still appear below it.
+pub(crate) fn check(log: &Log, position: &mut ReadPosition) {
+    position.check = Check::of(log, position.handle, &entry_of(position));
+    let last_stable = log.extent(position.handle).last_stable;
+    let is_undecided = position.next > last_stable
+        && stamped_ns(log, position).is_some_and(|ns| ns < log.storage.clock.offset_reuse_ns());
+    position.recheck = is_undecided.then_some(Recheck::AfterCommit(last_stable));
+}
+
+fn entry_of(position: &ReadPosition) -> Entry {
+    let ReadPosition { topic_id, number: partition, epoch, next, .. } = *position;
+    Entry { topic_id, partition, epoch, next }
+}
+
+/// Returns the start of the tick in a position's stamp, if it has one.
+pub(super) fn stamped_ns(log: &Log, position: &ReadPosition) -> Option<i64> {
+    (position.epoch & STAMPED != 0).then(|| tick_end_ns(position.epoch, log.now_ns()) - TICK_NS)
+}
+
 /// Returns whether a follower has committed the whole log of a leader that restarted after `since_ns`.
 fn matches_leader_since(log: &Log, handle: u32, since_ns: i64) -> bool {
     let partition = log.partition(handle);
@@ -119,14 +138,21 @@ pub(crate) fn stamp(log: &Log, positions: &mut [ReadPosition]) {
     if positions.iter().any(|position| position.check != Check::Valid) {
         return;
     }
-    // The append time of a message that was read from another replica may be unknown here.
     let newest_ns = positions.iter().try_fold(0, |newest_ns: i64, position| {
         let extent = log.extent(position.handle);
-        (log.leadership().leads(position.handle, log.partitions()) || position.next <= extent.last_stable)
-            .then(|| newest_ns.max(extent.newest_ns))
+        let newest_ns = newest_ns.max(extent.newest_ns);
+        if log.leadership().leads(position.handle, log.partitions())
+            || position.next <= extent.last_stable
+            || position.recheck.is_some()
+        {
+            return Some(newest_ns);
+        }
+        // Only the previous stamp covers messages that were read from another replica. Without a
+        // report, the reader may also hold a page of newer ones.
+        stamped_ns(log, position).filter(|_| extent.end != u64::MAX).map(|ns| ns.max(newest_ns))
     });
     let stamp = newest_ns.filter(|ns| *ns != 0).map_or(0, stamp_of);
-    for position in positions {
+    for position in positions.iter_mut().filter(|position| position.recheck.is_none()) {
         position.epoch = stamp;
     }
 }
@@ -168,9 +194,7 @@ pub(crate) fn reject_diverged(positions: &[ReadPosition]) -> Result<(), Problem>
     if positions.iter().any(|position| matches!(position.check, Check::Pending { .. })) {
         return Ok(());
     }
-    let entry =
-        |p: &ReadPosition| Entry { topic_id: p.topic_id, partition: p.number, epoch: p.epoch, next: p.next };
-    reject_entries(positions.iter().map(|position| (entry(position), position.check)))
+    reject_entries(positions.iter().map(|position| (entry_of(position), position.check)))
 }
 
 /// Checks a cursor for a caller that cannot wait for the disk. Partitions that need a lookup pass.
@@ -195,7 +219,7 @@ fn reject_entries(entries: impl Iterator<Item = (Entry, Check)> + Clone) -> Resu
     let entries: Vec<_> = entries.map(|pair| rewound(pair).unwrap_or(pair.0)).collect();
     let cursor = cursor::encode(&entries);
     let detail = format!(
-        "the log was restored to an earlier state after this cursor was issued: messages of partition {partition} from \
+        "the log was restored or lost replicas after this cursor was issued: messages of partition {partition} from \
          offset {next} on were lost and their ids are reused; resume with from=cursor:{cursor}"
     );
     Err(Problem::new(Code::CursorDiverged, detail).resuming_at(cursor))

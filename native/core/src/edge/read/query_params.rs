@@ -3,7 +3,7 @@
 use super::divergence;
 use super::encode::Form;
 use super::reader::{is_pattern, Checkpoints, Filter, Reader};
-use super::reader_partition::{check_size, position_at, Check, ReadPosition};
+use super::reader_partition::{check_size, position_at, ReadPosition};
 use crate::cursor;
 use crate::http::query;
 use crate::limits::{
@@ -346,6 +346,7 @@ impl Fetch {
         let mut reader = Reader::new(positions, form, self.json_values, self.filter, awaited);
         reader.left = self.limit.filter(|_| streams);
         reader.partition = self.partition;
+        reader.enable_rechecks(log);
         reader.names_no_offset = names_no_offset;
         if self.reports_cursors && matches!(form, Form::Ndjson | Form::WsJson | Form::WsBinary) {
             reader.checkpoints = Checkpoints::Initial;
@@ -482,7 +483,7 @@ fn resume(
         };
         let position = &mut positions[at];
         (position.next, position.epoch) = (entry.next, entry.epoch);
-        position.check = Check::of(log, position.handle, entry);
+        divergence::check(log, position);
         position.skip_hidden(log);
         after = at + 1;
     }

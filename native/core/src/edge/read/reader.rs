@@ -4,6 +4,7 @@
 //! advances. Readers with equal [`Reader::share_key`] values produce the same bytes, so the driver
 //! encodes once for all of them.
 
+mod recheck;
 mod remote;
 
 use super::divergence;
@@ -132,6 +133,10 @@ pub struct Reader {
     /// The last page read from a lower tier.
     page: Option<Arc<Page>>,
     remote: remote::RemotePages,
+    /// The latest loss of messages that this reader has noticed, or `i64::MAX` to ignore losses.
+    noticed_loss_ns: i64,
+    /// Whether any position waits for another divergence check.
+    has_rechecks: bool,
     /// Gaps to report at the end of a page response.
     gaps: Vec<Gap>,
     pub(crate) checkpoints: Checkpoints,
@@ -175,6 +180,8 @@ impl Reader {
             ended: false,
             page: None,
             remote: remote::RemotePages::default(),
+            noticed_loss_ns: i64::MAX,
+            has_rechecks: false,
             gaps: Vec::new(),
             checkpoints: Checkpoints::Off,
             partition: None,
@@ -250,7 +257,11 @@ impl Reader {
     #[must_use]
     pub fn share_key(&self, log: &Log, now_ns: i64) -> Option<u128> {
         let [position] = &self.positions[..] else { return None };
-        if self.awaited.is_some() || self.left.is_some() || position.check != Check::Valid {
+        if self.awaited.is_some()
+            || self.left.is_some()
+            || position.check != Check::Valid
+            || self.needs_recheck(log)
+        {
             return None;
         }
         let mut hash = Xxh3Default::default();
@@ -380,6 +391,7 @@ impl Reader {
     /// Advances a read without an explicit offset to the log start, in case retention removed
     /// messages while it waited. Any read skips hidden offsets, whose removal is no loss.
     pub fn catch_up(&mut self, log: &Log) {
+        self.recheck(log);
         for position in &mut self.positions {
             if !log.topics().is_deleted(position.topic, position.topic_id) {
                 position.skip_hidden(log);
@@ -399,6 +411,7 @@ impl Reader {
         if has_left || divergence::complete(log, &mut self.positions, &page) {
             return;
         }
+        self.recheck(log);
         divergence::stamp(log, &mut self.positions);
         for position in &mut self.positions {
             if page.partition_id() == (position.topic_id, position.number) && position.since_ns != 0 {
@@ -485,6 +498,7 @@ impl Reader {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
+        self.recheck(log);
         if self.unresolved(log).or_else(|| self.unfetched(log)).is_some()
             || divergence::lookup(log, &self.positions).is_some()
         {
@@ -498,7 +512,9 @@ impl Reader {
                     // A binary stream has sent its status and cannot carry a gap event.
                     return Pulled { ended: true, ..Pulled::default() };
                 }
-                self.positions[at].check = Check::Valid;
+                let position = &mut self.positions[at];
+                position.check = Check::Valid;
+                position.recheck.take_if(|_| offset <= log.extent(position.handle).last_stable);
                 self.write_gap(at, offset, "restored", out);
             }
         }
@@ -579,6 +595,7 @@ impl Reader {
         if log.is_remote(position.handle)
             || Self::is_evicted(log, &position)
             || position.check != Check::Valid
+            || self.needs_recheck(log)
         {
             return None;
         }

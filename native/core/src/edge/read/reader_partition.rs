@@ -20,6 +20,8 @@ pub struct ReadPosition {
     pub epoch: u32,
     /// Whether the cursor that the read resumed from matches the log.
     pub check: Check,
+    /// When `check` must be repeated. Until then the position keeps its stamp.
+    pub recheck: Option<Recheck>,
     /// Next offset to read.
     pub next: u64,
     /// A Unix start time that a disk read must still resolve to an offset, or 0.
@@ -61,6 +63,17 @@ pub enum Check {
     Diverged(u64),
 }
 
+/// What a position waits for, if the log may have lost messages below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recheck {
+    /// A report from the current leader, or any replica with records to read.
+    AfterReport,
+    /// The result of the pending lookup.
+    AfterLookup,
+    /// A change of the last stable offset from this value, which is below the position.
+    AfterCommit(u64),
+}
+
 /// Creates a position at offset `next` of a partition.
 #[must_use]
 pub fn position_at(log: &Log, topic: u32, handle: u32, next: u64) -> ReadPosition {
@@ -72,6 +85,7 @@ pub fn position_at(log: &Log, topic: u32, handle: u32, next: u64) -> ReadPositio
         number: log.partition(handle).number,
         epoch: 0,
         check: Check::Valid,
+        recheck: None,
         next,
         since_ns: 0,
     }

@@ -31,6 +31,8 @@ pub struct LogClock {
     pub lead_ns: i64,
     /// Downtime intervals, which do not count toward data removal.
     pub downtime: Downtime,
+    /// When this node last learned that an operator accepted a loss of messages, or 0.
+    pub(crate) loss_ns: i64,
 }
 
 impl LogClock {
@@ -81,13 +83,7 @@ impl LogClock {
     /// looks like any other restart, so every downtime counts.
     #[must_use]
     pub fn offset_reuse_ns(&self) -> i64 {
-        self.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns)
-    }
-
-    /// Records that committed messages were lost without a restart.
-    pub fn expect_offset_reuse(&mut self, now_ns: i64) {
-        let now_ns = self.advance(now_ns);
-        self.downtime.add(now_ns - seconds(1), now_ns);
+        self.downtime.spans().last().map_or(0, |(_, end_ns)| *end_ns).max(self.loss_ns)
     }
 
     /// Adds the source's downtime intervals, so that copied data is retained equally long.

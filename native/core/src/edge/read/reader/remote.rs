@@ -119,7 +119,8 @@ impl Reader {
             let resume_at = if offset < last_stable { resume_at.min(offset) } else { resume_at };
             position.check = Check::decide(position.next, resume_at);
         } else if position.since_ns != 0 {
-            (position.next, position.since_ns) = (offset, 0);
+            (position.next, position.since_ns, position.epoch) = (offset, 0, 0);
+            self.recheck(log);
             divergence::stamp(log, &mut self.positions);
         }
     }
