@@ -87,6 +87,18 @@ def test_an_open_transaction_does_not_hide_reused_offsets(stream, reconnects, en
     assert found + stream.pull_gaps() == gaps
 
 
+def test_a_failed_lookup_does_not_block_the_stream(stream):
+    stream.accept_loss()
+    stream.report(9, 9)
+    assert stream.reader.pull(1_000, 10, LATER_NS) is None
+    assert stream.reader.want.since_ns
+    stream.remote.apply(stream.key, None)
+    assert stream.pull_gaps() == []
+    assert (stream.reader.more, stream.reader.want) == (False, None)
+    stream.report(9, 9)
+    assert stream.pull_gaps() == [(5, 2)]
+
+
 def test_a_cursor_keeps_its_stamp_while_it_is_ahead_of_a_replica(stream):
     cursor = stream.reader.cursor
     stream.report(2, 2, started_ns=0, newest_ns=NOW - SECOND)

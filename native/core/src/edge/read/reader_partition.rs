@@ -63,13 +63,15 @@ pub enum Check {
     Diverged(u64),
 }
 
-/// What a position waits for, if the log may have lost messages below it.
+/// The event that triggers another divergence check, if the log may have lost messages below a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recheck {
     /// A report from the current leader, or any replica with records to read.
     AfterReport,
-    /// The result of the pending lookup.
+    /// The result of the pending lookup, which comes with a new report.
     AfterLookup,
+    /// A failure of the pending lookup. A successful lookup confirms or rewinds the position.
+    AfterFailure,
     /// A change of the last stable offset from this value, which is below the position.
     AfterCommit(u64),
 }

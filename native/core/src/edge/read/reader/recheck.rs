@@ -33,6 +33,10 @@ impl Reader {
     fn recheck_positions(&mut self, log: &Log) {
         let is_new_loss = self.noticed_loss_ns < log.storage.clock.loss_ns;
         for position in &mut self.positions {
+            if position.recheck.is_some() && matches!(position.check, Check::Pending { .. }) {
+                // A lookup blocks every partition, so it is repeated only if it can still succeed.
+                (position.check, position.recheck) = (Check::Valid, Some(Recheck::AfterReport));
+            }
             if log.topics().is_deleted(position.topic, position.topic_id) {
                 continue;
             }
@@ -57,9 +61,14 @@ fn recheck_if_due(log: &Log, position: &mut ReadPosition, recheck: Recheck) {
     }
     let extent = log.extent(position.handle);
     let report = log.remote.reported(position.handle, log.topics(), log.partitions());
-    if !extent.is_remote || report.is_some_and(|offsets| offsets.started_ns != 0) {
+    if recheck == Recheck::AfterFailure {
+        position.recheck = None;
+    } else if !extent.is_remote || report.is_some_and(|offsets| offsets.started_ns != 0) {
         if recheck != Recheck::AfterCommit(extent.last_stable) {
             divergence::check(log, position);
+            if matches!(position.check, Check::Pending { .. }) {
+                position.recheck.get_or_insert(Recheck::AfterFailure);
+            }
         }
     } else if position.next >= extent.last_stable {
         position.recheck = Some(Recheck::AfterReport);
