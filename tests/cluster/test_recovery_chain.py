@@ -5,7 +5,14 @@ import shutil
 import httpx
 import pytest
 
-from tests.cluster.uploads import cloud_status, fork, until_cloud_state, upload, verified_records
+from tests.cluster.uploads import (
+    cloud_status,
+    fork,
+    until_cloud_state,
+    upload,
+    upload_stored,
+    verified_records,
+)
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, store
 from tests.support.cloud.queries import settings_of
@@ -37,10 +44,11 @@ def test_a_deleted_topic_survives_a_fork_and_both_kinds_of_restore(nodes, tmp_pa
     node = restore_and_start(nodes.make("from-backup", **settings), tmp_path / "backup")
     response = httpx.post(f"{node.url}/v1/topics/a:undelete?rename=true", timeout=60)
     renamed = response.raise_for_status().json()["name"]
-    upload(node, "4", 3)
+    upload_stored(node, 3)
+    upload(node, "4", 4)
     node.kill()
     node.start()
-    upload(node, "5", 4)
+    upload(node, "5", 5)
     assert payloads(node, renamed) == ["1", "2"]
     assert verified_records(node) == 5
     cluster_id = cloud_status(node)["prefix"].split("/")[1]

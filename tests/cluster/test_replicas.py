@@ -257,18 +257,20 @@ def test_a_node_needed_for_quorum_cannot_be_removed(three: list[NodeProcess]) ->
 def test_the_last_of_three_bootstraps_a_new_cluster(three: list[NodeProcess]) -> None:
     """Follow the documented procedure for permanent loss of two nodes."""
     publisher = Publisher()
-    for node in three * 5:
+    leader, follower, last = three
+    # Otherwise the other two could commit the messages before the last node has them.
+    follower.kill()
+    for node in [leader, last] * 8:
         publisher.publish(node)
-    for node in three:
-        node.kill()
-    *others, last = three
+    leader.kill()
+    last.kill()
     (last.directory / "raft").rename(last.directory / "raft.lost")
     # This is all that an interrupted bootstrap leaves behind.
     (last.directory / "raft").mkdir(0o700)
     last.settings["SPRAWL_CLUSTER_SEEDS"] = ""
     last.start()
     assert payloads(last, "t") == publisher.sent
-    for node in others:
+    for node in (leader, follower):
         shutil.rmtree(node.directory)
         node.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{last.bind_port}"
         node.start()

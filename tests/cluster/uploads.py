@@ -34,6 +34,11 @@ def request_move(node: NodeProcess) -> httpx.Response:
 def upload(node: NodeProcess, payload: str, segments: int) -> None:
     """Publish one message and wait until it is in the bucket as the given segment."""
     store(node, "a", payload)
+    upload_stored(node, segments)
+
+
+def upload_stored(node: NodeProcess, segments: int) -> None:
+    """Upload the stored messages, and wait until the bucket has that many segments."""
     until(lambda: request_move(node).is_success and cloud_status(node)["segments"] == segments)
     endpoint = node.settings["MINIO_ENDPOINT"]
     if endpoint.startswith("file://"):
