@@ -8,8 +8,7 @@ from collections.abc import Iterable
 
 import xxhash
 
-from sprawl.cloud.fencing.generations import add_checksum, strip_checksum
-from sprawl.cloud.store.layout import INVENTORY_PREFIX, object_day
+from sprawl.cloud.store.layout import INVENTORY_PREFIX, add_checksum, object_day, strip_checksum
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import ObjectDamaged
 

@@ -14,7 +14,7 @@ import msgspec
 import xxhash
 
 from sprawl import portable
-from sprawl.cloud.store.layout import OWNER_PREFIX
+from sprawl.cloud.store.layout import OWNER_PREFIX, add_checksum, strip_checksum
 from sprawl.cloud.store.prefix import Prefix
 
 # Older generations stay for a while so that a delayed attempt to create one still conflicts.
@@ -77,17 +77,6 @@ async def create(prefix: Prefix, generation: Generation) -> None:
         await prefix.delete(_key(generation.number - _GENERATIONS_KEPT))
     body = msgspec.json.encode(generation)
     await prefix.put(_key(generation.number), add_checksum(body), create_only=True)
-
-
-def add_checksum(body: bytes) -> bytes:
-    """Prepend a line with the XXH3-64 of ``body``."""
-    return xxhash.xxh3_64_hexdigest(body).encode() + b"\n" + body
-
-
-def strip_checksum(data: bytes) -> bytes | None:
-    """Undo ``add_checksum``. Return None if the checksum does not match."""
-    body = data.partition(b"\n")[2]
-    return body if add_checksum(body) == data else None
 
 
 async def _first_existing(prefix: Prefix, numbers: Iterable[int]) -> Generation | None:

@@ -5,9 +5,12 @@ objects are under ``_sprawl/``, which query engines ignore. See docs/design/form
 """
 
 import re
+import secrets
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Final
+
+import xxhash
 
 from sprawl.errors import ObjectDamaged
 
@@ -38,6 +41,8 @@ _BUILD_OBJECT_KEY: Final = re.compile(
     r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
     r"(?P<name>[0-9a-f]{32}(?:-\d{4}(?:r[0-9a-f]{24})?)?)(?:\.parquet)?"
 )
+_MERGED_BUILD_PREFIX: Final = "f" * 12
+_MERGED_BUILD_NAME: Final = re.compile(_MERGED_BUILD_PREFIX + r"(\d{4})[0-9a-f]{16}")
 _RECEIPTS_KEY: Final = re.compile(RECEIPTS_PREFIX + r"[0-9a-f]{32}/(\d{20})-[0-9a-f]{32}")
 _LENGTH_PREFIX_STRUCT: Final = struct.Struct("<I")
 
@@ -79,6 +84,29 @@ def manifest_key(key: str) -> str:
     return f"{MANIFESTS_PREFIX}{match['day']}/{match['cover']}-{match['part']}"
 
 
+def new_merged_build_name(first_part: int) -> str:
+    """Return a unique name for the output of a merge, whose part numbers start at ``first_part``."""
+    assert first_part > 0, "the merge record takes the place of part 0"
+    return f"{_MERGED_BUILD_PREFIX}{first_part:04}{secrets.token_hex(8)}"
+
+
+def first_part(build: str) -> int:
+    """Return a build's lowest part number. It is 0 unless the build is the output of a merge."""
+    match = _MERGED_BUILD_NAME.fullmatch(build)
+    return 0 if match is None else int(match[1])
+
+
+def merge_record_key(day: str, build: str) -> str:
+    """Return the key of the record that exists while a merge into ``build`` is being committed."""
+    return f"{MANIFESTS_PREFIX}day={day}/{build}-0000"
+
+
+def is_merge_record_key(key: str) -> bool:
+    """Return whether a key is that of a merge record, which is listed among the manifests."""
+    build, _, part = object_name(key).partition("-")
+    return key.startswith(MANIFESTS_PREFIX) and part == "0000" and first_part(build) > 0
+
+
 def trash_key(key: str) -> str:
     """Return an object's key in the trash. A glob for Parquet files does not match it."""
     return TRASH_PREFIX + key.removesuffix(".parquet")
@@ -110,6 +138,17 @@ def receipts_expiry_ns(key: str) -> int:
     """Return the expiry time in the key of a receipts object, or 0 for any other key."""
     match = _RECEIPTS_KEY.fullmatch(key)
     return 0 if match is None else int(match[1])
+
+
+def add_checksum(body: bytes) -> bytes:
+    """Prepend a line with the XXH3-64 of ``body``."""
+    return xxhash.xxh3_64_hexdigest(body).encode() + b"\n" + body
+
+
+def strip_checksum(data: bytes) -> bytes | None:
+    """Undo ``add_checksum``. Return None if the checksum does not match."""
+    body = data.partition(b"\n")[2]
+    return body if add_checksum(body) == data else None
 
 
 def pack_values(values: Iterable[bytes]) -> bytes:
