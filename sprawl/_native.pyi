@@ -756,10 +756,8 @@ class Replicas:
 
     copies: int
     """Write only: the replication factor reported in receipts."""
-    has_members_below_level_9: bool
-    """Whether a member cannot read extended batches, Kafka topic settings or start offsets."""
-    has_members_below_level_10: bool
-    """Write only: whether a member cannot read progress pages."""
+    common_feature_level: int
+    """Write only: the highest feature level that every member supports."""
     takes_quorum: bool
     """Write only: whether level ``quorum`` is enabled. Until then it acts as ``quorum-disk``."""
 
@@ -1658,11 +1656,8 @@ class Engine:
     def topic_purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
         """Purge the deleted topics with this name, or only ``topic_id``. Return the newest."""
 
-    def require_upgraded_cluster(self, what: str) -> None:
-        """Prepare the log for data that version 0.2.0 cannot read. ``what`` describes the data.
-
-        Raises NotAvailable while a member of the cluster is below feature level 9.
-        """
+    def supports(self, feature: int) -> bool:
+        """Return whether every member of the cluster supports a ``Feature``."""
 
     def acknowledged_partitions(self) -> list[tuple[int, str, list[tuple[int, int]]]]:
         """List the non-empty partitions with acknowledged retention that this node leads.
@@ -2627,8 +2622,8 @@ class Subscription:
     ) -> bool:
         """Make a delayed or retrying message due now. Return False if it is neither."""
 
-    has_members_below_level_10: bool
-    """Whether a member of the cluster runs a version before 0.4.0."""
+    def supports(self, feature: int) -> bool:
+        """Return whether every member of the cluster supports a ``Feature``."""
 
     def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
         """Settle a record whose dead letter is stored. Ignored unless it is dead."""

@@ -242,13 +242,8 @@ impl Replicas {
     }
 
     #[setter]
-    fn set_has_members_below_level_9(&self, has_any: bool) {
-        self.engine.get().lock().edge.log.replication.features.has_members_below_level_9 = has_any;
-    }
-
-    #[setter]
-    fn set_has_members_below_level_10(&self, has_any: bool) {
-        self.engine.get().lock().edge.log.replication.features.has_members_below_level_10 = has_any;
+    fn set_common_feature_level(&self, level: u64) {
+        self.engine.get().lock().edge.log.replication.features.common_level = Some(level);
     }
 
     fn abandon_responses(&self, slots: Vec<u16>) {

@@ -415,9 +415,8 @@ impl Subscription {
         self.lock().subscription.promote(partition_id, offset, due_ns, now_ns)
     }
 
-    #[getter]
-    fn has_members_below_level_10(&self) -> bool {
-        self.engine.get().lock().edge.log.replication.features.has_members_below_level_10
+    fn supports(&self, feature: u64) -> bool {
+        self.engine.get().lock().edge.log.replication.features.supports(sprawl_core::log::Feature(feature))
     }
 
     fn save_leases(&self, now_ns: i64) -> PyResult<()> {

@@ -27,6 +27,7 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, Expired, NotFound
+from sprawl.features import Feature, require_feature
 
 _UNSETTLED_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased"})
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
@@ -50,7 +51,7 @@ class Cancellation(Struct, frozen=True):
 
         Raises NotAvailable during an upgrade, and Timeout if only some of them may have responded.
         """
-        self.engine.require_upgraded_cluster("a cancellation")
+        require_feature(self.engine, Feature.CANCELLATION, "a cancellation")
         operations = {name: CancelDelivery(name, message_id) for name in names}
         return await run_in_subscriptions(self.router, operations, "cancelled")
 
@@ -97,7 +98,7 @@ class Cancellation(Struct, frozen=True):
 
     async def cancel_as_leader(self, live: LiveSubscription, request: Cancel) -> MessageState:
         """Durably cancel a message in a partition that ``live`` serves on this node."""
-        self.engine.require_upgraded_cluster("a cancellation")
+        require_feature(self.engine, Feature.CANCELLATION, "a cancellation")
         found = await find_requested(self.engine, self.disk, request)
         if isinstance(found, MessageState):
             return found

@@ -254,8 +254,8 @@ class Engine(Protocol):
     def leads_topic(self, name: str) -> bool:
         """Return True if this node leads all of the topic's partitions, or would create it."""
 
-    def require_upgraded_cluster(self, what: str) -> None:
-        """Raise NotAvailable, naming ``what``, while a member runs version 0.2.0."""
+    def supports(self, feature: int) -> bool:
+        """Return whether every member of the cluster supports a ``Feature``."""
 
     def acknowledged_partitions(self) -> list[tuple[int, str, list[tuple[int, int]]]]:
         """List the non-empty partitions with acknowledged retention that this node leads.

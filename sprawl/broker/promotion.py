@@ -22,6 +22,7 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Expired
+from sprawl.features import Feature, require_feature
 
 _RESULT_BY_STATE: Final[dict[str, PromoteResult]] = {
     "waiting": "waiting",
@@ -67,7 +68,7 @@ class Promotion(Struct, frozen=True):
 
     async def promote_as_leader(self, live: LiveSubscription, request: Promote) -> MessageState:
         """Durably promote a message in a partition that ``live`` serves on this node."""
-        live.require_upgraded_cluster("promoting a message")
+        require_feature(live.native, Feature.QUEUES, "promoting a message")
         found = await find_requested(self.engine, self.disk, request)
         if isinstance(found, MessageState):
             return found

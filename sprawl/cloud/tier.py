@@ -64,6 +64,7 @@ from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_PROBE_INTERVAL_S
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
@@ -86,10 +87,8 @@ class Membership:
     """Returns whether this node knows the current topics of all slots."""
     prepare_log: Callable[[], Awaitable[None]] | None = None
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
-    is_upgrading: Callable[[], bool] = lambda: False
-    """Returns whether a member runs version 0.2.0."""
-    can_reclaim: Callable[[], bool] = lambda: True
-    """Returns whether all members support the passes of ``Reclaimer``."""
+    supports: Callable[[Feature], bool] = lambda _: True
+    """Returns whether every member supports a feature."""
     can_flush_metadata: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
     broker_ids: Callable[[], dict[str, int]] = dict
@@ -232,7 +231,7 @@ class CloudTier:
             window_queries=window_queries,
             peers=peers,
             transactions=self._transaction_scanner,
-            is_upgrading=membership.is_upgrading,
+            supports=membership.supports,
             pacing=self._pacing,
         )
         self._upload_steps: Final = UploadSteps(
@@ -257,7 +256,7 @@ class CloudTier:
             early_uploader=self.early_uploader,
             janitor=self.janitor,
             disk=disk,
-            is_upgrading=membership.is_upgrading,
+            supports=membership.supports,
         )
         self.admission: Final = ReplicaAdmission(
             log,
@@ -298,7 +297,7 @@ class CloudTier:
                 is_writable=self._owns_bucket,
             ),
             peers=peers,
-            is_supported=membership.can_reclaim,
+            is_supported=lambda: membership.supports(Feature.BUCKET_RECLAIM),
         )
         self._usage_meter: Final = UsageMeter(log)
 

@@ -19,6 +19,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import placement_of
 from sprawl.cluster.slot_index import SlotEntry
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import (
     OFFSET_MAX,
     REMOTE_FETCH_BATCHES_MAX,
@@ -38,7 +39,6 @@ BatchIds = Sequence[tuple[int, int, Sequence[int]]]
 
 # The first byte of a non-empty MessagePack array. Other requests on the channel are text.
 _MSGPACK_ARRAY_FIRST_BYTES: Final = (*(bytes([first]) for first in range(0x91, 0xA0)), b"\xdc")
-_FEATURE_CLEAN_OFFSETS: Final = 9
 
 
 class StoredLog(Protocol):
@@ -271,7 +271,7 @@ class SlotCopies:
         async def ask(name: str, asked: list[int]) -> None:
             found: list[int] = []
             member = state.members.get(name)
-            if member is not None and member.feature_level >= _FEATURE_CLEAN_OFFSETS:
+            if member is not None and member.supports(Feature.CLEAN_OFFSETS):
                 with suppress(SprawlError):
                     request = _GetCleanOffsets([wanted[at] for at in asked])
                     found = await self._call(name, request, list[int])

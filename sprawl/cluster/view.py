@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from sprawl.cluster.broker_ids import derived_broker_id
-from sprawl.cluster.control.commands import FEATURE_ENVELOPE_FLAGS, SUPPORTED_FEATURE_LEVEL
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_index import EMPTY_INDEX, SlotEntry, SlotIndex
+from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import slot_numbers
 
@@ -41,6 +41,10 @@ class MemberView:
     """The highest feature level that its version supports."""
     unreachable: frozenset[str] = frozenset()
     """The live peers to which it reports, through gossip, that it has no link."""
+
+    def supports(self, feature: Feature) -> bool:
+        """Return whether the member's version has a feature."""
+        return self.feature_level >= feature
 
 
 class SlotView(NamedTuple):
@@ -110,14 +114,13 @@ class ClusterView:
         """The broker id of each member."""
         return {node_id: self.broker_id(node_id) for node_id in self.node_ids}
 
-    @property
-    def is_upgrading(self) -> bool:
-        """Whether a member still runs version 0.2.0."""
-        return bool(self.members_below(FEATURE_ENVELOPE_FLAGS))
+    def supports(self, feature: Feature) -> bool:
+        """Return whether every member supports a feature."""
+        return all(member.supports(feature) for member in self.members)
 
-    def members_below(self, feature_level: int) -> list[str]:
-        """Return the ids of the members that do not support a feature level."""
-        return [member.node_id for member in self.members if member.feature_level < feature_level]
+    def members_without(self, feature: Feature) -> list[str]:
+        """Return the ids of the members that must be upgraded for a feature."""
+        return [member.node_id for member in self.members if not member.supports(feature)]
 
     @property
     def table_epoch(self) -> int:

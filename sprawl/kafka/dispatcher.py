@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
+from sprawl.features import Feature
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.codec import Decoder, encode_response
@@ -85,15 +86,15 @@ class Dispatcher:
         return oversized_response(request)
 
     async def _api_versions(self, _: Call) -> Fields:
-        features = {} if self._node.view.cluster.is_upgrading else _FEATURES
+        features = _FEATURES if self._node.view.cluster.supports(Feature.CONSUMER_PROTOCOL) else {}
         return {"api_keys": self._versions(), **features}
 
     def _versions(self) -> list[Fields]:
-        is_upgrading = self._node.view.cluster.is_upgrading
+        has_all_versions = self._node.view.cluster.supports(Feature.KAFKA_API_VERSIONS)
         versions = []
         for key, api in sorted(self._apis.items()):
             last = api.version_max
-            if is_upgrading and api.version_max_in_upgrade is not None:
+            if not has_all_versions and api.version_max_in_upgrade is not None:
                 last = api.version_max_in_upgrade
             if last >= api.version_min:
                 versions.append(

@@ -10,7 +10,6 @@ from itertools import permutations, product
 from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.control.commands import (
-    FEATURE_SHARDING,
     BeginFailover,
     Boot,
     Command,
@@ -27,6 +26,7 @@ from sprawl.cluster.control.commands import (
     change_slots,
 )
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.features import Feature
 from tests.support.fakes.gossip_network import MS
 
 if TYPE_CHECKING:
@@ -332,7 +332,7 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
         # Not "draining", because such a node gets no assignments until it restarts.
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
-        (SetFeatureLevel(FEATURE_SHARDING + 1), ("unsupported",)),
+        (SetFeatureLevel(Feature.SHARDING + 1), ("unsupported",)),
         (CreateCluster("d", world.member(name, 1), key), ("already_founded",)),
         (Boot(world.member(name, 0)), ("stale_boot", gone)),
         (Leave("z"), (gone,)),

@@ -13,6 +13,7 @@ from functools import cache, partial
 from itertools import count
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Final, NamedTuple
 
 from sprawl import limits
@@ -21,8 +22,6 @@ from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import planner
 from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import (
-    FEATURE_QUORUM,
-    FEATURE_SHARDING,
     SECRET_BYTES,
     CreateCluster,
     Join,
@@ -35,6 +34,7 @@ from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.placement import placement_of, replication_factor
 from sprawl.cluster.replication.leadership import transfers
+from sprawl.features import Feature
 from tests.sim import cloud, consumers, load, slots
 from tests.sim.cloud import Bucket, Shelf
 from tests.sim.consumers import Consumers
@@ -193,7 +193,7 @@ class World(Net):
         planner.JANITOR_LATE_S, planner.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
         # Members advertise an older level, so lower the requirement in half of the runs.
-        consensus.FEATURE_QUIESCENCE = FEATURE_SHARDING + seed % 2  # type: ignore[attr-defined,misc]
+        consensus.Feature = SimpleNamespace(QUIESCENCE=Feature.SHARDING + seed % 2)  # type: ignore[attr-defined,assignment,misc]
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
         # In half of the runs, a replica is replaced after a few seconds offline.
         limits.REPLICA_REPLACE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]
@@ -269,7 +269,7 @@ class World(Net):
         """Return the membership record that a node proposes at startup."""
         address = "127.0.0.1", 7000 + self.names.index(name), 8000
         return Member(
-            name, *address, boot_count, FEATURE_SHARDING, "active", *self.labels[name][1:]
+            name, *address, boot_count, Feature.SHARDING, "active", *self.labels[name][1:]
         )
 
     def copies(self, without: Iterable[str] = ()) -> int:
@@ -375,7 +375,7 @@ class World(Net):
             CreateCluster("c", self.member(first, 1), SigningKey(1, bytes(SECRET_BYTES))),
         )
         if len(self.names) > 3 or self.rng.random() < 0.8:
-            self._agree(first_host, SetFeatureLevel(FEATURE_QUORUM))
+            self._agree(first_host, SetFeatureLevel(Feature.QUORUM))
         self.burst(3)
         if self.consumers is not None:
             self.consumers.begin()

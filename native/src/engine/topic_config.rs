@@ -3,14 +3,14 @@ use super::Engine;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use sprawl_core::log::{CleanupPolicy, Config, Level, Log, PutOutcome, TopicDefaults};
+use sprawl_core::log::{CleanupPolicy, Config, Feature, Level, Log, PutOutcome, TopicDefaults};
 use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
 
 #[pymethods]
 impl Engine {
-    fn require_upgraded_cluster(&self, what: &str) -> PyResult<()> {
-        self.lock().edge.log.require_upgraded_cluster(what).map_err(to_py)
+    fn supports(&self, feature: u64) -> bool {
+        self.lock().edge.log.replication.features.supports(Feature(feature))
     }
 
     fn set_topic_defaults(&self, retention_age_s: u64, retention_bytes: u64) {

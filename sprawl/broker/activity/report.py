@@ -13,6 +13,7 @@ from sprawl.broker.operations.requests import ActivityReport, ActivitySeries, Re
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 from sprawl.limits import ACTIVITY_WAIT_S
 
 # The metrics for which the cluster's value is the maximum of the nodes' values, not their sum.
@@ -40,8 +41,7 @@ async def cluster_activity(
     slot_by_leader.pop(view.node_id, None)
 
     async def fetch(slot: int) -> ActivityReport | None:
-        # Version 0.2.0 keeps no history.
-        if view.cluster.is_upgrading:
+        if not view.cluster.supports(Feature.ACTIVITY_HISTORY):
             return None
         try:
             async with asyncio.timeout(ACTIVITY_WAIT_S):

@@ -26,12 +26,12 @@ from sprawl.broker.operations.requests import PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import FEATURE_QUEUES
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_IN_FLIGHT_MAX
 from sprawl.native_types import ReadRequest
 
@@ -178,7 +178,9 @@ class DeadLetterWriter:
         copier.list_dead(live.native, count_max)
         while copier.queued_count and not live.is_closed:
             step = copier.step(
-                live.native, live.failure_reasons, uses_legacy_keys=self._view.cluster.is_upgrading
+                live.native,
+                live.failure_reasons,
+                uses_legacy_keys=not self._view.cluster.supports(Feature.DEAD_LETTER_KEYS),
             )
             self._record_step(live, step, outcome)
             if step.batches and not is_progress_durable:
@@ -267,7 +269,7 @@ class DeadLetterWriter:
             return await self._publish(request)
 
     def _publish(self, request: PublishRecords) -> Awaitable[list[RecordFailure]]:
-        if self.upgrade_fallback is not None and self._view.cluster.members_below(FEATURE_QUEUES):
+        if self.upgrade_fallback is not None and not self._view.cluster.supports(Feature.QUEUES):
             return self.upgrade_fallback(self._router, request, self._now_ns())
         return self._router.run(request)
 

@@ -13,6 +13,7 @@ from sprawl.delivery.rpc.messages import ListMessages, MessagePage
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
+from sprawl.features import Feature, require_feature
 from sprawl.limits import MESSAGE_LIST_SCAN_S
 from sprawl.native_types import ListedRecord
 
@@ -21,7 +22,7 @@ async def list_messages(
     disk: DiskWaits, live: LiveSubscription, request: ListMessages
 ) -> MessagePage:
     """Return a page of the owned subscription ``live``. Raises NotAvailable or Unavailable."""
-    live.require_upgraded_cluster("listing messages")
+    require_feature(live.native, Feature.QUEUES, "listing messages")
     if (shards := remote_shards_of(live)) is None:
         return await list_local_messages(disk, live, request)
     return _merge_pages(await shards.list_messages(request), request.limit)

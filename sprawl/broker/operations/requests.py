@@ -10,11 +10,6 @@ from msgspec import Meta, Struct
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
-from sprawl.cluster.control.commands import (
-    FEATURE_CAPACITY_REPORTS,
-    FEATURE_QUEUES,
-    FEATURE_SHARED_TRANSACTIONS,
-)
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
@@ -29,6 +24,7 @@ from sprawl.delivery.transactions.records import (
     slot_of_transaction,
 )
 from sprawl.delivery.transactions.state_machine import Reason
+from sprawl.features import Feature
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.predictor.capacity.report import NodeReport
@@ -288,8 +284,8 @@ class Operation(Struct, Generic[Result], array_like=True, frozen=True):
     """Whether it runs on the node that receives it; see ``OperationRouter.run_on``."""
     allows_stale_errors: ClassVar[bool] = False
     """Whether a missing or conflicting object is reported without a Raft barrier."""
-    feature_level: ClassVar[int] = 0
-    """The level that every member must have before the operation is sent to a peer."""
+    feature: ClassVar[Feature] = Feature.BASE
+    """The feature that every member must support before the operation is sent to a peer."""
 
     @classmethod
     def result_type(cls) -> Any:
@@ -413,7 +409,7 @@ class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
 class ListDiagnoses(Operation[DiagnosisPage], tag=37, frozen=True):
     """Diagnose the subscriptions after a name, on the node that leads the slot ``leader_of``."""
 
-    feature_level: ClassVar[int] = FEATURE_QUEUES
+    feature: ClassVar[Feature] = Feature.QUEUES
     leader_of: Slot
     after: str
 
@@ -422,7 +418,7 @@ class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
     """Return a node's resource usage and the growth of its topics."""
 
     is_node_local: ClassVar[bool] = True
-    feature_level: ClassVar[int] = FEATURE_CAPACITY_REPORTS
+    feature: ClassVar[Feature] = Feature.CAPACITY_REPORTS
 
 
 class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
@@ -537,7 +533,7 @@ class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
     """Begin a shared transaction under a new id. Its receipts will be kept for ``window_s``."""
 
     is_write: ClassVar[bool] = True
-    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
+    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     transactional_id: str
     partitions: Annotated[tuple[TopicPartition, ...], Meta(min_length=1)]
     owner: str
@@ -549,7 +545,7 @@ class ClaimKeys(Operation[list[int]], tag=51, frozen=True):
     """Durably claim keys of one leader for a transaction. Return the indexes of the rejected ones."""
 
     is_write: ClassVar[bool] = True
-    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
+    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     producer_id: int
     owner: str
     window_s: Annotated[int, Meta(ge=1)]
@@ -560,7 +556,7 @@ class FindReceipts(Operation[KeyLookup], tag=52, frozen=True):
     """Find out whether a transaction has committed a key. One that stays open is aborted."""
 
     is_write: ClassVar[bool] = True
-    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
+    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     key_id: str
     owner: str
 
@@ -569,7 +565,7 @@ class ReadReceipts(Operation[bytes | None], tag=53, frozen=True):
     """Return a key's receipts if this transaction commits it. One that stays open is aborted."""
 
     is_write: ClassVar[bool] = True
-    feature_level: ClassVar[int] = FEATURE_SHARED_TRANSACTIONS
+    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     producer_id: int
     key_id: str
     owner: str

@@ -28,6 +28,7 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
+from sprawl.features import Feature
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_SLACK_S, LEADER_WAIT_NS, PUBLISH_TIMEOUT_S
 from sprawl.model import COORDINATOR_SLOT, short_id
 
@@ -99,7 +100,7 @@ class OperationRouter:
         request = _Request(cast("AnyOperation", operation), None, hops=0)
         if node_id == self._node_view.node_id:
             return cast("Result", await self._route(request))
-        if self._node_view.cluster.members_below(operation.feature_level):
+        if not self._node_view.cluster.supports(operation.feature):
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
         if self.rpc is None or not self.rpc.is_linked(node_id):
             raise Unavailable(f"there is no link to node {short_id(node_id)}", retry_after_s=1)
@@ -128,9 +129,9 @@ class OperationRouter:
                     await confirm_slot_table(self._node_view, self._peers, cluster.table_epoch)
                 raise
         # The caller may have chosen the operation before this node knew all members.
-        if cluster.members_below(operation.feature_level):
+        if not cluster.supports(operation.feature):
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
-        if cluster.is_upgrading and self.upgrade_fallback is not None:
+        if not cluster.supports(Feature.OPERATION_REQUESTS) and self.upgrade_fallback is not None:
             return await self.upgrade_fallback(operation, request.caller)
         node_id = self._next_hop(slot, request.hops)
         if node_id is None or request.hops >= FORWARD_HOPS_MAX:

@@ -40,6 +40,7 @@ from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, InvalidRequest, NotFound, TooLarge
+from sprawl.features import Feature, require_feature
 from sprawl.limits import KEY_BYTES_MAX, SCHEDULE_DEDUP_WINDOW_S_MIN, SCHEDULE_PAYLOAD_BYTES_MAX
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -73,7 +74,7 @@ class ScheduleAdmin:
         if not config.every_s:
             check_cron(config, int(schedule_clock_s(self._node_view)))
         self._check_topic(config)
-        self._engine.require_upgraded_cluster("a schedule")
+        require_feature(self._engine, Feature.SCHEDULES, "a schedule")
         return await self._router.run(PutSchedule(name, config), caller)
 
     async def page(
@@ -113,7 +114,7 @@ class ScheduleAdmin:
         rights.require_publish(principal, config.topic)
         if (known := self._table.by_name.get(name)) is not None:
             _require_author(principal, known)
-        self._engine.require_upgraded_cluster("a schedule")
+        require_feature(self._engine, Feature.SCHEDULES, "a schedule")
         if principal is not None:
             check_schedule_quotas(self._table, principal, name, config)
         author, now_s = principal or rights.ANONYMOUS, int(schedule_clock_s(self._node_view))

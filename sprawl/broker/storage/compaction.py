@@ -17,10 +17,10 @@ from sprawl.broker.storage.compaction_worker import (
     PhaseRequest,
 )
 from sprawl.broker.tiers import Tiers
-from sprawl.cluster.control.commands import FEATURE_FULL_COMPACTION
 from sprawl.cluster.view import MemberView
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
+from sprawl.features import Feature
 
 _COMPACTIONS_MAX: Final = 8
 _POLL_S: Final = 0.2
@@ -84,7 +84,7 @@ class Compactions:
             raise NotAvailable("storage compaction needs the disk tier, which is off")
         if cluster.table is None and cluster.leader_id is None:
             raise Unavailable("this node has not joined its cluster yet", retry_after_s=1)
-        if older := cluster.members_below(FEATURE_FULL_COMPACTION):
+        if older := cluster.members_without(Feature.FULL_COMPACTION):
             detail = f"node {older[0]} cannot erase removed messages: upgrade it first"
             raise Conflict(detail, code="older_version")
         if len(self._started) >= _COMPACTIONS_MAX:
@@ -99,7 +99,7 @@ class Compactions:
         """Return the progress of a compaction that any member drives. Raises NotFound."""
         request = _StatusRequest(compaction_id)
         others = set(self._view.cluster.node_ids) - {self._view.node_id}
-        others.difference_update(self._view.cluster.members_below(FEATURE_FULL_COMPACTION))
+        others.difference_update(self._view.cluster.members_without(Feature.FULL_COMPACTION))
         for node_id in (self._view.node_id, *others):
             with suppress(SprawlError, ValueError):
                 response = await self._send(node_id, request)

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from sprawl.broker.transactions.served_slots import ServedSlots
-from sprawl.cluster.control.commands import FEATURE_CONSISTENT_BACKUPS
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Unavailable
+from sprawl.features import Feature
 from sprawl.limits import BACKUP_COMMIT_DELAY_S_MAX
 
 _POLL_S: Final = 0.005
@@ -32,7 +32,7 @@ class CommitGate:
     @property
     def is_supported(self) -> bool:
         """Whether every member of the cluster has a gate."""
-        return not self._slots.view.cluster.members_below(FEATURE_CONSISTENT_BACKUPS)
+        return self._slots.view.cluster.supports(Feature.CONSISTENT_BACKUPS)
 
     @property
     def is_closed(self) -> bool:

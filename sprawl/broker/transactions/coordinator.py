@@ -26,7 +26,6 @@ from sprawl.broker.transactions.commit_gate import CommitGate
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import FEATURE_TRANSACTION_WRITERS
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions import state_machine
 from sprawl.delivery.transactions.key_index import hash_key
@@ -42,6 +41,7 @@ from sprawl.delivery.transactions.records import (
 from sprawl.delivery.transactions.state_machine import HttpSummary, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 from sprawl.limits import TRANSACTIONAL_ID_IDLE_S, TRANSACTIONAL_ID_IDLE_S_MIN
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
@@ -146,7 +146,7 @@ class Coordinator:
     ) -> None:
         """Durably add partitions and groups to a transaction."""
         writer, cluster = None, self._slots.view.cluster
-        if principal is not None and not cluster.members_below(FEATURE_TRANSACTION_WRITERS):
+        if principal is not None and cluster.supports(Feature.TRANSACTION_WRITERS):
             writer = Writer(principal.name, principal.jwt_conditions, principal.jwt_claims)
 
         def add(record: TransactionRecord | None) -> TransactionRecord:

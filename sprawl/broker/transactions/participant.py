@@ -8,11 +8,11 @@ from typing import Final
 from sprawl.broker.operations.requests import Participants, VerifyParticipants, WriteMarkers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
-from sprawl.cluster.control.commands import FEATURE_OFFSET_HISTORY
 from sprawl.delivery.groups.offsets import Commit, Groups, slot_of_group
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, SprawlError
+from sprawl.features import Feature
 
 VerificationGuard = tuple[int, int, int] | None
 """Lets the log reject a first batch if a marker arrived during verification. None if not needed."""
@@ -142,9 +142,7 @@ class Participant:
         """Apply a marker to a consumer group. Return False if the transaction has no offsets."""
         self._verifying_commits.pop((group, marker.producer.producer_id), None)
         cluster = self._slots.view.cluster
-        keeps_history = self.keeps_offset_history and not cluster.members_below(
-            FEATURE_OFFSET_HISTORY
-        )
+        keeps_history = self.keeps_offset_history and cluster.supports(Feature.OFFSET_HISTORY)
         return self._groups.end_transaction(
             group,
             marker.producer,

@@ -18,13 +18,13 @@ from sprawl.broker.transactions.participant import Participant, aborted_error
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.clock import until_next_tick
 from sprawl.cloud.stats import TransactionWrites
-from sprawl.cluster.control.commands import FEATURE_SHARED_TRANSACTIONS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions.records import Producer, TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, NotAvailable, NotFound, SprawlError, TooLarge, Unavailable
+from sprawl.features import Feature, require_feature
 from sprawl.limits import (
     TRANSACTION_RECEIPT_BYTES_MAX,
     TRANSACTIONS_LISTED_MAX,
@@ -88,12 +88,12 @@ class Transactions:
 
     def require_enabled(self) -> None:
         """Raise NotAvailable while a member runs a release without transactions."""
-        self.slots.engine.require_upgraded_cluster("transactions")
+        require_feature(self.slots.engine, Feature.TRANSACTIONS, "a transaction")
 
     @property
     def can_share(self) -> bool:
         """Whether every member supports shared transactions."""
-        return not self.slots.view.cluster.members_below(FEATURE_SHARED_TRANSACTIONS)
+        return self.slots.view.cluster.supports(Feature.SHARED_TRANSACTIONS)
 
     async def commit(self, request: requests.EndTransaction) -> None:
         """Commit an HTTP transaction, and wait briefly until its messages are readable.

@@ -23,6 +23,7 @@ from sprawl.cloud.store.layout import build_name
 from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
 from sprawl.log.catalogue.manifest_records import Record, slot_records
 from sprawl.log.index.windows import Window
@@ -83,7 +84,7 @@ class SegmentBuilder:
         window_queries: WindowQueries,
         peers: Callable[[], Peers | None],
         transactions: TransactionScanner,
-        is_upgrading: Callable[[], bool],
+        supports: Callable[[Feature], bool],
         pacing: UploadPacing,
     ) -> None:
         self._object_store: Final = remote
@@ -96,7 +97,7 @@ class SegmentBuilder:
         self._window_queries: Final = window_queries
         self._peers: Final = peers
         self._transactions: Final = transactions
-        self._is_upgrading: Final = is_upgrading
+        self._supports: Final = supports
         self._pacing: Final = pacing
         # More requests that carry a whole window could exceed `WORKER_REQUEST_BYTES_MAX`.
         self._window_copies: Final = asyncio.Semaphore(2)
@@ -276,8 +277,10 @@ class SegmentBuilder:
 
     async def _transaction_entries(self, window: LocalWindow, slots: Epochs) -> bytes | None:
         """Return the input of the build's transaction index, or None to omit the index."""
-        # A cluster with a member of 0.2.0 has no transactions.
-        if self._is_upgrading() or (stored := self._find_window(window)) is None:
+        if (
+            not self._supports(Feature.TRANSACTIONS)
+            or (stored := self._find_window(window)) is None
+        ):
             return None
         return await self._transactions.entries_with_markers(stored, slots)
 
@@ -338,8 +341,7 @@ class SegmentBuilder:
             number, offsets = self._engine.segment_retention(topic_id) or (0, [])
             starts += ((topic_id, at, offset) for at, offset in enumerate(offsets) if offset)
             classes.append((topic_id, number))
-        # Version 0.2.0 cannot read a manifest with hidden offsets.
-        return [] if self._is_upgrading() else starts, classes
+        return starts if self._supports(Feature.HIDDEN_OFFSETS) else [], classes
 
     def _topic_sections(self, ids: list[int]) -> dict[str, bytes]:
         """Encode the retention, names and states of topics, by the request field that has their size."""

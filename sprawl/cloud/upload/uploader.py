@@ -25,6 +25,7 @@ from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 from sprawl.limits import CLOUD_UNCOMMITTED_WINDOWS_MAX
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -43,10 +44,7 @@ _STEP_NAMES: Final = {
 
 
 class Uploader:
-    """Drives the ``UploadPlanner`` state machine.
-
-    ``is_upgrading`` returns whether a member runs version 0.2.0.
-    """
+    """Drives the ``UploadPlanner`` state machine."""
 
     def __init__(
         self,
@@ -61,7 +59,7 @@ class Uploader:
         early_uploader: EarlyUploader,
         janitor: Janitor,
         disk: Disk,
-        is_upgrading: Callable[[], bool],
+        supports: Callable[[Feature], bool],
     ) -> None:
         self._scheduler: Final = scheduler
         self._planner: Final = scheduler.planner
@@ -77,7 +75,7 @@ class Uploader:
         self._janitor: Final = janitor
         self._health: Final = session.health
         self._disk: Final = disk
-        self._is_upgrading: Final = is_upgrading
+        self._supports: Final = supports
         self._tasks: Final[set[asyncio.Task[None]]] = set()
 
     async def run(self) -> None:
@@ -128,7 +126,7 @@ class Uploader:
             # Once the log is replicated, the uploads without a permit have to finish first.
             return 0 if self._disk.is_replica else None
         # An older coordinator commits one build per permit.
-        return 1 if self._is_upgrading() else CLOUD_UNCOMMITTED_WINDOWS_MAX
+        return CLOUD_UNCOMMITTED_WINDOWS_MAX if self._supports(Feature.PIPELINED_UPLOADS) else 1
 
     def _refresh_assignment(self) -> None:
         """On a replica, report leader changes to the upload planner."""

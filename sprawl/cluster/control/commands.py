@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.errors import TooLarge
+from sprawl.features import Feature
 from sprawl.limits import (
     CONTROL_COMMAND_BYTES_MAX,
     MEMBERS_COUNT_MAX,
@@ -39,55 +40,6 @@ MemberState = Literal["active", "draining"]
 """A ``draining`` member is not given leadership of any more slots."""
 
 
-# Feature levels; see docs/design/protocols.md. Those up to 8 remain because the Raft log of a
-# cluster depends on them, and not because a peer could lack them.
-# A rejoin advances all slot epochs.
-FEATURE_STORAGE_NODES: Final = 2
-# A client has used durability level `quorum`, so a crashed replica may lack acknowledged entries.
-FEATURE_QUORUM: Final = 3
-# A cluster is raised to this level with its fourth storage node.
-FEATURE_SHARDING: Final = 8
-FEATURE_REPAIR: Final = 9
-# `ForceRemove` raises a cluster to this level.
-FEATURE_FORCED_REMOVAL: Final = 9
-# Dead letters that exceed the header limits.
-FEATURE_EXTRA_HEADERS: Final = 9
-# Log entries with flags. From this level on, no node below the level of every member is admitted.
-FEATURE_ENVELOPE_FLAGS: Final = 9
-# Progress pages, and the subscription options that 0.3.0 would drop.
-FEATURE_QUEUES: Final = 10
-# The Raft frames `Quiesced` and `Stalled`.
-FEATURE_QUIESCENCE: Final = 10
-# The command `OverrideLeaders`.
-FEATURE_LEADER_OVERRIDES: Final = 10
-# The peer requests of `sprawlctl tier compact`.
-FEATURE_FULL_COMPACTION: Final = 10
-# The `pause` step of a backup.
-FEATURE_CONSISTENT_BACKUPS: Final = 10
-# HTTP transactions that share one transaction, and their key claims and receipts.
-FEATURE_SHARED_TRANSACTIONS: Final = 10
-# A node that shuts down has the coordinator upload the metadata object.
-FEATURE_METADATA_FLUSH: Final = 10
-# A transaction's record names the credential that writes it.
-FEATURE_TRANSACTION_WRITERS: Final = 10
-# Transactions store the group offsets that they replace.
-FEATURE_OFFSET_HISTORY: Final = 10
-# Leaders report the removed rows of segments, and prepare for a full pass over the bucket.
-FEATURE_BUCKET_RECLAIM: Final = 10
-# Members gossip load reports over their links.
-FEATURE_LOAD_GOSSIP: Final = 10
-# Members report their capacity to each other.
-FEATURE_CAPACITY_REPORTS: Final = 10
-# A member that joins is assigned a Kafka broker id.
-FEATURE_BROKER_IDS: Final = 10
-# A member serves Kafka Fetch requests as a follower.
-FEATURE_FOLLOWER_FETCH: Final = 10
-# The request for a node's recent leader moves.
-FEATURE_MOVE_HISTORY: Final = 10
-# The level that this version advertises. Version 0.2.0 advertises 8, and 0.3.0 advertises 9.
-SUPPORTED_FEATURE_LEVEL: Final = 10
-
-
 class Member(Struct, frozen=True, array_like=True):
     """A node of the cluster. ``feature_level`` is the highest level that its version supports."""
 
@@ -101,6 +53,10 @@ class Member(Struct, frozen=True, array_like=True):
     zone: Label = ""
     host_label: Label = ""
     process_group: Label = ""
+
+    def supports(self, feature: Feature) -> bool:
+        """Return whether the member's version has a feature."""
+        return self.feature_level >= feature
 
 
 class SigningKey(Struct, frozen=True, array_like=True):
@@ -128,7 +84,7 @@ class CreateCluster(Struct, frozen=True, array_like=True, tag=1):
 class Join(Struct, frozen=True, array_like=True, tag=2):
     """Adds a member. A node that lost its log may join again if it is not a replica of any slot.
 
-    From ``FEATURE_STORAGE_NODES`` on, this starts a new epoch in all slots to fence the node's earlier
+    From ``Feature.STORAGE_NODES`` on, this starts a new epoch in all slots to fence the node's earlier
     acks. The outcome's ``count`` is the number of slots fenced.
     """
 

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from sprawl._native import SlotTable
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import FEATURE_QUIESCENCE, Member
+from sprawl.cluster.control.commands import Member
 from sprawl.cluster.control.engine import Engine, Timing
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.snapshot import load_snapshot
@@ -25,6 +25,7 @@ from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Machine, Outcome, decode_state
 from sprawl.cluster.control.wire import Propose, Stalled, decode_frame, encode_frame
 from sprawl.errors import DiskFull, StartError
+from sprawl.features import Feature
 from sprawl.limits import (
     CONTROL_JOURNAL_BYTES_COMPACT,
     CONTROL_JOURNAL_BYTES_MAX,
@@ -66,7 +67,7 @@ class _Proposal(Struct):
 
 def supports_quiescence(members: Iterable[Member]) -> bool:
     """Return whether all members accept the frames ``Quiesced`` and ``Stalled``."""
-    return min((member.feature_level for member in members), default=0) >= FEATURE_QUIESCENCE
+    return min((member.supports(Feature.QUIESCENCE) for member in members), default=False)
 
 
 class Consensus:

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import msgspec
 
-from sprawl.cluster.control.commands import SUPPORTED_FEATURE_LEVEL, Member
+from sprawl.cluster.control.commands import Member
 from sprawl.cluster.membership.interfaces import BootHistory
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 
 
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,7 +14,6 @@ from msgspec import structs
 
 from sprawl.clock import until_next_tick
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_LOAD_GOSSIP
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links import Channel, Identity, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, Reports, decode_load
@@ -29,6 +28,7 @@ from sprawl.cluster.load_gossip import (
 from sprawl.cluster.membership.peer_clocks import PeerClocks, Timing
 from sprawl.cluster.rates import Rates, decode_rates, encode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import LINK_HEARTBEAT_S, LOAD_GOSSIP_HEARTBEATS
 
 # Short, so that a hung peer shows up as missing instead of blocking the caller.
@@ -41,7 +41,7 @@ _EXCHANGE_TIMEOUT_S: Final = _ROUND_S
 class PeerMonitor:
     """Collects the load of all nodes and reports this node's own. Create it on the event loop.
 
-    Members below ``FEATURE_LOAD_GOSSIP`` are polled in every round, and exchange rates over UDP.
+    Members below ``Feature.LOAD_GOSSIP`` are polled in every round, and exchange rates over UDP.
 
     Args:
         load: Returns this node's load.
@@ -185,7 +185,7 @@ class PeerMonitor:
 
     def _is_older(self, node_id: str) -> bool:
         member = self._state().members.get(node_id)
-        return member is None or member.feature_level < FEATURE_LOAD_GOSSIP
+        return member is None or not member.supports(Feature.LOAD_GOSSIP)
 
     def _outdated_peers(self) -> list[str]:
         table = self._state().table

@@ -13,6 +13,7 @@ from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE, RemoteShards, remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
+from sprawl.features import Feature, require_feature
 from sprawl.limits import LEASE_S_MAX, REASON_LENGTH_MAX
 
 
@@ -70,7 +71,7 @@ class AckHandler:
         """
         live = self._table.get(name)
         if verb != "extend" and seconds is not None and seconds > LEASE_S_MAX:
-            live.require_upgraded_cluster(f"a delay_s above {LEASE_S_MAX}")
+            require_feature(live.native, Feature.QUEUES, f"a delay_s above {LEASE_S_MAX}")
         reason = reason[:REASON_LENGTH_MAX]
         outcome, written = self.apply_local(
             live, verb, ack_ids, seconds, reason, accepts_late=accepts_late

@@ -24,7 +24,7 @@ from sprawl.delivery.subscriptions.consumer import (
 )
 from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
-from sprawl.errors import NotAvailable, NotFound, SprawlError, Unavailable
+from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX, SHARD_SLOW_PULL_S
 from sprawl.model import Slots
 from sprawl.native_types import DeliveryGap
@@ -231,11 +231,6 @@ class LiveSubscription:
     def now_ns(self) -> int:
         """Return the node time."""
         return self._now_ns()
-
-    def require_upgraded_cluster(self, what: str) -> None:
-        """Raise NotAvailable, naming ``what``, while a member runs a version before 0.4.0."""
-        if self.native.has_members_below_level_10:
-            raise NotAvailable(f"{what} requires version 0.4.0 or later on every node")
 
     def mark_busy(self) -> None:
         """Schedule the subscription for maintenance in the next tick."""

@@ -62,6 +62,7 @@ from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.delivery.subscriptions.workers import WORKER_ID_BIT, WorkerTable
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict
+from sprawl.features import Feature, require_feature
 from sprawl.limits import (
     FORMER_DEAD_LETTER_TOPICS_MAX,
     IDLE_CHECKS_MAX,
@@ -279,7 +280,7 @@ class Subscriptions:
             )
         self.require_capacity(name, config, creator)
         if config.max_rate:
-            self._engine.require_upgraded_cluster("max_rate")
+            require_feature(self._engine, Feature.RATE_LIMITS, "max_rate")
         live = self.factory.create(
             secrets.randbits(64) if known is None else known.number, name, config
         )

@@ -53,6 +53,7 @@ from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import SprawlError, Timeout, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import (
     DISK_READ_S_MAX,
     OFFSET_WAIT_S,
@@ -338,7 +339,7 @@ class RemoteShards:
 
         async def forward_to(node_id: str | None, led: Slots) -> None:
             bits = slot_bits(led)
-            is_late = accepts_late and not self._live.native.has_members_below_level_10
+            is_late = accepts_late and self._live.native.supports(Feature.QUEUES)
             kind = AcknowledgeLate if is_late else Acknowledge
             request = kind(verb, acks.ids_in(bits), seconds, reason)
             acks.complete(bits, (await self._request(node_id, led, request)).outcome)
@@ -442,8 +443,8 @@ class RemoteShards:
         found = SubscriptionStats(partitions_count=0, health=DeliveryHealth())
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
-        is_upgrading = self._live.native.has_members_below_level_10
-        request = GetStats() if is_upgrading or leases_max == 1 else GetStatsWithLeases(leases_max)
+        has_states = self._live.native.supports(Feature.QUEUES)
+        request = GetStatsWithLeases(leases_max) if has_states and leases_max != 1 else GetStats()
 
         async def stats_at(node_id: str | None, led: Slots) -> None:
             if (stats := (await self._request(node_id, led, request)).stats) is not None:
@@ -456,7 +457,7 @@ class RemoteShards:
             found.is_whole = found.states.is_exact = False
         for stats in by_node.values():
             found.join(stats, leases_max)
-        if is_upgrading:
+        if not has_states:
             found.estimate_states()
         return found
 

@@ -17,7 +17,6 @@ from sprawl.broker.schedules.message import NAME_HEADER
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
-from sprawl.cluster.control.commands import FEATURE_QUEUES
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
@@ -37,7 +36,8 @@ from sprawl.edge.v1.message_ids import (
     search_scope,
     subscription_not_found,
 )
-from sprawl.errors import NotAvailable, SprawlError
+from sprawl.errors import SprawlError
+from sprawl.features import Feature, require_feature
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
 from sprawl.security import rights
 
@@ -169,8 +169,7 @@ async def cancel(call: Call) -> Response:
 async def promote(call: Call) -> Response:
     """Make a delayed or retrying message due now, in all of its subscriptions or in one."""
     request = decode(call.body, PromoteRequest)
-    if call.view.cluster.members_below(FEATURE_QUEUES):
-        raise NotAvailable("promoting a message requires version 0.4.0 or later on every node")
+    require_feature(call.view.cluster, Feature.QUEUES, "promoting a message")
     message_id, names = await _authorize_change(call, request, "promote")
     results = await call.broker.promotion.promote(message_id, names)
     document: Promotion = {

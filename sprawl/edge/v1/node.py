@@ -10,11 +10,11 @@ from sprawl.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import FEATURE_BROKER_IDS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.query import choice, integer
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
+from sprawl.features import Feature
 from sprawl.metrics.registry import gauge
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, QUARTER, SECOND
@@ -116,7 +116,7 @@ async def _backup_result(call: Call, request: BackupRequest) -> bytes:
         if view.state != "ready":
             raise Unavailable(f"cannot back up a node that is {view.state}", retry_after_s=1)
         cluster = view.cluster
-        broker_ids = {} if cluster.members_below(FEATURE_BROKER_IDS) else cluster.broker_ids
+        broker_ids = cluster.broker_ids if cluster.supports(Feature.BROKER_IDS) else {}
         origin = Origin(cluster.cluster_id, view.node_id, view.version, broker_ids)
         return msgspec.msgpack.encode(await backups.begin(request.session, origin))
     return await backups.advance(request)

@@ -22,7 +22,6 @@ from sprawl.broker.subscriptions.admin import (
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_start import default_start_of_put
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.cluster.control.commands import FEATURE_QUEUES
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.rpc.stats import SubscriptionStats
@@ -45,6 +44,7 @@ from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotAvailable, NotFound, Timeout, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import (
     LEASE_S_MAX,
     PULL_MESSAGES_MAX,
@@ -111,7 +111,7 @@ def _require_supported_options(call: Call, config: SubscriptionConfig) -> None:
         "push.concurrency": concurrency != PUSH_CONCURRENCY_DEFAULT,
     }
     options = [name for name in is_set if is_set[name]]
-    if options and (older := call.view.cluster.members_below(FEATURE_QUEUES)):
+    if options and (older := call.view.cluster.members_without(Feature.QUEUES)):
         raise NotAvailable(
             f"{', '.join(options)} cannot be set until every node runs version 0.4.0 or later; "
             f"upgrade {', '.join(sorted(older))}"

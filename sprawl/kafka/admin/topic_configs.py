@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from sprawl.features import Feature
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, LONG_MAX, list_items, parse_config
 from sprawl.kafka.admin.placement import replicas_count
 from sprawl.kafka.api import Call, Fields
@@ -130,7 +131,7 @@ def to_settings(overrides: Mapping[str, str], changes: Mapping[str, str | None])
 
 def supported_settings(call: Call, body: Fields) -> Fields:
     """Return the part of a PUT body that every member can store. Raises Rejected."""
-    if call.node.view.cluster.is_upgrading:
+    if not call.node.view.cluster.supports(Feature.KAFKA_CONFIGS):
         return settings_during_upgrade(body, replicas_count(call))
     return body
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.memberships import Member, Partition, Subscription
 from sprawl.errors import InvalidRequest
+from sprawl.features import Feature
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
@@ -53,7 +54,7 @@ async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call
             return await _leave(coordinator, call)
         if request.member_epoch == JOIN_EPOCH:
             # An older node could not take over the group.
-            if call.node.view.cluster.is_upgrading:
+            if not call.node.view.cluster.supports(Feature.CONSUMER_PROTOCOL):
                 reason = "group.protocol=consumer is available once all nodes are upgraded"
                 raise Rejected(ErrorCode.unsupported_version, reason)
             require_usable(coordinator, call, name)

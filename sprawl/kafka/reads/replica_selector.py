@@ -4,8 +4,8 @@ import asyncio
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.cluster.control.commands import FEATURE_FOLLOWER_FETCH
 from sprawl.edge.transport.interfaces import Spawn
+from sprawl.features import Feature
 from sprawl.kafka.brokers import Brokers
 
 
@@ -27,7 +27,7 @@ class ReplicaSelector:
             member.node_id
             for member in view.cluster.members
             if (member.zone, member.state, member.liveness) == (rack, "active", "alive")
-            and member.feature_level >= FEATURE_FOLLOWER_FETCH
+            and member.supports(Feature.FOLLOWER_FETCH)
         }
         if not eligible:
             return []

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sprawl import limits
 from sprawl.cluster.alone import has_joined
+from sprawl.features import Feature
 from sprawl.metrics.capacity import Capacity
 from sprawl.node.object_store import object_store
 from sprawl.node.wiring.context import NodeContext
@@ -34,7 +35,6 @@ def build_cloud_tier(
     from sprawl.cloud.pressure.monitor import DiskPressure
     from sprawl.cloud.store.client import RemoteStore
     from sprawl.cloud.tier import CloudTier, Membership
-    from sprawl.cluster.control.commands import FEATURE_BUCKET_RECLAIM, FEATURE_METADATA_FLUSH
     from sprawl.log.tiering_source import TieringSource
 
     settings, view, directory = context.settings, context.view, context.directory
@@ -69,11 +69,10 @@ def build_cloud_tier(
             has_metadata=Replicas(engine).has_all_metadata,
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
-            is_upgrading=lambda: view.cluster.is_upgrading,
+            supports=lambda feature: view.cluster.supports(feature),  # noqa: PLW0108 - the view is replaced
             broker_ids=lambda: view.cluster.broker_ids,
-            can_reclaim=lambda: not view.cluster.members_below(FEATURE_BUCKET_RECLAIM),
             can_flush_metadata=lambda: (
-                has_quorum() and not view.cluster.members_below(FEATURE_METADATA_FLUSH)
+                has_quorum() and view.cluster.supports(Feature.METADATA_FLUSH)
             ),
         ),
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,

@@ -40,12 +40,8 @@ class Broker(DeliveryHarness):
         self.writer.upgrade_fallback = publish_singly
         self.all.scheduler.dead_letters = self.writer
 
-    @property
-    def is_upgrading(self):
-        return self.feature_level < 9
-
-    def members_below(self, feature_level):
-        return ["old"] if self.feature_level < feature_level else []
+    def supports(self, feature):
+        return self.feature_level >= feature
 
     def schedule_tick(self):
         self.engine.end_tick(self.now_ns)

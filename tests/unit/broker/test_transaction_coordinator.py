@@ -117,8 +117,8 @@ class Node(Log):
     def schedule_tick(self):
         pass
 
-    def require_upgraded_cluster(self, _what):
-        pass
+    def supports(self, _feature):
+        return True
 
     def reload(self, records):
         """Lose the slots, and regain them with the given committed records."""

@@ -49,7 +49,7 @@ async def test_requests_keep_their_released_layout_during_an_upgrade(
     log: ShardedLog, is_upgrading: bool
 ) -> None:
     await filled(log, "b1", "b2", lease_s=1)
-    log.owner.replicas.has_members_below_level_10 = is_upgrading
+    log.owner.replicas.common_feature_level = 9 if is_upgrading else 10
     delivery, ack_id = log.owner.all, (await log.pull())[0]["ack_id"]
     log.requests.clear()
     stats = await log.done(delivery.stats(delivery.table.get("work"), 10))

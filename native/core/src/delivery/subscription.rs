@@ -48,6 +48,7 @@ use super::ready_queue::ReadyQueue;
 use super::shard_scope::Scope;
 use crate::credit::Allowance;
 use crate::edge::read::reader::Filter;
+use crate::log::Feature;
 use crate::log::Log;
 use batch_index::BatchIndex;
 use in_flight::InFlight;
@@ -246,7 +247,7 @@ impl Subscription {
 
     /// Allows progress pages once every member of the cluster can read them.
     fn apply_features(&mut self, log: &Log) {
-        self.policy.allows_pages = !log.replication.features.has_members_below_level_10;
+        self.policy.allows_pages = log.replication.features.supports(Feature::QUEUES);
     }
 
     /// Returns the source index for a log partition handle, if it is served here.

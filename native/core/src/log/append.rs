@@ -13,6 +13,7 @@ use super::Log;
 use crate::batch::{self, Builder, Keyed, Record, Verified, HEADER_LEN};
 use crate::disk::TransactionEntry;
 use crate::envelope::{Envelope, ENVELOPE_LEN, FLAG_CONTROL, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH};
+use crate::log::Feature;
 use crate::problem::{Code, Problem};
 use std::collections::HashMap;
 
@@ -351,7 +352,9 @@ impl Log {
             self.storage.check_batch_delays(topic, bytes, now_ns)?;
         }
         if verified.is_extended {
-            self.require_upgraded_cluster("a batch beyond the limits of HTTP publishes")?;
+            self.replication
+                .features
+                .require(Feature::EXTENDED_BATCHES, "a batch beyond the limits of HTTP publishes")?;
         }
         let (topic_ttl, window_s, uses_append_time) = match self.storage.topics.get(topic).config.as_deref() {
             Some(config) => (config.ttl_s, config.dedup_window_s, config.uses_append_time()),
@@ -385,7 +388,7 @@ impl Log {
         let expiry_ns = ttl.map_or(0, |ttl| now_ns + seconds(ttl));
         self.storage.partitions[handle].end += u64::from(count);
         // Version 0.2.0 rejects flags. It cannot join a cluster whose members are all at level 9.
-        let is_plain = verified.is_plain && !self.replication.features.has_members_below_level_9;
+        let is_plain = verified.is_plain && self.replication.features.supports(Feature::ENVELOPE_FLAGS);
         let mut flags = if is_plain { FLAG_PLAIN } else { 0 };
         if IS_TRANSACTIONAL {
             flags |= FLAG_TRANSACTIONAL;

@@ -72,7 +72,7 @@ pub use partitions::visibility::VisibilityFeed;
 pub use partitions::Partitions;
 pub use read::Start;
 pub use remote_reads::{Extent, Offsets, Refresh, RemotePartitions};
-pub use replication::cluster_features::Features;
+pub use replication::cluster_features::{Feature, Features};
 pub use replication::dispatcher::{
     Dispatcher, Outgoing, PeerCredit, ReceiveEvents, RejectedAppend, ReplicaStatus,
 };

@@ -15,6 +15,7 @@ use super::topics::{name_hash, PartitionHandles, Topic};
 use super::Log;
 use crate::ids;
 use crate::limits::TOPIC_BYTES_MAX;
+use crate::log::Feature;
 use crate::problem::{Code, Problem};
 
 /// The outcome of [`Log::put_topic`].
@@ -115,10 +116,10 @@ impl Log {
         check_config(config)?;
         self.replication.check_topic_leader(name)?;
         if config.kafka.is_some() {
-            self.require_upgraded_cluster("a topic's Kafka settings")?;
+            self.replication.features.require(Feature::KAFKA_CONFIGS, "a topic's Kafka settings")?;
         }
         if config.retention_acknowledged {
-            self.require_upgraded_cluster("acknowledged retention")?;
+            self.replication.features.require(Feature::ACKNOWLEDGED_RETENTION, "acknowledged retention")?;
         }
         self.storage.dedup.record_dedup_window(config.dedup_window_s);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
@@ -183,19 +184,6 @@ impl Log {
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.apply_retention(index, now_ns);
         Ok(PutOutcome::Updated)
-    }
-
-    /// Checks that the cluster can store data that `what` describes and version 0.2.0 cannot read.
-    ///
-    /// # Errors
-    /// `not_available` while a member of the cluster is below feature level 9.
-    #[cold]
-    pub fn require_upgraded_cluster(&self, what: &str) -> Result<(), Problem> {
-        if self.replication.features.has_members_below_level_9 {
-            let detail = format!("{what} cannot be stored until every node of the cluster is upgraded");
-            return Err(Problem::new(Code::NotAvailable, detail));
-        }
-        Ok(())
     }
 
     /// Checks that `config` may enable compaction on an existing topic. If a key's latest record

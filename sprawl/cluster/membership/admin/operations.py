@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from sprawl.cluster.balance import Balancing, MoveRecord, Plan, decode_moves
-from sprawl.cluster.control.commands import FEATURE_MOVE_HISTORY, Decommission
+from sprawl.cluster.control.commands import Decommission
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.load_gossip import EXCHANGE_PREFIX
@@ -28,6 +28,7 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
+from sprawl.features import Feature
 from sprawl.limits import BALANCE_HISTORY_MAX
 
 # Request bodies on the ``TABLE`` channel.
@@ -187,7 +188,7 @@ class Admin:
         peers = [
             node_id
             for node_id, member in self._raft.state.members.items()
-            if node_id in self._links.node_ids and member.feature_level >= FEATURE_MOVE_HISTORY
+            if node_id in self._links.node_ids and member.supports(Feature.MOVE_HISTORY)
         ]
         records = self._local_moves()
         for history in await asyncio.gather(*map(self._peer_moves, peers)):

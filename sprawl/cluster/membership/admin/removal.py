@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_FORCED_REMOVAL, ForceRemove, Leave, Member
+from sprawl.cluster.control.commands import ForceRemove, Leave, Member
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.admin.quorum_recovery import QuorumRecovery
@@ -17,6 +17,7 @@ from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.errors import Conflict, NotFound
+from sprawl.features import Feature
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -252,7 +253,7 @@ class Remover:
 
     def _require_upgraded(self, lost: Collection[str]) -> None:
         for name, member in self._raft.state.members.items():
-            if name not in lost and member.feature_level < FEATURE_FORCED_REMOVAL:
+            if name not in lost and not member.supports(Feature.FORCED_REMOVAL):
                 raise Conflict(
                     f"{name} last joined with version 0.2.0 or earlier, which cannot apply this "
                     "removal: upgrade it or, if the cluster has no majority, restore a backup",

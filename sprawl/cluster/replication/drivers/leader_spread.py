@@ -6,11 +6,12 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import FEATURE_LEADER_OVERRIDES, Command, OverrideLeaders
+from sprawl.cluster.control.commands import Command, OverrideLeaders
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.leader_spread import plan_spread
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 from sprawl.limits import CONTROL_PROPOSALS_MAX, LEADER_SPREAD_TIMEOUT_S
 from sprawl.model import COORDINATOR_SLOT
 
@@ -58,7 +59,7 @@ class LeaderSpread:
             self._preferred.is_enabled
             and assignments.is_placed
             and len(assignments.placement.node_ids) > 2
-            and all(member.feature_level >= FEATURE_LEADER_OVERRIDES for member in members)
+            and all(member.supports(Feature.LEADER_OVERRIDES) for member in members)
         )
 
     def _target(self, slot: int) -> tuple[str, ...]:

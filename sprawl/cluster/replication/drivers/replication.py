@@ -11,14 +11,7 @@ from typing import Any, Final
 
 from sprawl.clock import until_next_tick
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import (
-    FEATURE_EXTRA_HEADERS,
-    FEATURE_QUEUES,
-    FEATURE_QUORUM,
-    FEATURE_REPAIR,
-    Command,
-    SetFeatureLevel,
-)
+from sprawl.cluster.control.commands import Command, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.links import Spawn
@@ -40,6 +33,7 @@ from sprawl.errors import (
     LinkBroken,
     SprawlError,
 )
+from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature
 from sprawl.idle_timer import IdleTimer
 from sprawl.limits import REPLICA_IDLE_TICK_INTERVAL, REPLICA_IDLE_TICKS, REPLICA_TICK_S
 from sprawl.model import short_id
@@ -198,15 +192,13 @@ class Replication:
             if state.members.get(name, known).boot_count != known.boot_count:
                 self._replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
-        self._storage.replicas.takes_quorum = state.feature_level >= FEATURE_QUORUM
-        self._storage.replicas.has_members_below_level_9 = any(
-            member.feature_level < FEATURE_EXTRA_HEADERS for member in state.members.values()
-        )
-        self._storage.replicas.has_members_below_level_10 = any(
-            member.feature_level < FEATURE_QUEUES for member in state.members.values()
+        self._storage.replicas.takes_quorum = state.feature_level >= Feature.QUORUM
+        self._storage.replicas.common_feature_level = min(
+            (member.feature_level for member in state.members.values()),
+            default=SUPPORTED_FEATURE_LEVEL,
         )
         self.log_repair.rpc.older = {
-            name for name, member in state.members.items() if member.feature_level < FEATURE_REPAIR
+            name for name, member in state.members.items() if not member.supports(Feature.REPAIR)
         }
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
@@ -467,11 +459,11 @@ class Replication:
     def _enable_quorum_if_requested(self) -> None:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""
         state = self._state
-        if state.feature_level < FEATURE_QUORUM and self._storage.replicas.misses_quorum:
+        if state.feature_level < Feature.QUORUM and self._storage.replicas.misses_quorum:
             # Only clusters that use the level need the stricter elections after a crash.
             why = "a client requested it"
             self._warn_once("quorum", "Enabling durability level quorum", why)
-            self._replicator.proposals.submit_if_idle(SetFeatureLevel(FEATURE_QUORUM))
+            self._replicator.proposals.submit_if_idle(SetFeatureLevel(Feature.QUORUM))
 
     def _warn_once(self, key: str, what: str, why: str) -> None:
         """Log a warning, unless the last one with this key had the same reason."""

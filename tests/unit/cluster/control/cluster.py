@@ -12,7 +12,6 @@ from random import Random
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import (
-    FEATURE_QUIESCENCE,
     Command,
     CreateCluster,
     Join,
@@ -23,6 +22,7 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.features import Feature
 
 STEP_NS = 10_000_000
 # The replicas of this slot determine the voters. Tests change other slots.
@@ -110,7 +110,7 @@ class Cluster:
 
     def form(self, *names: str, quiesces: bool = False) -> None:
         """Bootstrap the first node, join the others, and wait until the voters are stable."""
-        level = FEATURE_QUIESCENCE if quiesces else 1
+        level = Feature.QUIESCENCE if quiesces else 1
         self.start(names[0], names[:1])
         assert self.do(names[0], found(names[0], level)).is_ok
         for name in names[1:]:

@@ -11,16 +11,10 @@ from random import Random
 import pytest
 
 from sprawl.cluster.control import consensus
-from sprawl.cluster.control.commands import (
-    FEATURE_QUIESCENCE,
-    Barrier,
-    Join,
-    Leave,
-    SlotPlan,
-    change_slots,
-)
+from sprawl.cluster.control.commands import Barrier, Join, Leave, SlotPlan, change_slots
 from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.features import Feature
 from tests.unit.cluster.control.cluster import Cluster, Killed, member
 
 NAMES = "abcde"
@@ -70,7 +64,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
     cluster = Cluster(folder, seed)
     count = rng.choice((3, 3, 4, 5))
     names = NAMES[:count]
-    level = FEATURE_QUIESCENCE if seed % 2 else 1
+    level = Feature.QUIESCENCE if seed % 2 else 1
     cluster.form(*names, quiesces=level > 1)
     cut: set[tuple[str, str]] = set()
     late: list[tuple[str, str, bytes]] = []

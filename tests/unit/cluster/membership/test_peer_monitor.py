@@ -7,12 +7,13 @@ import pytest
 from msgspec import structs
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import FEATURE_LOAD_GOSSIP
+from sprawl.cluster.control.commands import Member
 from sprawl.cluster.diagnosis import node_problems
 from sprawl.cluster.links import Channel
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.rates import Rates, encode_rates
+from sprawl.features import Feature
 from tests.support.fakes.linked_nodes import Node, until
 
 IDLE = Load(0, 0, 0, 0, 0, 0, 0, 0, 0)
@@ -50,7 +51,7 @@ class Monitored(Node):
 async def three(monkeypatch):
     for name in ("_EXCHANGE_TIMEOUT_S", "_POLL_TIMEOUT_S"):
         monkeypatch.setattr(f"sprawl.cluster.membership.peer_monitor.{name}", 60)
-    members = {name: SimpleNamespace(feature_level=FEATURE_LOAD_GOSSIP) for name in "abc"}
+    members = {name: Member(name, "h", 1, 2, 1, Feature.LOAD_GOSSIP) for name in "abc"}
     state = SimpleNamespace(members=members, storage_nodes=set(members), table=None)
     a, b, c = nodes = [await Monitored(name, state).start() for name in members]
     for node in nodes:
@@ -111,7 +112,7 @@ async def test_certificate_expiry_and_renewal_reach_all_peers_in_one_round(three
 
 async def test_older_member_is_polled_and_exchanges_rates_over_udp(three):
     a, b, _ = three
-    a.state.members["b"].feature_level -= 1
+    a.state.members["b"] = Member("b", "h", 1, 2, 1, Feature.LOAD_GOSSIP - 1)
     a.udp_received["b"] = encode_rates(Rates(appended_per_s=7))
     for _ in range(3):
         await a.run_round()

@@ -10,10 +10,10 @@ from unittest.mock import Mock, patch
 import pytest
 
 from sprawl.cluster.control import Control
-from sprawl.cluster.control.commands import FEATURE_QUIESCENCE
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.wire import Stalled, decode_frame
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.features import Feature
 from tests.support.polling import async_until
 from tests.unit.cluster.control.cluster import member
 
@@ -64,7 +64,7 @@ class Node:
 async def leader(tmp_path):
     node = Node(tmp_path)
     await node.control.start()
-    members = {name: member(name, 1, FEATURE_QUIESCENCE) for name in "abcd"}
+    members = {name: member(name, 1, Feature.QUIESCENCE) for name in "abcd"}
     node.set_state(leader_id="a", members=members)
     yield node
     await node.control.stop()

@@ -7,6 +7,7 @@ from sprawl._native import Engine, Link, Replicas, SlotTable, slot_of
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.messages import ACK_HEADER
 from sprawl.errors import LinkBroken
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT, SLOTS_COUNT
 
 NOW_NS = 1_700_000_000_000_000_000
@@ -247,7 +248,7 @@ def commit(leader, follower):
 
 def test_a_start_offset_for_a_count_limit_may_wait_for_a_later_tick(pair):
     leader, follower = pair
-    leader.log.has_members_below_level_9 = False
+    leader.log.common_feature_level = SUPPORTED_FEATURE_LEVEL
     leader.engine.topic_put("t", {"retention": {"count": 1}})
     leader.publish(1, 1, 1)
     commit(leader, follower)

@@ -287,7 +287,7 @@ async def test_deleted_topic_is_purged_only_with_current_metadata(pair):
 
 async def test_retention_without_replicated_start_offsets_waits_for_current_metadata(pair):
     leader, node = pair
-    node.log.has_members_below_level_9 = True
+    node.log.common_feature_level = 8
     node.store(DATA_SLOT)
     leader.engine.topic_put("orders", {"retention": {"age_s": 60}})
     await leader.fill_partition_1()

@@ -141,7 +141,7 @@ async def test_stored_entries_match_the_model(history):
 
 
 async def test_transactions_wait_for_the_upgrade(history):
-    Replicas(history.node.engine).has_members_below_level_9 = True
+    Replicas(history.node.engine).common_feature_level = 8
     assert not history.log.is_enabled
     with rejected("not_available"):
         history.append(7)

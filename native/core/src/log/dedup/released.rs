@@ -8,6 +8,7 @@
 use crate::limits::CLOCK_STEP_S_MAX;
 use crate::log::clock::seconds;
 use crate::log::topics::internal::{key_in_slot, RELEASED_KEY};
+use crate::log::Feature;
 use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::BTreeSet;
@@ -93,7 +94,7 @@ impl Log {
         let ((topic_id, partition, _), dedup) = (position, &self.storage.dedup);
         let is_needed = dedup.keys.count_of(topic_id) + dedup.indexed.count_of(topic_id) > 0
             && append_ns >= self.keys_kept_since_ns(now_ns)
-            && !self.replication.features.has_members_below_level_10;
+            && self.replication.features.supports(Feature::RELEASED_KEYS);
         match self.storage.topics.find_partition(topic_id, partition).filter(|_| is_needed) {
             Some(handle) => {
                 self.write_release(handle, &KeyRelease { position, append_ns: Some(append_ns) }, now_ns)

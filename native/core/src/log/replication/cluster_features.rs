@@ -1,4 +1,21 @@
 //! The features that depend on the versions of the cluster's members.
+use crate::problem::{Code, Problem};
+
+/// A feature, as the level that introduced it. `sprawl/features.py` lists and describes them all.
+#[derive(Clone, Copy)]
+pub struct Feature(pub u64);
+
+#[allow(missing_docs)]
+impl Feature {
+    pub const ACKNOWLEDGED_RETENTION: Self = Self(9);
+    pub const ENVELOPE_FLAGS: Self = Self(9);
+    pub const EXTENDED_BATCHES: Self = Self(9);
+    pub const KAFKA_CONFIGS: Self = Self(9);
+    pub const START_OFFSETS: Self = Self(9);
+    pub const TRANSACTIONS: Self = Self(9);
+    pub const QUEUES: Self = Self(10);
+    pub const RELEASED_KEYS: Self = Self(10);
+}
 
 /// The features that the cluster's oldest member allows.
 #[derive(Default)]
@@ -8,11 +25,27 @@ pub struct Features {
     pub is_quorum_enabled: bool,
     /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
-    /// Whether a member of the cluster is below feature level 9. It cannot read extended batches,
-    /// envelope flags or a topic's Kafka settings, and ignores replicated start offsets. Once this is
-    /// false it stays false, because the cluster then admits no such member.
-    pub has_members_below_level_9: bool,
-    /// Whether a member is below feature level 10. It cannot read progress pages. This also stays
-    /// false once it is false.
-    pub has_members_below_level_10: bool,
+    /// The highest level that every member supports, or `None` without a cluster. From level 9 on it
+    /// never falls, because the cluster admits no member below it.
+    pub common_level: Option<u64>,
+}
+
+impl Features {
+    /// Returns whether every member supports `feature`.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.common_level.is_none_or(|level| level >= feature.0)
+    }
+
+    /// Checks that the cluster can store the data that `what` describes.
+    ///
+    /// # Errors
+    /// `not_available` while a member lacks `feature`.
+    #[cold]
+    pub fn require(&self, feature: Feature, what: &str) -> Result<(), Problem> {
+        if self.supports(feature) {
+            return Ok(());
+        }
+        let detail = format!("{what} cannot be stored until every node of the cluster is upgraded");
+        Err(Problem::new(Code::NotAvailable, detail))
+    }
 }

@@ -10,6 +10,7 @@ use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
 use crate::log::topics::internal::START_OFFSET;
 use crate::log::topics::Topics;
+use crate::log::Feature;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Partitions per sweep that are checked for a start offset that the other replicas lack.
@@ -95,7 +96,7 @@ impl Replication {
     /// Returns whether a partition's retention takes effect only through committed records. That
     /// requires feature level 9 on all members.
     pub(crate) fn replicates_start(&self, handle: u32, partitions: &Partitions) -> bool {
-        self.is_replicated(partitions[handle].slot) && !self.features.has_members_below_level_9
+        self.is_replicated(partitions[handle].slot) && self.features.supports(Feature::START_OFFSETS)
     }
 
     /// Returns whether this node leads a partition and knows all its committed start offsets.

@@ -13,6 +13,7 @@ use crate::log::append::BatchReceipt;
 use crate::log::clock::millis;
 use crate::log::dedup::producers::Producer;
 use crate::log::topics::new_record::{NewRecord, Options};
+use crate::log::Feature;
 use crate::log::Log;
 use crate::problem::{Code, Problem};
 
@@ -69,7 +70,7 @@ impl Log {
     /// Returns whether every member of the cluster supports transactions.
     #[must_use]
     pub fn transactions_enabled(&self) -> bool {
-        !self.replication.features.has_members_below_level_9
+        self.replication.features.supports(Feature::TRANSACTIONS)
     }
 
     fn transactional_producer(&self, handle: u32, id: i64) -> Option<ProducerState> {
@@ -122,7 +123,7 @@ impl Log {
         options: &Options,
         now_ns: i64,
     ) -> Result<BatchReceipt, Problem> {
-        self.require_upgraded_cluster("a transaction")?;
+        self.replication.features.require(Feature::TRANSACTIONS, "a transaction")?;
         let invalid = |detail| Problem::new(Code::InvalidBatch, detail);
         let producer = Producer::of(&verified.header)
             .ok_or_else(|| invalid("a transactional batch needs a producer id"))?;
@@ -181,7 +182,7 @@ impl Log {
     /// `producer_fenced` or `coordinator_fenced` for a stale marker. `no_leader`, `disk_behind` or
     /// `storage_full` if it must be retried.
     pub fn write_marker(&mut self, handle: u32, marker: &Marker, now_ns: i64) -> Result<u64, Problem> {
-        self.require_upgraded_cluster("a transaction")?;
+        self.replication.features.require(Feature::TRANSACTIONS, "a transaction")?;
         let now_ns = self.storage.clock.advance(now_ns);
         self.leadership().check_partition_leader(handle, &self.storage.topics, &self.storage.partitions)?;
         self.check_marker(handle, marker)?;

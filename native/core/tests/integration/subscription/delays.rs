@@ -211,7 +211,7 @@ fn one_pull_passes_cancelled_records_that_were_evicted_behind_their_key() {
 #[test]
 fn cancellations_are_limited_during_an_upgrade() {
     let mut queue = Queue::new(100, 99, false);
-    queue.0.log.replication.features.has_members_below_level_10 = true;
+    queue.0.log.replication.features.common_level = Some(9);
     queue.fail_over();
     let last = 20_001;
     (0..=last).for_each(|_| queue.publish(None, 0));
@@ -299,7 +299,7 @@ fn drop_oldest_counts_delayed_records() {
 fn retries_are_limited_by_the_progress_record_during_an_upgrade() {
     let limit = SUBSCRIPTION_OPEN_MAX;
     let mut queue = Queue::new(100, 99, false);
-    queue.0.log.replication.features.has_members_below_level_10 = true;
+    queue.0.log.replication.features.common_level = Some(9);
     (0..=limit).for_each(|_| queue.publish(None, 0));
     for _ in 0..limit / 100 {
         let pulled = queue.pull(1_000);

@@ -98,12 +98,12 @@ fn a_missing_page_redelivers_instead_of_losing_retries() {
 #[test]
 fn no_pages_are_written_while_a_member_cannot_read_them() {
     let (mut queue, mut store) = (Queue::new(1_000, 99, false), Store::default());
-    queue.0.log.replication.features.has_members_below_level_10 = true;
+    queue.0.log.replication.features.common_level = Some(9);
     (0..3_000).for_each(|_| queue.publish(None, 0));
     assert!((2_000..3_000).all(|offset| queue.cancel(offset, None, None) == CancelOutcome::Cancelled));
     respond_to_all(&mut queue, &mut store, |_| AckAction::Nack(Some(HOUR)));
     assert_eq!((store.pages.len(), queue.state()[0]), (0, 5));
-    queue.0.log.replication.features.has_members_below_level_10 = false;
+    queue.0.log.replication.features.common_level = None;
     store.restore(&mut queue);
     queue.publish(None, 0);
     assert_eq!(respond_to_all(&mut queue, &mut store, |_| AckAction::Ack), 1);

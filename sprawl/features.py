@@ -1,0 +1,81 @@
+"""The features that depend on the versions of a cluster's members.
+
+Check one with ``supports(Feature.X)``: on the cluster view or the engine for all members, or on a
+member for a request that only it receives. See "Feature levels" in docs/design/protocols.md.
+"""
+
+from enum import IntEnum
+from typing import Final, Protocol
+
+from sprawl.errors import NotAvailable
+
+_RELEASE_BY_LEVEL: Final = {8: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.5.0"}
+SUPPORTED_FEATURE_LEVEL: Final = max(_RELEASE_BY_LEVEL)
+"""The level that this version advertises."""
+
+
+class Feature(IntEnum):
+    """A feature, as the level that introduced it. The engine has a copy of those that it checks."""
+
+    # Every peer has these. They remain because the Raft log of a cluster depends on them.
+    BASE = 1
+    STORAGE_NODES = 2  # A rejoin advances all slot epochs.
+    QUORUM = 3  # A client has used `quorum`, so a crashed replica may lack acknowledged entries.
+    SHARDING = 8  # A cluster is raised to this level with its fourth storage node.
+
+    # Version 0.3.0. From here on, no node below the level of every member is admitted.
+    ACKNOWLEDGED_RETENTION = 9
+    ACTIVITY_HISTORY = 9
+    CANCELLATION = 9
+    CLEAN_OFFSETS = 9  # Replicas report how far they have compacted.
+    CONSUMER_PROTOCOL = 9  # Kafka's `group.protocol=consumer`.
+    DEAD_LETTER_KEYS = 9  # A message that fails again after a seek gets another dead letter.
+    ENVELOPE_FLAGS = 9
+    EXTENDED_BATCHES = 9  # Batches beyond the limits of HTTP publishes.
+    FORCED_REMOVAL = 9  # `ForceRemove` raises a cluster to this level.
+    HIDDEN_OFFSETS = 9  # In segment manifests.
+    KAFKA_API_VERSIONS = 9  # The versions above an API's `version_max_in_upgrade`.
+    KAFKA_CONFIGS = 9  # Stored topic and group configs.
+    KAFKA_LEADER_EPOCHS = 9
+    OPERATION_REQUESTS = 9  # Broker operations are forwarded as peer requests.
+    PIPELINED_UPLOADS = 9  # A permit covers several builds.
+    RATE_LIMITS = 9  # A subscription's `max_rate`.
+    REPAIR = 9
+    SCHEDULES = 9
+    START_OFFSETS = 9  # Retention takes effect through replicated records.
+    TRANSACTIONS = 9
+
+    # Version 0.4.0.
+    BROKER_IDS = 10  # A member that joins is assigned a Kafka broker id.
+    BUCKET_RECLAIM = 10  # Leaders report the removed rows of segments.
+    CAPACITY_REPORTS = 10
+    CONSISTENT_BACKUPS = 10  # The `pause` step of a backup.
+    FOLLOWER_FETCH = 10
+    FULL_COMPACTION = 10  # The peer requests of `sprawlctl tier compact`.
+    LEADER_OVERRIDES = 10
+    LOAD_GOSSIP = 10
+    METADATA_FLUSH = 10  # A node that shuts down has the coordinator upload the metadata object.
+    MOVE_HISTORY = 10  # The request for a node's recent leader moves.
+    OFFSET_HISTORY = 10  # Transactions store the group offsets that they replace.
+    QUEUES = 10  # Progress pages, and the subscription options that 0.3.0 would drop.
+    QUIESCENCE = 10  # The Raft frames `Quiesced` and `Stalled`.
+    RELEASED_KEYS = 10  # Records that release an idempotency key.
+    SHARED_TRANSACTIONS = 10  # HTTP transactions share one transaction.
+    TRANSACTION_WRITERS = 10  # A transaction's record names the credential that writes it.
+
+    # Version 0.5.0.
+
+
+class FeatureSupport(Protocol):
+    """An object that knows the feature levels of the cluster's members."""
+
+    def supports(self, feature: Feature, /) -> bool:
+        """Return whether every member supports a feature."""
+
+
+def require_feature(cluster: FeatureSupport, feature: Feature, what: str) -> None:
+    """Raise NotAvailable, naming ``what``, while a member lacks a feature."""
+    if not cluster.supports(feature):
+        raise NotAvailable(
+            f"{what} requires version {_RELEASE_BY_LEVEL[feature]} or later on every node"
+        )
