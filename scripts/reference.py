@@ -12,7 +12,8 @@ import click
 from sprawl import errors, limits
 from sprawl.cli.ctl.app import root
 from sprawl.edge.endpoints import ENDPOINTS
-from sprawl.metrics.labeled import labeled_families
+from sprawl.jobs.supervisor import Supervisor
+from sprawl.metrics.labeled import job_families, labeled_families
 from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, families
 from sprawl.settings.table import IGNORED, TABLE
 
@@ -213,7 +214,11 @@ def metrics() -> str:
         "histograms": dict.fromkeys(STAGES, ()),
     }
     sample = SystemSample(**dict.fromkeys(SystemSample.__struct_fields__, 0))
-    exported = (*families(stats, sample, {}, 0), *labeled_families({}, {}, {}, {}, {}, {}))
+    exported = (
+        *families(stats, sample, {}, 0),
+        *labeled_families({}, {}, {}, {}, {}, {}),
+        *job_families(Supervisor()),
+    )
     suffixes = {"counter": "_total", "info": "_info"}
     rows = sorted(
         (code(metric.name + suffixes.get(metric.kind, "")), metric.kind, metric.help)

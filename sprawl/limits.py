@@ -395,6 +395,13 @@ REVOCATION_GRACE_S: Final = 0.5
 # Time for which the quota usage of a credential without connections is kept.
 QUOTA_IDLE_S: Final = 600
 
+# --- Background jobs. ---
+
+# Longest pause before a failed job is retried.
+JOB_BACKOFF_S_MAX: Final = 60
+# Time for which a job may fail with retryable errors before `sprawlctl doctor` reports it.
+JOB_FAILURE_GRACE_S: Final = 30
+
 # --- Topics, subscriptions, duplicates. ---
 
 # Usage of a limit at which `sprawlctl doctor` reports it.

@@ -12,6 +12,7 @@ from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.jobs.table import JOBS
 from sprawl.limits import (
     REPLICAS_WANTED_COUNT,
     SLOTS_COUNT,
@@ -98,6 +99,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "Continue the rolling restart. Uploads start once every node has the cloud tier.",
     ),
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
+    "job_failing": ("warning", "The node retries the job. Search the node's log for its name."),
     "limit_nearly_reached": ("warning", "{remedy}"),
 }
 """The severity and the remedy of each problem code, most urgent first."""
@@ -261,6 +263,10 @@ def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
         yield _problem("certificate_expired", detail, node_id)
     if load.bucket_state in _BUCKET_STATES:
         yield _problem(_BUCKET_STATES[load.bucket_state], load.bucket_error, node_id)
+    for job in load.failing_jobs:
+        # A newer node may have jobs that this one does not know.
+        purpose = f"; this job {JOBS[job.name].purpose}" if job.name in JOBS else ""
+        yield _problem("job_failing", f"{job.name} fails with {job.error}{purpose}", node_id)
 
 
 def _describe_loss(ranges: Sequence[tuple[int, int, int, int]]) -> str:

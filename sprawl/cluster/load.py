@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.errors import LinkBroken
+from sprawl.jobs.supervisor import FailingJob
 from sprawl.limits import BALANCE_MESSAGE_BYTES, BALANCE_NOMINAL_WORK, BALANCE_WORK_MIN, SLOTS_COUNT
 from sprawl.metrics.limit_usage import LimitWarning
 
@@ -83,6 +84,7 @@ class Load(Struct, frozen=True, array_like=True):
         utilization_percent: As in ``SystemSample``. None from version 0.3.0 and earlier.
         disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
         certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
+        failing_jobs: The background jobs that have an internal or a persistent error.
     """
 
     uptime_s: Figure
@@ -120,6 +122,7 @@ class Load(Struct, frozen=True, array_like=True):
     utilization_percent: Figure | None = None
     disk_full_in_s: Figure | None = None
     certificate_expires_at_s: int | None = None
+    failing_jobs: tuple[FailingJob, ...] = ()
 
 
 class Reports(NamedTuple):

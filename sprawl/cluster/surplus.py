@@ -1,12 +1,10 @@
 """Drop the slots that this node no longer stores, once their replicas have all of their data."""
 
-import asyncio
 import logging
 from typing import Final
 
-from sprawl.clock import until_next_tick
+from sprawl import jobs
 from sprawl.cluster.slot_copies import Layout, SlotCopies, StoredLog
-from sprawl.errors import Unavailable
 from sprawl.limits import SURPLUS_CHECK_S
 from sprawl.model import ALL_SLOTS
 
@@ -32,15 +30,9 @@ class SurplusSlots:
 
     async def run(self) -> None:
         """Check periodically until cancelled."""
-        clock, duration_s = asyncio.get_running_loop().time, 0.0
-        while True:
-            await asyncio.sleep(max(until_next_tick(SURPLUS_CHECK_S), _PAUSE_FACTOR * duration_s))
-            started_s = clock()
-            try:
-                await self.round()
-            except Unavailable as error:
-                _log.debug("Dropping slots is postponed: %s", error.detail)
-            duration_s = clock() - started_s
+        await jobs.every(
+            "cluster.drop-surplus", SURPLUS_CHECK_S, self.round, pause_factor=_PAUSE_FACTOR
+        )
 
     async def round(self) -> None:
         """Drop the surplus slots that all their replicas confirm. Raises Unavailable."""

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from sprawl import jobs
 from sprawl._native import Engine, Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups
@@ -185,10 +186,7 @@ class Ownership:
         await self.scan()
         if self._shards is not None:
             self._delivery.table.new_shard_client = self._shards.new_shard_client
-        while True:
-            await self._load_requested.wait()
-            self._load_requested.clear()
-            await self.load()
+        await jobs.on_event("delivery.ownership", self._load_requested, self.load)
 
     async def scan(self) -> None:
         """Apply every committed subscription record once, with retention suspended."""

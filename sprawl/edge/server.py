@@ -11,6 +11,7 @@ from functools import partial
 from socket import socket
 from typing import Any, Final
 
+from sprawl import jobs
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
 from sprawl.clock import until_next_tick
@@ -110,7 +111,7 @@ class EdgeServer:
             health = self._create_port(is_health_port=True)
             await health.listen(self._loop, health_sockets, health.listener.factory)
         self._periodic_tasks = [
-            self._spawn("edge.tick", self._run_tick_loop()),
+            self._spawn("edge.tick", jobs.repeat("edge.tick", self._tick_and_wait)),
             self._spawn("edge.keep-alive", self._keep_alive()),
         ]
         if self._guard_factory.sessions is not None:
@@ -224,16 +225,15 @@ class EdgeServer:
         self._ports.append(port)
         return port
 
-    async def _run_tick_loop(self) -> None:
-        while True:
-            if self._broker.delivery.tick():
-                # Yield to other tasks.
-                await asyncio.sleep(0)
-                continue
-            for port in self._ports:
-                port.listener.tick()
-            if not (self._is_idle() and await self._idle_timer.sleep(_IDLE_TICK_S)):
-                await asyncio.sleep(until_next_tick(TICK_S))
+    async def _tick_and_wait(self) -> None:
+        if self._broker.delivery.tick():
+            # Yield to other tasks.
+            await asyncio.sleep(0)
+            return
+        for port in self._ports:
+            port.listener.tick()
+        if not (self._is_idle() and await self._idle_timer.sleep(_IDLE_TICK_S)):
+            await asyncio.sleep(until_next_tick(TICK_S))
 
     def _is_idle(self) -> bool:
         if self.connections_count or any(port.listener.connections_count for port in self._ports):
@@ -241,10 +241,11 @@ class EdgeServer:
         return self._broker.delivery.is_empty
 
     async def _keep_alive(self) -> None:
-        while True:
-            await asyncio.sleep(HEARTBEAT_S)
+        def send() -> None:
             for port in self._ports:
                 port.dispatcher.keep_alive()
+
+        await jobs.repeat("edge.keep-alive", send, wait=lambda: asyncio.sleep(HEARTBEAT_S))
 
 
 class _Port:

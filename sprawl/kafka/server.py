@@ -9,7 +9,7 @@ from functools import partial
 from socket import socket
 from typing import Final, cast
 
-from sprawl.clock import until_next_tick
+from sprawl import jobs
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.edge.services import Services
 from sprawl.edge.transport.interfaces import Spawn
@@ -53,7 +53,7 @@ class KafkaServer:
                 self._servers.append(
                     await loop.create_server(factory, sock=bound, backlog=LISTEN_BACKLOG_MAX)
                 )
-        self._spawn("kafka.timeouts", self._check_timeouts())
+        self._spawn("kafka.timeouts", jobs.every("kafka.timeouts", 1, self._check_timeouts))
 
     def _protocol_factory(self, listener: KafkaListener) -> Callable[[], asyncio.BaseProtocol]:
         services, node, apis = self._services, self._services.broker, self._apis
@@ -97,12 +97,10 @@ class KafkaServer:
         for connection in tuple(self._connections):
             connection.abort()
 
-    async def _check_timeouts(self) -> None:
-        while True:
-            await asyncio.sleep(until_next_tick(1))
-            self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()
-            for connection in tuple(self._connections):
-                connection.check_timeouts(now_s)
+    def _check_timeouts(self) -> None:
+        self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()
+        for connection in tuple(self._connections):
+            connection.check_timeouts(now_s)
 
     def _log_close(self, address: str, reason: str) -> None:
         if self._log_lines_left > 0:

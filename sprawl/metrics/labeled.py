@@ -1,8 +1,9 @@
-"""The metrics with a ``topic``, ``subscription``, ``group``, ``follower`` or ``limit`` label."""
+"""The metrics with a label, such as ``topic``, ``subscription``, ``limit`` or ``name``."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from sprawl.jobs.supervisor import Supervisor
 from sprawl.metrics.registry import Family, Metric, Sample
 
 OTHER: Final = "(other)"
@@ -83,6 +84,28 @@ _CERTIFICATE_EXPIRY: Final = Metric(
     "Unix time at which a loaded TLS certificate expires, by certificate (server or peer)",
     "seconds",
 )
+_JOB_METRICS: Final = (
+    Metric("sprawl_background_job_runs", "counter", "steps started, by job name"),
+    Metric("sprawl_background_job_failures", "counter", "failed steps, by job name"),
+    Metric("sprawl_background_job_failing", "gauge", "1 during a job_failing problem, by job name"),
+    Metric(
+        "sprawl_background_job_cpu_seconds",
+        "counter",
+        "CPU time on the event loop and in the disk read pool, by job name",
+        "seconds",
+    ),
+)
+
+
+def job_families(supervisor: Supervisor) -> Iterator[Family]:
+    """Yield the families of the background jobs that have started."""
+    failing = {job.name for job in supervisor.failing_jobs()}
+    rows = {
+        name: (one.runs, one.failures, int(name in failing), round(one.cpu_s, 6))
+        for name, one in supervisor.stats.items()
+    }
+    # Prometheus uses the label "job" for the scrape target.
+    return _families(_JOB_METRICS, "name", rows)
 
 
 def labeled_families(

@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from sprawl.clock import Clock, until_next_tick
+from sprawl import jobs
+from sprawl.clock import Clock
 from sprawl.errors import SettingsError
 from sprawl.node.tasks import Tasks
 from sprawl.security.auth_file import parse_text, read_rules, read_text
@@ -86,16 +87,7 @@ class Authentication:
 
     async def _watch_file(self) -> None:
         """Poll the contents, because timestamps and file watches miss swapped symbolic links."""
-        last_error = ""
-        while True:
-            await asyncio.sleep(until_next_tick(_POLL_S))
-            try:
-                await self._reload()
-                last_error = ""
-            except SettingsError as error:
-                if error.detail != last_error:
-                    _log.error("%s; keeping the previous rules", error)
-                last_error = error.detail
+        await jobs.every("auth.reload", _POLL_S, self._reload)
 
     async def _reload(self) -> None:
         if await asyncio.to_thread(read_text, self._path) == self._text:

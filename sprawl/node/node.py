@@ -11,12 +11,14 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from sprawl.clock import Clock, until_next_tick
+from sprawl import jobs
+from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
-from sprawl.errors import SprawlError, StartError
+from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.limits import LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
 from sprawl.metrics.system import SystemLoad
 from sprawl.node import logs
@@ -102,6 +104,7 @@ class Node:
         HTTP is served as soon as the log is open, because the object store may be slow to respond.
         """
         view, settings = self.view, self.view.settings
+        jobs.current_supervisor().retries_internal_errors = True
         if shortage := raise_file_limit(settings.connections_max):
             is_asked = settings.is_given("connections_max")
             _log.log(logging.WARNING if is_asked else logging.DEBUG, shortage)
@@ -125,21 +128,23 @@ class Node:
             self._kafka = KafkaServer(components.edge.services(), self.tasks.start)
             await self._kafka.start(self._ports.kafka)
         self._announce_ports()
-        self.tasks.start("node.sample-load", self._sample_load(view.load, components.predictor))
+        sample_load = partial(_sample_load, view.load, components.predictor)
+        self.tasks.every("node.sample-load", SAMPLE_INTERVAL_S, sample_load)
         if components.predictor is not None:
+            components.predictor.observe(view.load.latest)
             self.tasks.start("predictor.run", components.predictor.run())
             self.tasks.start("predictor.capacity", components.predictor.monitor_capacity())
             self.tasks.start("predictor.thresholds", components.predictor.follow_thresholds())
         heap = HeapTrimmer(lambda: held_bytes(components.engine.stats()["gauges"]))
-        self.tasks.start("node.heap", self._every_second(heap.tick))
+        self.tasks.every("node.heap", 1, heap.tick)
         if components.clock is not None:
-            self.tasks.start("node.clock", self._every_second(components.clock.tick))
+            self.tasks.every("node.clock", 1, components.clock.tick)
         if components.disk is not None:
             from sprawl.upgrade.lmdb_log.relocation import relocate_payloads
 
-            self.tasks.start("log.tick", self._every_second(components.disk.tick))
-            self.tasks.start("log.keep", self._every_second(components.disk.maintain))
-            self.tasks.start("log.files", self._every_second(components.disk.verify_open_files))
+            self.tasks.every("log.tick", 1, components.disk.tick)
+            self.tasks.every("log.maintenance", 1, components.disk.maintain)
+            self.tasks.every("log.files", 1, components.disk.verify_open_files)
             self.tasks.start("log.scrub", components.disk.scrubber.run())
             self.tasks.start("log.relocate", relocate_payloads(components.disk))
         if components.cloud is not None:
@@ -150,7 +155,7 @@ class Node:
             self.tasks.start("log.move", components.cloud.run())
         if components.disk is not None:
             # Started after the cloud tier, which it reads from.
-            self.tasks.start("log.oldest", self._every_second(components.disk.oldest_times.refresh))
+            self.tasks.every("log.oldest", 1, components.disk.oldest_times.refresh)
             self.tasks.start("log.compact-keys", components.disk.compactor.run())
         new_cluster = components.new_cluster
         if new_cluster is not None and not components.is_alone:
@@ -283,28 +288,6 @@ class Node:
         self._exit_status, self._should_restart = 1, False
         self._stop_requested.set()
 
-    async def _every_second(self, act: Callable[[], Awaitable[None]]) -> None:
-        while True:
-            await asyncio.sleep(until_next_tick(1.0))
-            await act()
-
-    async def _sample_load(self, load: SystemLoad, predictor: PredictorService | None) -> None:
-        is_known = True
-        while True:
-            if predictor is not None:
-                predictor.observe(load.latest)
-            await asyncio.sleep(until_next_tick(SAMPLE_INTERVAL_S))
-            was_known = is_known
-            try:
-                load.sample()
-            except OSError as error:
-                # For example, the process has run out of file descriptors.
-                is_known = False
-                if was_known:
-                    _log.warning("the load of this machine cannot be read: %s", error)
-            else:
-                is_known = True
-
     def _announce_ports(self) -> None:
         view, host = self.view, self._display_address()
         protocol = "HTTPS" if view.settings.tls_cert else "HTTP"
@@ -349,6 +332,16 @@ class Node:
             for warning in warnings:
                 _log.warning(warning)
             _log.info(ready_line(view))
+
+
+def _sample_load(load: SystemLoad, predictor: PredictorService | None) -> None:
+    try:
+        load.sample()
+    except OSError as error:
+        # For example, the process has run out of file descriptors.
+        raise Unavailable(f"the load of this machine cannot be read: {error}") from error
+    if predictor is not None:
+        predictor.observe(load.latest)
 
 
 async def _wait_for_connection(sockets: Sequence[socket.socket]) -> None:

@@ -1,4 +1,4 @@
-"""Supervise a node's background tasks.
+"""Track a node's tasks. Those that repeat a step run it as a job of ``sprawl.jobs``.
 
 A task that fails is reported once and stops the node. Cancellation is not a failure. Callers are
 responsible for bounding the number of tasks.
@@ -8,7 +8,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from sprawl import jobs
 from sprawl.errors import SprawlError, TaskFailed
+from sprawl.jobs.supervisor import Step
 
 
 class Tasks:
@@ -44,6 +46,10 @@ class Tasks:
         self.adopt(task)
         return task
 
+    def every(self, name: str, interval_s: float, step: Step) -> None:
+        """Start a task that runs the periodic job ``name``."""
+        self.start(name, jobs.every(name, interval_s, step))
+
     def adopt(self, task: "asyncio.Task[None]") -> None:
         """Supervise a task that is already running."""
         self._running[task] = None
@@ -70,6 +76,7 @@ class Tasks:
             return
         error = task.exception()
         if error is not None:
-            failure = TaskFailed(f"{task.get_name()} ended: {type(error).__name__}: {error}")
+            event = " ".join([task.get_name(), "ended", *getattr(error, "__notes__", ())])
+            failure = TaskFailed(f"{event}: {type(error).__name__}: {error}")
             failure.__cause__ = error
             self._on_failure(failure)

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.errors import ModelDamaged, SprawlError, Unavailable, WorkerLost
 from sprawl.limits import (
@@ -203,9 +204,7 @@ class Predictor:
     async def run(self) -> None:
         """Restore the saved history, then run periodic maintenance until cancelled."""
         await self.restore()
-        while True:
-            await asyncio.sleep(MINUTE)
-            await self.tick()
+        await jobs.every("predictor.forecast", MINUTE, self.tick)
 
     async def tick(self) -> None:
         """Save samples, retrain stale models and refresh the advice. Called once a minute."""

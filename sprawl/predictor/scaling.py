@@ -13,7 +13,8 @@ from typing import Final
 import orjson
 import psutil
 
-from sprawl.errors import InvalidRequest, NotFound, SprawlError, Unavailable
+from sprawl import jobs
+from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import SETTINGS_FILE_BYTES_MAX
 from sprawl.metrics.capacity import Capacity
 from sprawl.predictor.advice import Advisor
@@ -68,22 +69,15 @@ class Scaling:
 
     async def follow(self) -> None:
         """Reload the file whenever it changes, until cancelled."""
-        if self._file is None:
+        if (file := self._file) is None:
             return
-        last_error = ""
-        while True:
-            try:
-                if (
-                    await asyncio.to_thread(_file_version, self._file) != self._loaded_version
-                    or self._loaded_version is None
-                ):
-                    await self.reload()
-                    last_error = ""
-            except SprawlError as error:
-                if error.detail != last_error:
-                    _log.warning("Reload failed; keeping the current thresholds: %s", error.detail)
-                last_error = error.detail
-            await asyncio.sleep(self._reload_s)
+
+        async def reload_if_changed() -> None:
+            version = await asyncio.to_thread(_file_version, file)
+            if self._loaded_version is None or version != self._loaded_version:
+                await self.reload()
+
+        await jobs.every("predictor.thresholds", self._reload_s, reload_if_changed, run_first=True)
 
     def calibrate(self, network: Sequence[float]) -> None:
         """Estimate network capacity from recent bytes/s samples if the link speed is unknown.

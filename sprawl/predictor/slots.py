@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.limits import (
@@ -58,10 +59,7 @@ class SlotForecasts:
 
     async def run(self) -> None:
         """Refresh the forecasts after each minute until cancelled."""
-        while True:
-            await self._has_minute.wait()
-            self._has_minute.clear()
-            await self.refresh()
+        await jobs.on_event("predictor.slots", self._has_minute, self.refresh)
 
     async def refresh(self) -> None:
         """Request new peak forecasts from the worker."""

@@ -14,6 +14,8 @@ from typing import Any, Final, NamedTuple
 
 import jwt
 
+from sprawl import jobs
+from sprawl.errors import SettingsError
 from sprawl.security.auth_file import replace_private
 from sprawl.security.rules import hash_token
 
@@ -86,7 +88,6 @@ class KeySet:
         self._refresh_s = refresh_s
         self._interval_s_min = interval_s_min
         self._refresh_requested = asyncio.Event()
-        self._last_error = ""
         self.first_fetch_done: Final = asyncio.Event()
         self.keys: tuple[PublicKey, ...] = ()
         with suppress(OSError, ValueError):
@@ -98,28 +99,32 @@ class KeySet:
 
     async def run(self, on_change: Callable[[], None]) -> None:
         """Fetch the keys periodically, on request and after a failure, until cancelled."""
-        while True:
+
+        async def refresh() -> None:
             self._refresh_requested.clear()
-            await self._refresh(on_change)
-            self.first_fetch_done.set()
+            try:
+                await self._refresh(on_change)
+            finally:
+                self.first_fetch_done.set()
+
+        async def wait() -> None:
             await asyncio.sleep(self._interval_s_min)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._refresh_s - self._interval_s_min):
-                    await self._refresh_requested.wait()
+            timeout_s = self._refresh_s - self._interval_s_min
+            await jobs.wait_for_event(self._refresh_requested, timeout_s)
+
+        await jobs.repeat(
+            "auth.jwks", refresh, wait=wait, run_first=True, retry_s=self._interval_s_min
+        )
 
     async def _refresh(self, on_change: Callable[[], None]) -> None:
         try:
             data = await self._fetch()
             keys = await asyncio.to_thread(parse_keys, data)
         except (OSError, ValueError) as error:
-            if str(error) != self._last_error:
-                _log.error("cannot load JWT keys: %s; keeping %d known keys", error, len(self.keys))
-            self._last_error = str(error)
-            self.request_refresh()
+            raise SettingsError(f"cannot load JWT keys: {error}") from error
+        if keys == self.keys:
             return
-        if keys == self.keys and not self._last_error:
-            return
-        self.keys, self._last_error = keys, ""
+        self.keys = keys
         _log.info("loaded %d JWT keys", len(keys))
         on_change()
         try:

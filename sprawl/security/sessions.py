@@ -6,6 +6,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
+from sprawl import jobs
 from sprawl._native import Grant, QuotaUsage
 from sprawl.errors import RateLimited
 from sprawl.limits import QUOTA_IDLE_S, SESSION_CHECK_S
@@ -78,11 +79,12 @@ class Sessions:
 
     async def run(self) -> None:
         """Revoke the sessions whose credential has expired or changed, until cancelled."""
-        while True:
-            await asyncio.sleep(SESSION_CHECK_S)
-            self.logins.forget_rejections()
-            self._drop_idle_accounts()
-            await self._recheck()
+        await jobs.every("edge.sessions", SESSION_CHECK_S, self._maintain)
+
+    async def _maintain(self) -> None:
+        self.logins.forget_rejections()
+        self._drop_idle_accounts()
+        await self._recheck()
 
     def _on_change(self) -> None:
         self.logins.forget_results()

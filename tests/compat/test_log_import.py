@@ -214,7 +214,7 @@ async def test_move_pauses_on_a_full_disk_and_resumes(folder, monkeypatch, caplo
     with monkeypatch.context() as patch:
         patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
         move = asyncio.create_task(relocation.relocate_payloads(storage.tier))
-        await asyncio.to_thread(until, lambda: "is paused: no space left" in caplog.text)
+        await asyncio.to_thread(until, lambda: "will be retried: no space left" in caplog.text)
         assert adopted_file(folder).exists()
     await move
     assert not adopted_file(folder).exists()

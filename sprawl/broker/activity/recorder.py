@@ -1,14 +1,13 @@
 """Sample this node's part of the rates and backlogs, from counters that it keeps anyway."""
 
-import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from sprawl import jobs
 from sprawl.broker.activity.history import History, Sample
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import ActivityReport, ActivityScope, ReportActivity
-from sprawl.clock import until_next_tick
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, ACTIVITY_STEP_S
 from sprawl.metrics.labeled import OTHER
@@ -43,9 +42,7 @@ class ActivityRecorder:
 
     async def run(self) -> None:
         """Sample periodically, until cancelled."""
-        while True:
-            await asyncio.sleep(until_next_tick(ACTIVITY_STEP_S))
-            self.sample()
+        await jobs.every("broker.activity", ACTIVITY_STEP_S, self.sample)
 
     def report(self, request: ReportActivity) -> ActivityReport:
         """Return the latest samples.

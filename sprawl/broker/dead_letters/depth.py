@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from sprawl import jobs
 from sprawl.broker.dead_letters.redrive_ledger import OffsetSet
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo
@@ -17,7 +18,6 @@ from sprawl.broker.messages.read import PartitionPage, read_partition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.stats import current_topic
-from sprawl.clock import until_next_tick
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -68,11 +68,13 @@ class DeadLetterDepth:
 
     async def run(self, delivery: Subscriptions) -> None:
         """Keep the gauges of the owned subscriptions current, until cancelled."""
-        while True:
-            await asyncio.sleep(until_next_tick(_SAMPLE_INTERVAL_S))
+
+        async def measure_all() -> None:
             async for live in paced(tuple(delivery) if delivery.metrics.is_scraped else ()):
                 if not delivery.table.is_draining:
                     await self.measure(live)
+
+        await jobs.every("broker.dead-letter-depth", _SAMPLE_INTERVAL_S, measure_all)
 
     async def measure(self, live: LiveSubscription) -> int | None:
         """Return the depth, or None if a leader is unreachable or the count takes too long.

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from itertools import product, starmap
 from typing import Final
 
+from sprawl import jobs
 from sprawl._native import pattern_covers
 from sprawl.broker.dead_letters.redrive_ledger import (
     HandledOffsets,
@@ -34,7 +35,6 @@ from sprawl.limits import REDRIVE_RANGES_MAX
 
 _CHECKPOINT_INTERVAL_NS: Final = 5 * SECOND_NS
 _STEP_S: Final = 0.1
-_FAILURE_RETRY_S: Final = 60.0
 _RETRY_S: Final = 1.0
 # Errors that clients do not retry, but that pass: a lagging replica and a full disk.
 _TEMPORARY_ERROR_CODES: Final = frozenset({"offset_out_of_range", "storage_full"})
@@ -105,23 +105,28 @@ class JobRunner:
     async def wait(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for the running job to end."""
         if (await self.ledger()).running:
-            await _wait(self._job_finished, timeout_s)
+            await jobs.wait_for_event(self._job_finished, timeout_s)
 
     async def run(self) -> None:
         """Run jobs and remove settled copies, until the task is cancelled."""
-        while True:
+        pause_s: float | None = None
+
+        async def step() -> None:
+            nonlocal pause_s
             try:
                 async with self._locked_ledger() as ledger:
                     pause_s = await self._run_next_step(ledger)
-            except SprawlError as error:
-                _log.debug("will retry the redrive of %s: %s", self._live.name, error.detail)
-                pause_s = _RETRY_S
-            except Exception:  # noqa: BLE001 - the job would stop every node that resumes it
-                _log.exception("the redrive of %s failed and will be retried", self._live.name)
-                # Continue from the last checkpoint, as after a restart.
-                self._ledger, pause_s = None, _FAILURE_RETRY_S
+            except Exception as error:
+                if not isinstance(error, SprawlError):
+                    # Continue from the last checkpoint, as after a restart.
+                    self._ledger = None
+                raise
+
+        async def wait() -> None:
             self._job_started.clear()
-            await _wait(self._job_started, pause_s)
+            await jobs.wait_for_event(self._job_started, pause_s)
+
+        await jobs.repeat("delivery.redrive", step, wait=wait, run_first=True, retry_s=_RETRY_S)
 
     @asynccontextmanager
     async def _locked_ledger(self) -> AsyncIterator[Ledger]:
@@ -238,12 +243,6 @@ class JobRunner:
         self._ledger = None
         await self._store.save(ledger)
         self._ledger, self._last_checkpoint_ns = ledger, self._now_ns()
-
-
-async def _wait(event: asyncio.Event, timeout_s: float | None) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
 
 
 def _belongs_to(message: Message, subscription: str) -> bool:

@@ -4,17 +4,15 @@ Kafka clients often use a random group id and rely on the broker to expire it. O
 without a time limit while there is space, and a group is kept if all its topics use little.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable, Container
-from contextlib import suppress
 from typing import Final
 
+from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.clock import SECOND_NS, until_next_tick
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups, group_subscription_name
-from sprawl.errors import SprawlError
 from sprawl.limits import (
     GROUP_ABANDONED_S,
     GROUP_EXPIRY_GRACE_S,
@@ -44,11 +42,7 @@ class GroupExpiry:
 
     async def run(self) -> None:
         """Expire groups periodically until cancelled."""
-        while True:
-            await asyncio.sleep(until_next_tick(_INTERVAL_S))
-            # After a leader change or a rejected write, the next round starts again.
-            with suppress(SprawlError):
-                await self.expire()
+        await jobs.every("broker.group-expiry", _INTERVAL_S, self.expire)
 
     async def expire(self) -> int:
         """Delete abandoned groups if a table is nearly full, and return how many."""

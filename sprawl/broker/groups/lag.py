@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.groups.report import GroupReport, fetch_bounds, report_group
 from sprawl.broker.pacing import paced
@@ -39,11 +40,15 @@ class GroupLag:
 
     async def run(self) -> None:
         """Sample until cancelled."""
-        while True:
-            started_s = time.monotonic()
-            await self.sample()
+        started_s = time.monotonic()
+
+        async def wait() -> None:
+            nonlocal started_s
             pause_s = _PAUSE_FACTOR * (time.monotonic() - started_s)
             await asyncio.sleep(min(max(pause_s, _INTERVAL_S_MIN), _INTERVAL_S_MAX))
+            started_s = time.monotonic()
+
+        await jobs.repeat("broker.group-lag", self.sample, wait=wait, run_first=True)
 
     async def sample(self) -> None:
         """Measure every group once."""

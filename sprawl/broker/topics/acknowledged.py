@@ -7,18 +7,16 @@ message. A subscription whose progress is not loaded here keeps the whole partit
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from typing import Final, NamedTuple
 
+from sprawl import jobs
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import SubscriberIndex
-from sprawl.clock import until_next_tick
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import SprawlError
 
 _INTERVAL_S: Final = 1.0
 # Longer than the registry takes to apply a committed subscription.
@@ -43,11 +41,7 @@ class AcknowledgedRetention:
 
     async def run(self) -> None:
         """Remove settled messages about once a second, until cancelled."""
-        while True:
-            await asyncio.sleep(until_next_tick(_INTERVAL_S))
-            # After a leader change or a rejected write, the next round starts again.
-            with suppress(SprawlError):
-                await self._remove_settled()
+        await jobs.every("broker.acknowledged-retention", _INTERVAL_S, self._remove_settled)
 
     async def _remove_settled(self) -> None:
         durable_ends, writes = {}, set()

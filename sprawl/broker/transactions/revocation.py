@@ -4,16 +4,13 @@ Such a transaction would block ``read_committed`` consumers until its timeout. H
 not checked, because the node ends them without the client.
 """
 
-import asyncio
-from contextlib import suppress
 from typing import Final
 
+from sprawl import jobs
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.access import may_use_transactions
 from sprawl.broker.transactions.service import Transactions
-from sprawl.clock import until_next_tick
 from sprawl.delivery.transactions.records import TransactionRecord
-from sprawl.errors import SprawlError
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 
@@ -32,13 +29,15 @@ class RevocationMonitor:
 
     async def run(self) -> None:
         """Check the open transactions periodically, until cancelled."""
+        await jobs.every("broker.revocations", _CHECK_INTERVAL_S, self._abort_revoked)
+
+    async def _abort_revoked(self) -> None:
         table = self._coordinator.table
-        while True:
-            await asyncio.sleep(until_next_tick(_CHECK_INTERVAL_S))
+        with jobs.DeferredErrors() as errors:
             async for name in paced(tuple(table.open_ids)):
                 if (record := table.by_id.get(name)) is not None and self._must_abort(record):
                     reason = "its credential was revoked or has lost a right that it needs"
-                    with suppress(SprawlError):
+                    with errors.defer():
                         await self._coordinator.abort(name, record.producer, reason)
 
     def _must_abort(self, record: TransactionRecord) -> bool:

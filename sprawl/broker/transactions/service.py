@@ -3,8 +3,10 @@
 import asyncio
 import time
 from contextlib import suppress
+from itertools import count
 from typing import Final
 
+from sprawl import jobs
 from sprawl.broker.disk_waits import leader_lost
 from sprawl.broker.operations import requests
 from sprawl.broker.operations.requests import BeginResult, Participants, TransactionDescription
@@ -16,7 +18,6 @@ from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.monitor import OrphanMonitor
 from sprawl.broker.transactions.participant import Participant, aborted_error
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
-from sprawl.clock import until_next_tick
 from sprawl.cloud.stats import TransactionWrites
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
@@ -199,26 +200,30 @@ class Transactions:
         )
 
     async def _maintain(self) -> None:
-        while True:
-            for _ in range(_EXPIRY_ROUNDS):
-                await asyncio.sleep(until_next_tick(_MAINTENANCE_INTERVAL_S))
-                await self.orphans.check()
-                await self.keys.evict_sealed_receipts()
-            await self.coordinator.delete_expired()
-            await self.keys.delete_expired()
+        rounds = count(1)
+
+        async def run_round() -> None:
+            await self.orphans.check()
+            await self.keys.evict_sealed_receipts()
+            if next(rounds) % _EXPIRY_ROUNDS == 0:
+                await self.coordinator.delete_expired()
+                await self.keys.delete_expired()
+
+        await jobs.every("broker.transactions", _MAINTENANCE_INTERVAL_S, run_round)
 
     async def _free_space(self, blocking: BlockingTransactions) -> None:
         reason = (
             f"it keeps node {self.slots.view.node_id} from freeing space in its nearly full log"
         )
-        while True:
-            await asyncio.sleep(until_next_tick(_SPACE_CHECK_INTERVAL_S))
-            with suppress(SprawlError):
-                for producer in {
-                    Producer(one.producer_id, one.producer_epoch) for one in await blocking()
-                }:
-                    with suppress(SprawlError):
+
+        async def abort_blocking() -> None:
+            producers = {Producer(one.producer_id, one.producer_epoch) for one in await blocking()}
+            with jobs.DeferredErrors() as errors:
+                for producer in producers:
+                    with errors.defer():
                         await self.abort_producer(producer, reason)
+
+        await jobs.every("broker.transaction-space", _SPACE_CHECK_INTERVAL_S, abort_blocking)
 
     # Operations whose slot this node leads
 

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.recorder import Recorder
@@ -79,18 +80,23 @@ class MetadataWriter:
         self._upload_requested.set()
 
     async def run(self) -> None:
-        """Upload changes until cancelled. A failed upload is retried at the next poll."""
-        while True:
-            await asyncio.sleep(self._topics_and_subscriptions_count * _PAUSE_S_PER_ENTRY)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_POLL_S):
-                    await self._upload_requested.wait()
-            is_requested = self._upload_requested.is_set()
-            self._upload_requested.clear()
-            try:
-                await self._upload_if_due(is_urgent=is_requested)
-            except SprawlError as error:
-                self._log_upload_failure(error.detail)
+        """Upload changes until cancelled."""
+        await jobs.repeat("cloud.metadata", self._poll, wait=self._wait_for_poll, retry_s=_POLL_S)
+
+    async def _wait_for_poll(self) -> None:
+        await asyncio.sleep(self._topics_and_subscriptions_count * _PAUSE_S_PER_ENTRY)
+        await jobs.wait_for_event(self._upload_requested, _POLL_S)
+
+    async def _poll(self) -> None:
+        is_requested = self._upload_requested.is_set()
+        self._upload_requested.clear()
+        try:
+            await self._upload_if_due(is_urgent=is_requested)
+        except SprawlError:
+            # An unavailable or fenced bucket is already reported by the tier.
+            if self._coordinator_epoch() is not None:
+                self._is_failing = True
+                raise
 
     async def flush(self) -> None:
         """Have all leaders seal their logs, and upload any change. Raises SprawlError.
@@ -206,12 +212,11 @@ class MetadataWriter:
 
     def _log_upload_failure(self, reason: str) -> None:
         # An unavailable or fenced bucket is already reported by the tier.
-        if not self._is_failing and self._coordinator_epoch() is not None:
+        if self._coordinator_epoch() is not None:
             _log.warning(
                 "cannot upload the metadata object; a restore would miss recent changes: %s",
                 reason,
             )
-            self._is_failing = True
 
 
 def _digest(*parts: object) -> bytes:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from itertools import chain
 from typing import Final
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.subscriptions_object import pack_states
@@ -61,9 +62,7 @@ class ReceiptUploader:
 
     async def run(self) -> None:
         """Upload changes until cancelled."""
-        while True:
-            await asyncio.sleep(_INTERVAL_S)
-            await self._try_upload()
+        await jobs.every("cloud.receipts", _INTERVAL_S, self._upload_changes)
 
     async def flush(self) -> None:
         """Upload the changes now. If that fails or is slow, leave them to ``run``."""
@@ -71,21 +70,21 @@ class ReceiptUploader:
             return
         try:
             async with asyncio.timeout(_FLUSH_TIMEOUT_S):
-                await self._try_upload()
+                await self._upload_changes()
+        except SprawlError as error:
+            _log.warning("cannot upload the receipts of transactions: %s", error.detail)
         except TimeoutError:
             # Each further flush would delay a commit, and could upload the same records again.
             self._has_flush_timed_out = True
 
-    async def _try_upload(self) -> None:
+    async def _upload_changes(self) -> None:
         async with self._lock:
             try:
                 await self._upload()
-            except SprawlError as error:
-                if not self._is_failing:
-                    _log.warning("cannot upload the receipts of transactions: %s", error.detail)
+            except SprawlError:
                 self._is_failing = True
-            else:
-                self._is_failing = self._has_flush_timed_out = False
+                raise
+            self._is_failing = self._has_flush_timed_out = False
 
     async def _upload(self) -> None:
         if not (history := await self._history()):

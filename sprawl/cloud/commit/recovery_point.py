@@ -7,13 +7,14 @@ from contextlib import suppress
 from itertools import groupby, islice
 from typing import Final
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.slot_scans import slot_of_subscription_key
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.permits import Epochs
-from sprawl.errors import SprawlError, Unavailable
+from sprawl.errors import Unavailable
 from sprawl.limits import OFFSET_HISTORY_UPLOAD_RECORDS
 from sprawl.log.checkpoint.offset_history import obsolete_history_keys
 
@@ -74,15 +75,12 @@ class RecoveryPoint:
                 self._sealed_records_count = count
 
     async def run(self) -> None:
-        """Do the work that ``advance`` schedules, until cancelled. Its next call retries a failure."""
-        while True:
-            await self._wakeup.wait()
-            self._wakeup.clear()
-            try:
-                await self._request_uploads(self._cluster_target_ns)
-                await self._trim_offset_history()
-            except SprawlError as error:
-                _log.debug("the transaction recovery point is delayed: %s", error.detail)
+        """Do the work that ``advance`` schedules, until cancelled."""
+        await jobs.on_event("cloud.recovery-point", self._wakeup, self._run_scheduled_work)
+
+    async def _run_scheduled_work(self) -> None:
+        await self._request_uploads(self._cluster_target_ns)
+        await self._trim_offset_history()
 
     async def _request_uploads(self, target_ns: int) -> None:
         if not self._oldest_local_ns or self._oldest_local_ns > target_ns:

@@ -7,10 +7,12 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
 
+from sprawl import jobs
 from sprawl.cloud.commit.recorder import Recorder, object_names_of
 from sprawl.cloud.commit.slot_requests import ListSegments, decode_message
 from sprawl.cloud.fencing.generations import Location
@@ -77,10 +79,12 @@ class Fencing:
 
     async def run(self) -> None:
         """Check bucket ownership periodically and run requested forks, until cancelled."""
-        # Separate loops: waiting for a commit must not delay the response to a probe.
+        wait = partial(asyncio.sleep, POLL_S)
+        poll = partial(jobs.repeat, wait=wait, run_first=True, retry_s=POLL_S)
+        # Separate jobs: waiting for a commit must not delay the response to a probe.
         await asyncio.gather(
-            _repeat_step(self._poll_ownership),
-            _repeat_step(self._reconcile_inventory),
+            poll("cloud.ownership", self._poll_ownership),
+            poll("cloud.inventory", self._reconcile_inventory),
             self._test_conditional_put(),
         )
 
@@ -218,13 +222,3 @@ class Fencing:
                 "%d segments were deleted before the fork; `sprawlctl tier verify` lists them",
                 len(missing),
             )
-
-
-async def _repeat_step(step: Callable[[], Awaitable[None]]) -> None:
-    while True:
-        try:
-            await step()
-        except SprawlError as error:
-            # Every write repeats the check and reports its failure.
-            _log.debug("bucket ownership check failed: %s", error.detail)
-        await asyncio.sleep(POLL_S)

@@ -3,11 +3,11 @@
 No peer qualifies while the store is down for all nodes, or just after it has recovered for some.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.connection.binding_plan import BucketStatus
 from sprawl.cloud.connection.session import BucketSession
@@ -70,19 +70,21 @@ class OutageMonitor:
 
     async def run(self) -> None:
         """Poll every ``CLOUD_OUTAGE_POLL_S`` until cancelled."""
-        while True:
-            await asyncio.sleep(CLOUD_OUTAGE_POLL_S)
-            if self._disk.is_replica and (self._health.error or self._permits.is_busy):
-                # Some steps, and commits for other nodes, fail without checking the connection.
-                await self._session.check_writable()
-            before, healthy = self.preferred_leaders, []
-            try:
-                healthy = await self._poll_peers()
-            except SprawlError as error:
-                _log.debug("failed to get the bucket status of peers: %s", error.detail)
-            self._healthy_peers.update(healthy, self._now_ns())
-            if self.preferred_leaders and not before:
-                _log.warning("transferring leadership to nodes that can reach the bucket")
+        await jobs.every("cloud.outage", CLOUD_OUTAGE_POLL_S, self._poll)
+
+    async def _poll(self) -> None:
+        if self._disk.is_replica and (self._health.error or self._permits.is_busy):
+            # Some steps, and commits for other nodes, fail without checking the connection.
+            await self._session.check_writable()
+        before = self.preferred_leaders
+        try:
+            healthy = await self._poll_peers()
+        except SprawlError:
+            self._healthy_peers.update([], self._now_ns())
+            raise
+        self._healthy_peers.update(healthy, self._now_ns())
+        if self.preferred_leaders and not before:
+            _log.warning("transferring leadership to nodes that can reach the bucket")
 
     async def _poll_peers(self) -> list[str]:
         """While disconnected, return the peers that reach the bucket and upload without errors.

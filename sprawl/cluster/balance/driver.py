@@ -1,10 +1,10 @@
 """Runs the balancer on the coordinator, using the load that nodes report by gossip."""
 
-import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
+from sprawl import jobs
 from sprawl.clock import Clock
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.balance.history import MoveHistory, MoveRecord
@@ -49,9 +49,7 @@ class Balancing:
 
     async def run(self) -> None:
         """Check the balance every few seconds until cancelled."""
-        while True:
-            await asyncio.sleep(BALANCE_CHECK_S)
-            self.step()
+        await jobs.every("cluster.balance", BALANCE_CHECK_S, self.step)
 
     def step(self) -> None:
         """Execute the next rebalancing step, if one is due."""

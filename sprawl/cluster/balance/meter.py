@@ -1,13 +1,13 @@
 """Samples this node's load every few seconds, and caches the rates of the last interval."""
 
-import asyncio
 from collections.abc import Callable, Mapping
 from heapq import nlargest
 from operator import itemgetter
 from typing import Final, Protocol
 
+from sprawl import jobs
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS, Clock, until_next_tick
+from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
@@ -56,13 +56,17 @@ class Meter:
 
     async def run(self, measured: Callable[[Rates], None]) -> None:
         """Sample periodically and pass each result to ``measured``, until cancelled."""
-        while True:
-            total = 0.0
-            for _ in range(_READINGS_COUNT):
-                await asyncio.sleep(until_next_tick(BALANCE_CHECK_S / _READINGS_COUNT))
-                total += self._system().utilization_percent
-            self.sample(total / _READINGS_COUNT)
-            measured(self.rates)
+        readings: list[float] = []
+
+        def read() -> None:
+            readings.append(self._system().utilization_percent)
+            if len(readings) >= _READINGS_COUNT:
+                utilization_percent = sum(readings) / len(readings)
+                readings.clear()
+                self.sample(utilization_percent)
+                measured(self.rates)
+
+        await jobs.every("cluster.meter", BALANCE_CHECK_S / _READINGS_COUNT, read)
 
     def sample(self, utilization_percent: float) -> None:
         """Update ``rates`` from the activity since the previous sample."""

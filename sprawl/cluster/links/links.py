@@ -10,11 +10,11 @@ import os
 import random
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from sprawl import jobs
 from sprawl._hot.link import TrafficCounter
 from sprawl._native import Dispatcher
 from sprawl.clock import SECOND_NS, until_next_tick
@@ -550,18 +550,18 @@ class Links:
     async def _dial(self, peer: "_Peer") -> None:
         """Dial a peer whenever it has no link, with exponential backoff."""
         backoff_s = LINK_RETRY_S_MIN
-        while True:
+
+        async def dial() -> None:
             if peer.node_id not in self._links:
                 await self._dial_once(peer)
-            is_linked = peer.node_id in self._links
-            with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    None if is_linked else self._jittered_backoff_s(backoff_s)
-                ):
-                    await peer.is_down.wait()
+
+        async def wait() -> None:
+            nonlocal backoff_s
+            timeout_s = None if peer.node_id in self._links else self._jittered_backoff_s(backoff_s)
+            await jobs.wait_for_event(peer.is_down, timeout_s)
             if not peer.is_down.is_set():
                 backoff_s = min(2 * backoff_s, LINK_RETRY_S_MAX)
-                continue
+                return
             # Redial soon after losing a link, whichever side opened it, to learn if the peer died.
             peer.is_down.clear()
             has_lasted = self._loop.time() - peer.up_s > backoff_s
@@ -569,6 +569,8 @@ class Links:
                 LINK_RETRY_S_MIN if has_lasted else min(2 * backoff_s, LINK_LOST_RETRY_S_MAX)
             )
             await asyncio.sleep(self._jittered_backoff_s(backoff_s))
+
+        await jobs.repeat("links.dial", dial, wait=wait, run_first=True)
 
     def _jittered_backoff_s(self, backoff_s: float) -> float:
         return backoff_s * self._rng.uniform(0.5, 1)
@@ -599,11 +601,13 @@ class Links:
             peer.dial = None
 
     async def _run_heartbeats(self) -> None:
-        while True:
+        async def heartbeat_when_due() -> None:
             delay_s = until_next_tick(LINK_HEARTBEAT_S)
             due_s = self._loop.time() + delay_s
             await asyncio.sleep(delay_s)
             self.heartbeat(is_late=self._loop.time() - due_s > LINK_STALL_S)
+
+        await jobs.repeat("links.heartbeat", heartbeat_when_due)
 
     def _log_failure(self, host: str, error: SprawlError) -> None:
         """Log a connection failure, rate-limited per host and cause."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import structs
 
-from sprawl.clock import until_next_tick
+from sprawl import jobs
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links import Channel, Identity, Links
@@ -84,11 +84,13 @@ class PeerMonitor:
 
     async def run(self) -> None:
         """Run gossip rounds until cancelled."""
-        while True:
-            await asyncio.sleep(until_next_tick(_ROUND_S))
+
+        async def run_after_heartbeat() -> None:
             # Let the link heartbeat run first, or it would ping the peer of the pending request.
             await asyncio.sleep(0)
             self.run_round()
+
+        await jobs.every("cluster.monitor", _ROUND_S, run_after_heartbeat)
 
     def run_round(self) -> None:
         """Check this node's health, and exchange reports with one peer and any that need it."""

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Final
 
+from sprawl import jobs
 from sprawl.clock import until_next_tick
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.reads.interfaces import Listener
@@ -59,17 +60,21 @@ class ReadService:
         """Renew watches periodically and when ``routing_changes()`` grows, until cancelled."""
         loop = asyncio.get_running_loop()
         changes, renew_s = 0, 0.0
+
+        async def renew_when_due() -> None:
+            nonlocal changes, renew_s
+            is_idle = not self._tasks and not self._watermarks.has_watches
+            if not (is_idle and await self._idle_timer.sleep(RENEW_INTERVAL_S)):
+                await asyncio.sleep(until_next_tick(_TICK_S))
+                if loop.time() < renew_s and changes == routing_changes():
+                    self._watermarks.retry_failed()
+                    return
+            changes, renew_s = routing_changes(), loop.time() + RENEW_INTERVAL_S
+            self._notifier.expire()
+            self._watermarks.renew()
+
         try:
-            while True:
-                is_idle = not self._tasks and not self._watermarks.has_watches
-                if not (is_idle and await self._idle_timer.sleep(RENEW_INTERVAL_S)):
-                    await asyncio.sleep(until_next_tick(_TICK_S))
-                    if loop.time() < renew_s and changes == routing_changes():
-                        self._watermarks.retry_failed()
-                        continue
-                changes, renew_s = routing_changes(), loop.time() + RENEW_INTERVAL_S
-                self._notifier.expire()
-                self._watermarks.renew()
+            await jobs.repeat("cluster.reads", renew_when_due)
         finally:
             for task in self._tasks:
                 task.cancel()

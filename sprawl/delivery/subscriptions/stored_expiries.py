@@ -1,15 +1,12 @@
 """Cache when the oldest unsettled messages expire, for those that have left the memory tier."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from sprawl import jobs
 from sprawl._native import PartitionStats
-from sprawl.clock import until_next_tick
-from sprawl.errors import SprawlError
 
 if TYPE_CHECKING:
     from sprawl.log.read.lookups import MessageTimes
@@ -50,11 +47,14 @@ class StoredExpiries:
         self, look_up: Callable[[int, int, int], Awaitable["MessageTimes | None"]]
     ) -> None:
         """Call ``look_up(topic_id, partition, offset)`` for the queued entries until cancelled."""
-        while True:
-            await asyncio.sleep(until_next_tick(1.0))
-            for key in list(islice(self._wanted_offsets, _LOOKUPS_PER_S)):
-                offset = self._wanted_offsets.pop(key)
-                if entry := self._entries.get(key) or self._previous_entries.get(key):
-                    # The next pass queues a failed lookup again.
-                    with suppress(SprawlError):
-                        entry.offset, entry.times = offset, await look_up(*key[1:], offset)
+
+        async def look_up_queued() -> None:
+            with jobs.DeferredErrors() as errors:
+                for key in list(islice(self._wanted_offsets, _LOOKUPS_PER_S)):
+                    offset = self._wanted_offsets.pop(key)
+                    if entry := self._entries.get(key) or self._previous_entries.get(key):
+                        # The next pass queues a failed lookup again.
+                        with errors.defer():
+                            entry.offset, entry.times = offset, await look_up(*key[1:], offset)
+
+        await jobs.every("delivery.expiries", 1, look_up_queued)

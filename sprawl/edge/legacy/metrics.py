@@ -5,6 +5,7 @@ from functools import partial
 
 from starlette.responses import Response
 
+from sprawl import jobs
 from sprawl.broker.groups.access import may_describe_group
 from sprawl.broker.storage.usage import store_report
 from sprawl.edge.request.accept import best
@@ -17,7 +18,7 @@ from sprawl.metrics.exposition import (
     openmetrics,
     prometheus,
 )
-from sprawl.metrics.labeled import OTHER, labeled_families
+from sprawl.metrics.labeled import OTHER, job_families, labeled_families
 from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
 
@@ -73,6 +74,7 @@ def _metric_families(call: Call) -> Iterator[Family]:
         broker.limits.ratios(),
         {} if broker.peers is None else broker.peers.certificate_expiries_s(),
     )
+    yield from job_families(jobs.current_supervisor())
 
 
 def _times_to_loss_s(call: Call) -> Mapping[str, float]:

@@ -7,7 +7,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from sprawl.clock import SECOND_NS, rfc3339, until_next_tick
+from sprawl import jobs
+from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.errors import SettingsError
 from sprawl.pem import PemError
 from sprawl.security.certificates import Validity, allows_server_auth, read_validity
 from sprawl.tls import server_context
@@ -61,21 +63,21 @@ class ServerCertificate:
 
     async def watch(self) -> None:
         """Reload renewed files, and warn daily about problems. Run until cancelled."""
-        last_error, last_warning = "", ("", 0)
-        while True:
+        last_warning = ("", 0)
+
+        async def check() -> None:
+            nonlocal last_warning
             warning = (self._key_usage_error or self._expiry_warning(), self._now_ns() // _DAY_NS)
             if warning[0] and warning != last_warning:
                 _log.warning("%s; replace the file, which needs no restart", warning[0])
             last_warning = warning
-            await asyncio.sleep(until_next_tick(_POLL_S))
             try:
                 if await asyncio.to_thread(self.reload):
                     _log.info("TLS certificate reloaded from %s", self._cert_file)
-                last_error = ""
             except PemError as error:
-                if str(error) != last_error:
-                    _log.error("keeping the previous TLS certificate: %s", error)
-                last_error = str(error)
+                raise SettingsError(str(error)) from error
+
+        await jobs.every("edge.certificate", _POLL_S, check, run_first=True)
 
     def _load(self) -> tuple[ssl.SSLContext, Validity | None, str]:
         """Return the context, its validity and, if it is not a server certificate, an error."""

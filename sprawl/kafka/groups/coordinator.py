@@ -21,6 +21,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from sprawl import jobs
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import GroupType, Member, Membership
@@ -98,14 +99,16 @@ class GroupCoordinator:
         if self._node.authenticator is not None:
             self._node.authenticator.on_change(self._needs_recheck.set)
         try:
-            while await self._needs_recheck.wait():
-                await asyncio.sleep(SESSION_CHECK_S)
-                self._needs_recheck.clear()
-                async for name in paced(tuple(self._active)):
-                    self._remove_revoked_members(name)
+            await jobs.on_event("kafka.groups", self._needs_recheck, self._recheck_members)
         finally:
             for name in tuple(self._active):
                 self.unload(name)
+
+    async def _recheck_members(self) -> None:
+        await asyncio.sleep(SESSION_CHECK_S)
+        self._needs_recheck.clear()
+        async for name in paced(tuple(self._active)):
+            self._remove_revoked_members(name)
 
     def require_serving(self, name: str) -> None:
         """Raise Rejected unless this node has loaded the group's slot and is in a quorum."""

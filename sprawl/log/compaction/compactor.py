@@ -1,16 +1,16 @@
 """Schedule compaction passes, and scan partitions for the latest record of each key."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from sprawl import jobs
 from sprawl._native import KeyIndex
 from sprawl.clock import SECOND_NS
-from sprawl.errors import SprawlError, Unavailable
+from sprawl.errors import Unavailable
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
 from sprawl.log.compaction.max_lag import MaxLagEvictor
@@ -27,7 +27,6 @@ from sprawl.log.open_log import OpenLog
 from sprawl.model import Slots
 from sprawl.native_types import CompactedPartition
 
-_log: Final = logging.getLogger("sprawl.log")
 _FINAL_PASS_STATE: Final = b"compacted"
 _NO_OFFSET: Final = (1 << 64) - 1
 
@@ -119,17 +118,8 @@ class Compactor:
 
     async def run(self) -> None:
         """Compact periodically until cancelled, using at most half of the time."""
-        clock, duration_s, last_error = asyncio.get_running_loop().time, 0.0, ""
-        while True:
-            await asyncio.sleep(max(COMPACTION_INTERVAL_S, duration_s))
-            started_s = clock()
-            try:
-                await self.compact(is_requested=False)
-            except SprawlError as error:
-                if error.detail != last_error:
-                    _log.warning("key compaction will be retried: %s", error.detail)
-                last_error = error.detail
-            duration_s = clock() - started_s
+        compact = partial(self.compact, is_requested=False)
+        await jobs.every("log.compact-keys", COMPACTION_INTERVAL_S, compact, pause_factor=1)
 
     async def compact(self, *, is_requested: bool) -> None:
         """Run one pass over the partitions that are due, or over all if ``is_requested``."""

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
+from sprawl import jobs
 from sprawl.errors import LogDamaged
 from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
 from sprawl.log.index.builder import rebuild_index, stale_index_keys
@@ -63,9 +64,8 @@ class Scrubber:
         if self._store.missing_files():
             await self._verify_all(await self._run_in_pool(self._windows_without_file), math.inf)
         await asyncio.sleep(SCRUB_START_S)
-        while True:
-            await self.round(SCRUB_BYTES_PER_S)
-            await asyncio.sleep(SCRUB_PAUSE_S)
+        scrub, pause = partial(self.round, SCRUB_BYTES_PER_S), partial(asyncio.sleep, SCRUB_PAUSE_S)
+        await jobs.repeat("log.scrub", scrub, wait=pause, run_first=True)
 
     async def round(self, bytes_per_s: float) -> None:
         """Verify every current window, reading at most ``bytes_per_s``."""

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol, TypeVar
 
+from sprawl import jobs
 from sprawl.limits import DISK_READERS_COUNT
 
 T = TypeVar("T")
@@ -23,7 +24,8 @@ class DiskPool(ThreadPoolExecutor):
     def __init__(self) -> None:
         super().__init__(DISK_READERS_COUNT, "sprawl-disk")
         self._loop = asyncio.get_running_loop()
+        self._jobs = jobs.current_supervisor()
 
     def run(self, work: Callable[[], T]) -> "asyncio.Future[T]":
         """Run blocking ``work`` on a pool thread and return a future for its result."""
-        return self._loop.run_in_executor(self, work)
+        return self._loop.run_in_executor(self, self._jobs.charge_to_caller(work))

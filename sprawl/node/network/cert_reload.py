@@ -3,12 +3,11 @@
 If the new files are invalid, the previous certificates stay in use.
 """
 
-import asyncio
 import logging
 from typing import Final
 
-from sprawl.clock import SECOND_NS, Clock, rfc3339, until_next_tick
-from sprawl.errors import StartError
+from sprawl import jobs
+from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.security import Certificates
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -26,18 +25,15 @@ _EXPIRES_SOON_MESSAGE: Final = (
 
 async def watch_certificates(certificates: Certificates, clock: Clock) -> None:
     """Poll the certificate files and load replacements. Run until cancelled."""
-    last_logged = warned = ""
-    while True:
+    warned = ""
+
+    def check() -> None:
+        nonlocal warned
         warned = _warn_of_expiry(certificates, clock.now_ns(), warned)
-        await asyncio.sleep(until_next_tick(_POLL_S))
-        try:
-            if certificates.renew():
-                _log.info("cluster certificates reloaded")
-            last_logged = ""
-        except StartError as error:
-            if error.detail != last_logged:
-                _log.error("%s; keeping the previous certificates", error.detail)
-            last_logged = error.detail
+        if certificates.renew():
+            _log.info("cluster certificates reloaded")
+
+    await jobs.every("cluster.certificates", _POLL_S, check, run_first=True)
 
 
 def _warn_of_expiry(certificates: Certificates, now_ns: int, last_logged: str) -> str:

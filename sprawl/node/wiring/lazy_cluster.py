@@ -1,6 +1,5 @@
 """Create the cluster service on demand, and answer cluster queries until it exists."""
 
-import asyncio
 import logging
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -10,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import structs
 
-from sprawl import limits
+from sprawl import jobs, limits
 from sprawl.broker.topics.lookup import listed_topics
-from sprawl.clock import SECOND_NS, until_next_tick
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
 from sprawl.cluster.load import Load, Reports
@@ -120,7 +119,7 @@ class LazyCluster:
         self._listener, self._operations = listener, operations
         self._tasks.start("cluster.meter", self._meter.run(self._report_rates))
         if self._settings.cluster_secret_file:
-            self._tasks.start("cluster.secrets", self._renew_secrets())
+            self._tasks.every("cluster.secrets", _SECRETS_POLL_S, self._renew_secrets)
         if self._certificates is not None:
             watch = watch_certificates(self._certificates, self._view.clock)
             self._tasks.start("cluster.certificates", watch)
@@ -212,21 +211,10 @@ class LazyCluster:
         begin_volatile(self._directory.path)
         self._tasks.request_restart(why)
 
-    async def _renew_secrets(self) -> None:
+    def _renew_secrets(self) -> None:
         """Poll the secret file, since the tool that rotates it may be unable to send a signal."""
-        last_error = ""
-        while True:
-            await asyncio.sleep(until_next_tick(_SECRETS_POLL_S))
-            try:
-                secrets = cluster_secrets(self._settings)
-                last_error = ""
-            except StartError as error:
-                if error.detail != last_error:
-                    _log.error("%s; keeping the previous secrets", error.detail)
-                last_error = error.detail
-                continue
-            if secrets != self._secrets:
-                self._use_secrets(secrets)
+        if (secrets := cluster_secrets(self._settings)) != self._secrets:
+            self._use_secrets(secrets)
 
     def _use_secrets(self, secrets: tuple[bytes, ...]) -> None:
         from sprawl.security import KeyRing
@@ -341,6 +329,7 @@ class LazyCluster:
             lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
             oldest_transaction_s=self._oldest_transaction_s(),
             limit_warnings=self.limit_warnings(),
+            failing_jobs=jobs.current_supervisor().failing_jobs(),
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=min(self.certificate_expiries_s().values(), default=None),
         )

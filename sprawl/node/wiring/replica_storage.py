@@ -4,15 +4,13 @@ Only the coordinator, which leads slot 0, records cloud tier changes. See
 docs/design/replication.md.
 """
 
-import asyncio
 import re
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from sprawl import jobs
 from sprawl._native import Engine, Replicas
 from sprawl.backup.server import BackupServer
-from sprawl.clock import until_next_tick
 from sprawl.delivery.ownership import Ownership
 from sprawl.edge.transport.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
@@ -152,11 +150,12 @@ class ReplicaStorage:
         self._pruned.copies = copies
         self._disk.window_rewriter.unpruned_slots = copies.unpruned_slots
         self._disk.compactor.peer_clean_offsets = copies.clean_offsets
-        while True:
-            await asyncio.sleep(until_next_tick(SURPLUS_CHECK_S))
+        await jobs.every("log.reclaim", SURPLUS_CHECK_S, self._reclaim_and_refill)
+
+    async def _reclaim_and_refill(self) -> None:
+        with jobs.DeferredErrors(Unavailable) as errors:
             for rewrite in (self._disk.reclaimer.round, self._pruned.refill_stored_slots):
-                # The next round retries.
-                with suppress(Unavailable):
+                with errors.defer():
                     await rewrite()
 
     @property

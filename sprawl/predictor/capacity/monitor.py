@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS, until_next_tick
 from sprawl.limits import (
     CAPACITY_PARTITIONS_PER_S,
@@ -108,11 +109,11 @@ class CapacityMonitor:
 
     async def run(self) -> None:
         """Update the estimates until cancelled, less often if there are many partitions."""
-        while True:
-            await asyncio.sleep(until_next_tick(CAPACITY_STEP_S))
-            await self.update()
-            partitions = sum(one.partitions for one in self.topics)
-            await asyncio.sleep(partitions // CAPACITY_PARTITIONS_PER_S)
+        await jobs.repeat("predictor.capacity", self.update, wait=self._wait_for_update)
+
+    async def _wait_for_update(self) -> None:
+        await asyncio.sleep(sum(one.partitions for one in self.topics) // CAPACITY_PARTITIONS_PER_S)
+        await asyncio.sleep(until_next_tick(CAPACITY_STEP_S))
 
     async def update(self) -> None:
         """Fit the CPU model, and sample the topics and the disk."""

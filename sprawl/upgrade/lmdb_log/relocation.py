@@ -10,7 +10,8 @@ import shutil
 from functools import partial
 from typing import Final
 
-from sprawl.errors import DiskFull, SprawlError, Unavailable
+from sprawl import jobs
+from sprawl.errors import DiskFull, Unavailable
 from sprawl.limits import MIB, WINDOW_BYTES
 from sprawl.log.cleanup.reclaim import commit_rewrite
 from sprawl.log.open_log import OpenLog
@@ -35,23 +36,23 @@ async def relocate_payloads(log: OpenLog) -> None:
     path = store.files.space.path(ADOPTED_FILE_NUMBER)
     _log.info("Moving %.1f MiB of imported payloads out of %s", total_bytes / MIB, path)
     began_s = reported_s = clock()
-    failure = ""
-    while remaining_bytes(store):
+
+    async def move() -> jobs.Done | None:
+        nonlocal reported_s
+        if not remaining_bytes(store):
+            return jobs.DONE
         step_began_s = clock()
-        try:
-            await _run_step(log)
-        except SprawlError as error:
-            if failure != (failure := error.detail):
-                _log.warning("The move of imported payloads is paused: %s", failure)
-            await asyncio.sleep(_RETRY_S)
-            continue
-        if failure or clock() >= reported_s + _PROGRESS_INTERVAL_S:
-            reported_s, failure = clock(), ""
+        await _run_step(log)
+        if clock() >= reported_s + _PROGRESS_INTERVAL_S:
+            reported_s = clock()
             moved_bytes = total_bytes - remaining_bytes(store)
             _log.info(
                 "Moved %.1f of %.1f MiB of imported payloads", moved_bytes / MIB, total_bytes / MIB
             )
         await asyncio.sleep(clock() - step_began_s)
+        return None
+
+    await jobs.repeat("log.relocate", move, retry_s=_RETRY_S)
     _log.info("Moved all imported payloads in %.1f s, and deleted %s", clock() - began_s, path)
 
 

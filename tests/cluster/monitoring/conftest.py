@@ -39,7 +39,7 @@ def call(node, method, path, **more):
     return response
 
 
-def values(nodes, name, **labels):
+def values(nodes, name, /, **labels):
     """Scrape the nodes and return the matching values of a metric."""
     accept = {"Accept": "application/openmetrics-text"}
     texts = (call(node, "GET", "/metrics", headers=accept).text for node in nodes)
@@ -52,5 +52,5 @@ def values(nodes, name, **labels):
     ]
 
 
-def total(nodes, name, **labels):
+def total(nodes, name, /, **labels):
     return sum(values(nodes, name, **labels))

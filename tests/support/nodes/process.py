@@ -29,9 +29,10 @@ from tests.support.ports import free_port
 READY_S: Final = 60
 _TABLES: Final = f"*/{TABLE_NAME}"
 _ROOT: Final = Path(__file__).resolve().parents[3]
-_PANIC: Final = re.compile(r"panicked at .*\n.*")
+_PANIC: Final = re.compile(r"panicked at .*\n.*|retried: internal error (?!InjectedError).*")
 
-# The first Rust panic of each closed node. ``tests/conftest.py`` reports and clears them.
+# The first Rust panic, or internal error of a retried job, of each closed node.
+# ``tests/conftest.py`` reports and clears them.
 panics: Final[list[str]] = []
 
 

@@ -40,9 +40,9 @@ class _Problem(Struct, frozen=True):
     @property
     def identity(self) -> tuple[str, str | None, str]:
         """The parts that are equal in every node's report of this problem."""
-        # The detail of a limit's problem starts with the limit's name.
-        limit = self.detail.partition(" ")[0] if self.code == "limit_nearly_reached" else ""
-        return self.code, self.node_id, limit
+        # The detail of a limit's or a job's problem starts with its name.
+        is_named = self.code in ("limit_nearly_reached", "job_failing")
+        return self.code, self.node_id, self.detail.partition(" ")[0] if is_named else ""
 
 
 class _Cluster(Struct):

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from sprawl import jobs
 from sprawl.clock import until_next_tick
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
@@ -134,28 +135,34 @@ class Registration:
 
     async def run(self) -> None:
         """Record this node's startup in Raft, then keep checking that it has not been removed."""
-        while True:
-            if not self.is_registered:
-                try:
-                    self.is_registered = await self._register()
-                except StartError as error:
-                    # Replication never starts: peers would elect leaders from our log positions.
-                    self._on_fatal(error)
-                    return
-                if self._is_stale():
-                    return
-                if self.is_registered:
-                    self._spawn("cluster.silent", self._suspect_silent_members())
-                    self._on_registered()
-            may_be_removed = self._raft.state.leader_id is None or self._rejecting_peers()
-            if may_be_removed and await self.is_removed():
-                self._on_fatal(removed_error(self._node.directory))
-                return
-            await asyncio.sleep(until_next_tick(_RETRY_S))
-            now_s = asyncio.get_running_loop().time()
-            missing = missing_voters(self._raft.state, self._links.node_ids)
-            if missing and self._throttle.should_log("missing", missing, now_s):
-                _log.warning("The cluster has no leader: waiting for %s", missing)
+        await jobs.repeat("cluster.register", self._check, wait=self._pause, run_first=True)
+
+    async def _check(self) -> jobs.Done | None:
+        if not self.is_registered:
+            try:
+                self.is_registered = await self._register()
+            except StartError as error:
+                # Replication never starts: peers would elect leaders from our log positions.
+                self._on_fatal(error)
+                return jobs.DONE
+            if self._is_stale():
+                return jobs.DONE
+            if self.is_registered:
+                self._spawn("cluster.silent", self._suspect_silent_members())
+                self._on_registered()
+        may_be_removed = self._raft.state.leader_id is None or self._rejecting_peers()
+        if may_be_removed and await self.is_removed():
+            self._on_fatal(removed_error(self._node.directory))
+            return jobs.DONE
+        return None
+
+    async def _pause(self) -> None:
+        """Wait for the next check, and then log the voters that an election still lacks."""
+        await asyncio.sleep(until_next_tick(_RETRY_S))
+        now_s = asyncio.get_running_loop().time()
+        missing = missing_voters(self._raft.state, self._links.node_ids)
+        if missing and self._throttle.should_log("missing", missing, now_s):
+            _log.warning("The cluster has no leader: waiting for %s", missing)
 
     async def is_removed(self) -> bool:
         """Ask the other members whether this node was removed; Raft does not notify it."""

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final
 
+from sprawl import jobs
 from sprawl.cluster.addresses import format_address, parse_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
@@ -128,24 +129,26 @@ class Resync:
         Stop the node if a seed reports that the cluster can never do without its data.
         """
         try:
-            while True:
-                reasons = []
-                for seed in dict.fromkeys(seeds):
-                    if not (reason := await self._try_seed(seed)):
-                        return
-                    reasons.append(f"{seed}: {reason}")
-                self.reason = (
-                    f"{self._describe_stale_directory()}. Start the node with that directory, "
-                    f"or it will resync once the cluster can do without it; {'; '.join(reasons)}"
-                )
-                if self._throttle.should_log(
-                    "stale", self.reason, asyncio.get_running_loop().time()
-                ):
-                    # The logger truncates long strings but not errors, and the cause comes last.
-                    _log.warning("waiting: %s", Unavailable(self.reason))
-                await asyncio.sleep(_RETRY_S)
+            await jobs.every(
+                "cluster.resync", _RETRY_S, lambda: self._try_seeds(seeds), run_first=True
+            )
         except StartError as error:
             self._on_fatal(error)
+
+    async def _try_seeds(self, seeds: Sequence[str]) -> jobs.Done | None:
+        reasons = []
+        for seed in dict.fromkeys(seeds):
+            if not (reason := await self._try_seed(seed)):
+                return jobs.DONE
+            reasons.append(f"{seed}: {reason}")
+        self.reason = (
+            f"{self._describe_stale_directory()}. Start the node with that directory, "
+            f"or it will resync once the cluster can do without it; {'; '.join(reasons)}"
+        )
+        if self._throttle.should_log("stale", self.reason, asyncio.get_running_loop().time()):
+            # The logger truncates long strings but not errors, and the cause comes last.
+            _log.warning("waiting: %s", Unavailable(self.reason))
+        return None
 
     async def _try_seed(self, seed: str) -> str:
         """Ask one seed whether this node may set its stale data aside and rejoin.

@@ -12,8 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
-from sprawl.clock import until_next_tick
+from sprawl import jobs, portable
 from sprawl.cluster.addresses import Address, parse_address
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
@@ -50,11 +49,14 @@ class SeedProber:
         """Probe a seed until cancelled, pausing while the node behind it is connected."""
         address = parse_address(seed)
         found: set[str] = set()
-        while True:
+
+        async def probe() -> None:
+            nonlocal found
             if self._is_enabled() and found.isdisjoint((self._me.node_id, *self._links.node_ids)):
                 probes = [self._probe(seed, each) for each in await _resolve(address)]
                 found = set(filter(None, await asyncio.gather(*probes)))
-            await asyncio.sleep(until_next_tick(_INTERVAL_S))
+
+        await jobs.every("cluster.seed-probe", _INTERVAL_S, probe, run_first=True)
 
     async def _probe(self, seed: str, address: Address) -> str | None:
         """Return the id of the node at ``address`` if it belongs to this cluster."""

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Final
 
+from sprawl import jobs
 from sprawl.clock import until_next_tick
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Command, SetFeatureLevel
@@ -118,18 +119,19 @@ class Replication:
         """Tick the replicator and run periodic maintenance until cancelled."""
         if self._storage.is_replica:
             await self._storage.become_replica(self._on_log_progress)
-        while True:
-            await self._wait_for_tick()
-            if self._replicator.context.is_active:
-                self._tick()
-            else:
-                self._replicator.leadership.check_connectivity()
-            if self._loop.time() - self._invited_s >= _INVITE_S:
-                self._invited_s = self._loop.time()
-                self._redundancy.update()
-                # Maintenance requests can take seconds, and must not delay ticks.
-                if self._inviting is None or self._inviting.done():
-                    self._inviting = self._spawn("replication.invite", self._maintain())
+        await jobs.repeat("cluster.replicate", self._run_timers, wait=self._wait_for_tick)
+
+    def _run_timers(self) -> None:
+        if self._replicator.context.is_active:
+            self._tick()
+        else:
+            self._replicator.leadership.check_connectivity()
+        if self._loop.time() - self._invited_s >= _INVITE_S:
+            self._invited_s = self._loop.time()
+            self._redundancy.update()
+            # Maintenance requests can take seconds, and must not delay ticks.
+            if self._inviting is None or self._inviting.done():
+                self._inviting = self._spawn("replication.invite", self._maintain())
 
     async def _wait_for_tick(self) -> None:
         """Wait for the next tick, which is only once a second while the cluster is idle.

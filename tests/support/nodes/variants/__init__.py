@@ -78,6 +78,8 @@ PROGRAMS: Final = {
     "impaired": [str(_ROOT / "tests/support/nodes/variants/impaired.py")],
     # The Raft thread hangs while a file exists.
     "hung-raft": ["-m", "tests.support.nodes.variants.hung_raft"],
+    # Background jobs fail while a file lists them.
+    "failing-jobs": ["-m", "tests.support.nodes.variants.failing_jobs"],
     # Applies one Raft entry per tick.
     "slow-replay": ["-m", "tests.support.nodes.variants.slow_replay"],
     # Crashes while resyncing from a stale disk.

@@ -1,0 +1,97 @@
+"""The table of background jobs. Their names are metric labels, so they do not change.
+
+A job retries every error if its next step does not depend on what a failed step left behind.
+Otherwise it retries only the errors that its step is written to survive, or none, and the node
+recovers from its log after a restart. Jobs that revoke access also stop the node.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from sprawl.errors import SprawlError, Unavailable
+
+RETRY: Final = (Exception,)
+RETRY_EXPECTED: Final = (SprawlError,)
+RETRY_UNAVAILABLE: Final = (Unavailable,)
+FATAL: Final = ()
+
+
+class Job(NamedTuple):
+    """The failure policy of a job.
+
+    Attributes:
+        retried: The errors that are retried. Any other error stops the node.
+        purpose: What the job does, for the reference and for ``sprawlctl doctor``.
+        fallback: What the node does while the job fails, for the log.
+        backoff_s_max: The longest backoff after a ``SprawlError``, unless the job's interval is
+            longer. It bounds the delay after an outage ends.
+    """
+
+    retried: tuple[type[Exception], ...]
+    purpose: str
+    fallback: str = ""
+    backoff_s_max: float = 4
+
+
+def _reload(subject: str, fallback: str) -> Job:
+    """Declare a job that polls a file. It does not back off, so a corrected file applies at once."""
+    return Job(RETRY, f"reloads {subject}", fallback, backoff_s_max=0)
+
+
+JOBS: Final[Mapping[str, Job]] = {
+    "auth.jwks": _reload("the JWT keys", "keeping the known keys"),
+    "auth.reload": _reload("the access rules", "keeping the previous rules"),
+    "broker.acknowledged-retention": Job(RETRY, "deletes acknowledged messages"),
+    "broker.activity": Job(RETRY, "samples the console's charts"),
+    "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),
+    "broker.group-expiry": Job(RETRY, "deletes unused consumer groups"),
+    "broker.group-lag": Job(RETRY, "measures the lag of consumer groups"),
+    "broker.revocations": Job(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
+    "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
+    "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
+    "cloud.inventory": Job(RETRY_EXPECTED, "compares the bucket with the log", backoff_s_max=0),
+    "cloud.metadata": Job(
+        RETRY, "uploads the metadata object", "a restore would miss recent changes"
+    ),
+    "cloud.outage": Job(RETRY, "finds the peers that can reach the bucket"),
+    "cloud.ownership": Job(RETRY_EXPECTED, "checks the bucket's owner", backoff_s_max=0),
+    "cloud.receipts": Job(RETRY, "uploads the receipts of transactions"),
+    "cloud.recovery-point": Job(RETRY, "advances the bucket's transaction recovery point"),
+    "cluster.balance": Job(RETRY, "balances leaders"),
+    "cluster.certificates": _reload("the peer certificates", "keeping the previous certificates"),
+    "cluster.drop-surplus": Job(RETRY_UNAVAILABLE, "drops slots that have moved to other nodes"),
+    "cluster.meter": Job(RETRY, "measures the load of slots"),
+    "cluster.monitor": Job(FATAL, "exchanges load reports with peers"),
+    "cluster.reads": Job(FATAL, "renews the watches of remote partitions"),
+    "cluster.register": Job(FATAL, "registers the node and detects its removal"),
+    "cluster.replicate": Job(FATAL, "runs the timers of replication"),
+    "cluster.resync": Job(FATAL, "rejoins after a start with a stale data directory"),
+    "cluster.secrets": _reload("the cluster secrets", "keeping the previous secrets"),
+    "cluster.seed-probe": Job(RETRY, "probes the seeds for a second cluster"),
+    "delivery.expiries": Job(RETRY, "looks up when backlogs expire"),
+    "delivery.ownership": Job(FATAL, "loads the subscriptions of newly led slots"),
+    "delivery.redrive": Job(RETRY, "returns dead letters to their subscription"),
+    "edge.certificate": _reload("the TLS certificate", "keeping the previous TLS certificate"),
+    "edge.keep-alive": Job(RETRY, "sends heartbeats on idle streams"),
+    "edge.sessions": Job(FATAL, "closes the sessions of revoked credentials"),
+    "edge.tick": Job(FATAL, "runs the timers of connections and subscriptions"),
+    "kafka.groups": Job(FATAL, "removes group members with revoked credentials"),
+    "kafka.timeouts": Job(RETRY, "closes idle Kafka connections"),
+    "links.dial": Job(RETRY, "connects to peers"),
+    "links.heartbeat": Job(FATAL, "detects broken peer links"),
+    "log.compact-keys": Job(RETRY_EXPECTED, "compacts topics by key"),
+    "log.files": Job(FATAL, "detects deleted log files"),
+    "log.maintenance": Job(FATAL, "applies retention and the disk size limit"),
+    "log.oldest": Job(RETRY, "finds the time of each topic's oldest message"),
+    "log.reclaim": Job(RETRY_UNAVAILABLE, "frees the space of dropped slots"),
+    "log.relocate": Job(RETRY_EXPECTED, "moves the payloads of an imported log"),
+    "log.scrub": Job(RETRY, "verifies the checksums of the log"),
+    "log.tick": Job(FATAL, "seals windows and evicts them from memory"),
+    "node.clock": Job(FATAL, "follows the wall clock"),
+    "node.heap": Job(RETRY, "returns free memory to the operating system"),
+    "node.sample-load": Job(RETRY, "measures CPU, memory and disk use"),
+    "predictor.capacity": Job(RETRY, "estimates the remaining capacity"),
+    "predictor.forecast": Job(RETRY, "updates the load forecasts"),
+    "predictor.slots": Job(RETRY, "forecasts the load of slots"),
+    "predictor.thresholds": _reload("the scaling thresholds", "keeping the current thresholds"),
+}
