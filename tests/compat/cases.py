@@ -11,7 +11,7 @@ from tests.support.cloud.queries import settings_of
 from tests.support.ports import free_port
 
 FROZEN = Path(__file__).with_name("frozen")
-RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf", "0.3.0": "b15e5b0a"}
+RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf", "0.3.0": "b15e5b0a", "0.4.0": "35acd953"}
 """The git revision of each release."""
 DEADLINE_S = 3_600
 """The length of the frozen delays, retry waits, schedule intervals and transaction timeouts."""
@@ -44,6 +44,11 @@ class Case:
     def has_deadlines(self):
         """Whether the case has the state of ``jobs.py`` and ``transactions.py``."""
         return self.release not in ("0.1.0", "0.2.0")
+
+    @property
+    def has_queues(self):
+        """Whether the case has the state of ``queues.py``."""
+        return self.has_deadlines and self.release != "0.3.0"
 
     def settings(self, folder):
         settings = {"SPRAWL_ENABLE_AI": "false", "SPRAWL_ADVERTISE_ADDR": "127.0.0.1"}
@@ -88,6 +93,10 @@ CASES = (
     Case("1-killed", 1, 7, killed=True, release="0.3.0"),
     Case("4-clean-cloud", 4, 7, cloud=True, backup=True, release="0.3.0"),
     Case("4-killed", 4, 7, killed=True, release="0.3.0"),
+    Case("1-clean-cloud", 1, 7, cloud=True, release="0.4.0"),
+    Case("1-killed", 1, 7, killed=True, release="0.4.0"),
+    Case("4-clean-cloud", 4, 7, cloud=True, backup=True, release="0.4.0"),
+    Case("4-killed", 4, 7, killed=True, release="0.4.0"),
 )
 
 

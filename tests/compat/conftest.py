@@ -8,4 +8,6 @@ from tests.support.programs.in_process_ctl import sprawlctl
 
 __all__ = ["compiled_client", "release", "sprawlctl"]
 
-pytest.register_assert_rewrite("tests.compat.jobs", "tests.compat.transactions")
+pytest.register_assert_rewrite(
+    "tests.compat.jobs", "tests.compat.queues", "tests.compat.transactions"
+)

@@ -1,8 +1,8 @@
 """Write ``frozen/VERSION`` by running a release.
 
-    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh b15e5b0a)" TARGET...
+    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 35acd953)" TARGET...
 
-A target is the name of a case, ``names``, ``contexts``, ``keys`` or ``large-log``.
+A target is the name of a case, ``names``, ``contexts``, ``keys``, ``scram`` or ``large-log``.
 
 Each archive holds the data directories, the bucket and backup if any, and ``expected.json``, which records
 what the release served. Run this to add a case, never to make a failing test pass.
@@ -26,7 +26,7 @@ import httpx
 
 from sprawl.log.store.log_store import FORMAT_STATE
 from sprawl.log.store.state_store import decode_counter, first_states
-from tests.compat import jobs, transactions
+from tests.compat import jobs, queues, transactions
 from tests.compat.cases import (
     CASES,
     DEADLINE_S,
@@ -216,6 +216,9 @@ def _run_later_release(case, nodes, folder, release):
     expected = {"features": write_features(first)}
     if case.has_deadlines:
         expected |= {"jobs": jobs.write(first), "transactions": transactions.write_ended(nodes.all)}
+    if case.has_queues:
+        expected["queues"] = queues.write(first)
+        _run(release, "-c", queues.CELERY_PRODUCER, first.url)
     expected |= _populate(case, nodes.all)
     if case.hook == "compaction":
         assert any(crash_during_compaction(node, 2) for node in nodes.all)
@@ -303,6 +306,19 @@ def freeze_keys(folder, release, version):
     _pack(folder, {"tokens": tokens, "envelope": envelope}, FROZEN / version / "keys.tar.xz")
 
 
+def freeze_scram(folder, release, version):
+    """Freeze an auth file with the verifiers of a generated token and of a given password."""
+
+    def create(line):
+        command = f"-m sprawl.cli.ctl token create {line} --file auth.conf --publish orders"
+        return _run(release, *command.split(), cwd=folder).strip()
+
+    passwords = {"shop": create("shop --scram"), "billing": "correct horse"}
+    (folder / "password").write_text(passwords["billing"])
+    create("billing --password-file password")
+    _pack(folder, passwords, FROZEN / version / "scram.tar.xz")
+
+
 def freeze_contexts(folder, release, version):
     """Freeze a selected context with every field, and another with a token of ``auth.conf``."""
 
@@ -361,6 +377,8 @@ def main(release, *names):
                 freeze_large_log(nodes, Path(folder), release)
             elif name == "contexts":
                 freeze_contexts(Path(folder), release, version)
+            elif name == "scram":
+                freeze_scram(Path(folder), release, version)
             elif name == "keys":
                 freeze_keys(Path(folder), release, version)
             else:

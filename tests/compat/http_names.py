@@ -38,6 +38,8 @@ _JOB_REQUESTS = (
     ("GET", "/v1/schedules/yearly", None),
     ("GET", "/v1/schedules", None),
 )
+# Routes that 0.4.0 added.
+_QUEUE_READS = "/v1/subscriptions/s/workers /v1/subscriptions/s/messages /v1/cluster/moves"
 _API_VERSIONS = 18
 
 
@@ -101,6 +103,8 @@ def http_names(node, version):
     requests = [*_REQUESTS, *(("GET", path, None) for path in reads.split())]
     if version not in ("0.1.0", "0.2.0"):
         requests += _JOB_REQUESTS
+    if version not in ("0.1.0", "0.2.0", "0.3.0"):
+        requests += (("GET", path, None) for path in _QUEUE_READS.split())
     for method, path, body in requests:
         response = call(node, method, path, body, headers={"Accept": "application/json"})
         yield from _fields(response, f"field {method} {path} ")

@@ -121,10 +121,14 @@ def _states(node, expected):
     return {job: _explain(node, one)["state"] for job, one in expected["receipts"].items()}
 
 
-def check_idempotency_keys(node, expected):
+def check_idempotency_keys(node, expected, *, has_released_keys):
+    """Repeat each publish. From 0.4.0 on, a cancellation releases the job's key."""
     for job, original in expected["receipts"].items():
         receipt = _publish(node, job, expected["headers"][job])
-        assert (receipt["id"], receipt["duplicate"]) == (original["id"], True)
+        if has_released_keys and _STATES[job] == "cancelled":
+            assert receipt["id"] != original["id"]
+        else:
+            assert (receipt["id"], receipt["duplicate"]) == (original["id"], True)
 
 
 def check_due(node, expected, periods):

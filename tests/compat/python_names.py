@@ -21,6 +21,16 @@ from sprawl.settings.table import IGNORED, TABLE
 # A client module that is newer than 0.2.0 is private, except for these classes, which the documented
 # methods accept or return.
 _PUBLIC_CLASSES = {
+    "sprawl.client._jobs": (
+        "Diagnosis",
+        "MessageSummary",
+        "Promotion",
+        "StateCounts",
+        "SubscriptionPromotion",
+        "WorkerLease",
+        "WorkerList",
+        "WorkerSummary",
+    ),
     "sprawl.client.cancellation": ("Cancellation", "SubscriptionCancellation"),
     "sprawl.client.schedules": (
         "ScheduleDetails",
@@ -137,6 +147,9 @@ def python_names(*, implied):
                 yield from _definition(getattr(module, name), f"{module.__name__}.{name}", implied)
         plugin = vars(import_module("sprawl.testing.plugin"))
         yield from (f"fixture {name}" for name in plugin if name.startswith("sprawl_"))
+    if find_spec("sprawl.celery"):
+        aliases = import_module("sprawl.celery").TRANSPORT_ALIASES
+        yield from (f"celery scheme {name}" for name in aliases if name.startswith("sprawl"))
 
 
 if __name__ == "__main__":

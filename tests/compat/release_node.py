@@ -1,4 +1,4 @@
-"""Run a node of 0.1.0 or 0.3.0 for the generator. The private names below are the release's.
+"""Run a node of a release for the generator. The private names below are the release's.
 
 ``COMPAT_HOOK`` selects a state that is hard to reach by timing. No hook changes an encoding.
 """
@@ -66,6 +66,22 @@ def _drop_http_commits(*keys):
     publisher.Transactions.commit = commit
 
 
+def _drop_shared_commits(*keys):
+    """Do the same from 0.4.0 on, where HTTP transactions share a commit."""
+    shared = import_module("sprawl.broker.atomic_publish.shared_transaction")
+    shared.HTTP_TRANSACTION_TIMEOUT_S = int(os.environ["SPRAWL_TRANSACTION_MAX_TIMEOUT_S"])
+    key_id = import_module("sprawl.broker.atomic_publish.request")._key_id
+    dropped = {key_id("", key) for key in keys}
+    original = shared.SharedTransaction._commit
+
+    async def commit(self, *arguments):
+        if self._requests[0].key_id in dropped:
+            raise errors.Unavailable("commit dropped by hook")
+        return await original(self, *arguments)
+
+    shared.SharedTransaction._commit = commit
+
+
 def _run_first_release():
     limits.REPLICA_STEP_TICKS = 1
     _report_feature_level()
@@ -88,5 +104,6 @@ if __name__ == "__main__":
     if Path.cwd().name == "7a31de9f":
         _run_first_release()
     else:
-        _drop_http_commits("http-aborted", "http-open")
+        drop = _drop_http_commits if Path.cwd().name == "b15e5b0a" else _drop_shared_commits
+        drop("http-aborted", "http-open")
         runpy.run_module("tests.support.nodes.variants.compacting", run_name="__main__")

@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
-from tests.compat import jobs, transactions
+from tests.compat import jobs, queues, transactions
 from tests.compat.cases import CASES, DEADLINE_S, call, local_messages, pull, read
 from tests.compat.deployment import (
     assert_matches,
@@ -30,7 +30,7 @@ from tests.support.polling import until
 
 
 def _is_short(case):
-    return case.nodes == 1 and (case.release == "0.1.0" or case.name == "1-killed")
+    return case.nodes == 1 and case.name == "1-killed"
 
 
 def _parameters(cases):
@@ -123,9 +123,12 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     node = nodes[-1]
     if case.has_deadlines:
         jobs.check_pending(node, expected["jobs"])
-        jobs.check_idempotency_keys(node, expected["jobs"])
+        jobs.check_idempotency_keys(node, expected["jobs"], has_released_keys=case.has_queues)
         transactions.check_ended(nodes, expected["transactions"])
         transactions.check_open_can_commit(nodes, expected["transactions"])
+    if case.has_queues:
+        queues.check_pending(node, expected["queues"])
+        queues.check_idempotency_keys(node, expected["queues"])
 
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
     if case.cloud:
@@ -164,6 +167,8 @@ def test_jobs_become_due_and_open_transactions_time_out(expected, nodes, monkeyp
     _set_clock(monkeypatch, expected["stopped_ns"] + int(2.5 * DEADLINE_S) * SECOND_NS)
     start(nodes)
     jobs.check_due(nodes[-1], expected["jobs"], periods=2)
+    if "queues" in expected:
+        queues.check_due(nodes[-1])
     transactions.check_open_are_hidden(nodes)
     transactions.check_open_cannot_commit(nodes, expected["transactions"])
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
@@ -204,7 +209,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     del node.settings["SPRAWL_NODE_ID"]
     target = ("--path", node.directory, "--bindPort", node.bind_port)
     result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
-    assert "may be partially restored" in result.err
+    assert ("may be partially restored" in result.err) != case.has_queues
     node.start()
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
@@ -216,6 +221,8 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
         transactions.check_messages(node, expected["transactions"])
         transactions.check_open_cannot_commit([node], expected["transactions"])
         jobs.check_pending(node, expected["jobs"])
+    if case.has_queues:
+        queues.check_pending(node, expected["queues"])
 
 
 @pytest.mark.long
@@ -229,7 +236,7 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
         target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
         for arguments in (("verify", backup), ("restore", backup, *target)):
             result = run_offline(settings, "backup", *arguments)
-        assert ("may be partially restored" in result.err) == case.has_deadlines
+        assert ("may be partially restored" in result.err) == (case.release == "0.3.0")
         node.program = "isolated"
         node.start()
         for topic, messages in expected["messages"].items():
@@ -239,9 +246,12 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
         check_features(node, expected["features"])
         if case.has_deadlines:
             jobs.check_pending(node, expected["jobs"])
-            jobs.check_idempotency_keys(node, expected["jobs"])
+            jobs.check_idempotency_keys(node, expected["jobs"], has_released_keys=case.has_queues)
             transactions.check_ended([node], expected["transactions"])
             transactions.check_open_are_hidden([node])
             transactions.check_open_cannot_commit([node], expected["transactions"])
+        if case.has_queues:
+            queues.check_pending(node, expected["queues"])
+            queues.check_idempotency_keys(node, expected["queues"])
         _until_imported(tmp_path / "new")
     assert file_contents(tmp_path / "backup") == before

@@ -1,4 +1,4 @@
-"""The auth file, the key files and the encrypted payload that 0.2.0 wrote still work."""
+"""The auth files, key files and encrypted payloads that the releases wrote still work."""
 
 from contextlib import closing
 
@@ -8,7 +8,10 @@ import pytest
 from sprawl.client.encryption import Encryption
 from tests.compat.cases import FROZEN
 from tests.compat.deployment import unpack
+from tests.support.kafka.scram import ScramClient
+from tests.support.kafka.wire import Wire
 from tests.support.nodes.cluster import Nodes
+from tests.support.ports import free_port
 
 
 @pytest.fixture
@@ -48,3 +51,14 @@ def test_tokens_keep_exactly_their_rights(expected, tmp_path):
                 method, node.url + path, json=body, headers=headers, timeout=60
             )
             assert response.status_code == status, (name, method, path, response.text)
+
+
+def test_scram_users_log_in_only_with_their_passwords(tmp_path):
+    passwords, port = unpack(FROZEN / "0.4.0/scram.tar.xz", tmp_path), free_port()
+    with closing(Nodes(tmp_path)) as nodes:
+        nodes.start("n0", SPRAWL_AUTH_FILE=str(tmp_path / "auth.conf"), SPRAWL_KAFKA_PORT=str(port))
+        for user in ("shop", "billing"):
+            for owner, password in passwords.items():
+                with Wire(port) as wire:
+                    error = ScramClient(user, password).login(wire).error_code
+                assert (error == 0) == (owner == user)

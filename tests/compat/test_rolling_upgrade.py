@@ -88,7 +88,7 @@ def _uploaded_count(cluster):
     return sum(ask(node, "/v1/tiers")["tiers"][2]["messages"] for node in cluster)
 
 
-@with_release("0.3.0", "0.2.0")
+@with_release("0.4.0", "0.3.0", "0.2.0")
 @pytest.mark.parametrize(
     ("count", "has_bucket"),
     [pytest.param(3, False, id="three-nodes"), pytest.param(4, True, id="sharded-with-bucket")],
