@@ -22,6 +22,7 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Codecs | ``codec``, ``backend``, ``pure`` |
 | Reads | ``reader``, ``gap`` |
 | Subscriptions | ``subscription``, ``lease``, ``ack_batcher``, ``seeks`` |
+| Silently dropped connections | ``_stale_connection`` |
 | Workers | ``worker``, ``worker_setup``, ``worker_puller``, ``_worker_name``, ``stop_signals`` |
 | Handlers | ``job_runner``, ``handler_threads`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters`` |

@@ -1,12 +1,16 @@
-"""Detect a node that has stopped responding without closing its connections.
+"""Detect a node or a connection that has stopped responding without a reset.
 
 A short response timeout would also fail requests that are only slow. Instead, a node that has been
 silent with requests pending gets a health check on a separate connection. The client fails over only
 if that check times out and another node then passes one, which rules out a stall of the client.
+
+A load balancer can also drop connections silently. If a reused connection stays silent after the node
+has passed a check on a new one, its idempotent requests are resent once.
 """
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
@@ -16,6 +20,8 @@ from sprawl.client.pool import Pool
 from sprawl.errors import SprawlError
 
 _HEALTH_REQUEST: Final = Request("GET", "/healthz")
+# Covers a timer that fires early, and the upload of a small request.
+_TIMER_SLACK_S: Final = 0.1
 
 
 class HealthMonitor:
@@ -32,11 +38,11 @@ class HealthMonitor:
         self._loop = asyncio.get_running_loop()
         self._timers: dict[Pool, asyncio.Handle] = {}
         self._checks: dict[Pool, asyncio.Task[bool]] = {}
+        self._connection_checks: dict[Pool, asyncio.Task[None]] = {}
         self._idle_connections: dict[Pool, Connection] = {}
         self._is_closed = False
-        if len(pools) > 1:
-            for pool in pools:
-                pool.on_request = self.watch
+        for pool in pools:
+            pool.on_request = self.watch
 
     def watch(self, pool: Pool) -> None:
         """Monitor a node until it has no pending requests."""
@@ -47,12 +53,21 @@ class HealthMonitor:
         """Check a node now, and return whether the client has failed over from it."""
         return not self._is_closed and await asyncio.shield(self._start_check(pool))
 
+    async def accepts_requests(self, pool: Pool) -> bool:
+        """Return whether a node passes a health check on a new connection."""
+        try:
+            async with asyncio.timeout(bounds.HEALTH_TIMEOUT_S):
+                with closing(await _connect(pool)) as connection:
+                    return (await connection.send(_HEALTH_REQUEST)).status < 500
+        except (TimeoutError, SprawlError):
+            return False
+
     def close(self) -> None:
         """Stop all checks and close their connections."""
         self._is_closed = True
         for timer in self._timers.values():
             timer.cancel()
-        for check in self._checks.values():
+        for check in (*self._checks.values(), *self._connection_checks.values()):
             check.cancel()
         for connection in self._idle_connections.values():
             connection.close()
@@ -61,6 +76,10 @@ class HealthMonitor:
         self._timers[pool] = self._loop.call_later(delay_s, self._on_timer, pool)
 
     def _on_timer(self, pool: Pool) -> None:
+        due_s = self._loop.time() - bounds.HEALTH_INTERVAL_S + _TIMER_SLACK_S
+        if pool not in self._connection_checks and pool.silent_connections(due_s):
+            check = self._check_connections(pool, due_s)
+            self._connection_checks[pool] = self._loop.create_task(check, name="connection check")
         if (since_s := pool.silent_since_s) is None:
             del self._timers[pool]
         elif (left_s := since_s + bounds.HEALTH_INTERVAL_S - self._loop.time()) > 0:
@@ -74,7 +93,18 @@ class HealthMonitor:
             self._checks[pool] = self._loop.create_task(self._check(pool), name="health check")
         return self._checks[pool]
 
+    async def _check_connections(self, pool: Pool, since_s: float) -> None:
+        try:
+            if await self.accepts_requests(pool):
+                await asyncio.sleep(bounds.HEALTH_TIMEOUT_S)
+                if stale := pool.silent_connections(since_s):
+                    pool.drop_stale(stale)
+        finally:
+            del self._connection_checks[pool]
+
     async def _check(self, pool: Pool) -> bool:
+        if self._pools == [pool]:
+            return False  # There is no node to fail over to.
         responded_s = pool.responded_s
         probe = self._loop.create_task(self._probe(pool))
         try:
@@ -108,8 +138,7 @@ class HealthMonitor:
         connection = self._idle_connections.pop(pool, None)
         try:
             if connection is None or not connection.is_open:
-                # Without a token, the request does not count against the token's quotas.
-                connection = await connect(replace(pool.address, token="", token_source=None))
+                connection = await _connect(pool)
             response = await connection.send(_HEALTH_REQUEST)
             if not self._is_closed and pool not in self._idle_connections:
                 self._idle_connections[pool], connection = connection, None
@@ -119,3 +148,8 @@ class HealthMonitor:
             if connection is not None:
                 connection.close()
         return pool if response.status < 500 else None
+
+
+async def _connect(pool: Pool) -> Connection:
+    # Without a token, a health check does not count against the token's quotas.
+    return await connect(replace(pool.address, token="", token_source=None))

@@ -11,6 +11,8 @@ CALL_TIMEOUT_S: Final = 30.0
 # Silence of a node with pending requests before a health check, and the timeout of that check.
 HEALTH_INTERVAL_S: Final = 1.5
 HEALTH_TIMEOUT_S: Final = 1.5
+# Upload rate that is assumed before a reused connection is suspected of being stale.
+UPLOAD_BYTES_PER_S_MIN: Final = 256 * 1024
 # Time before a call's deadline at which its last backoff ends.
 LAST_ATTEMPT_S: Final = 1.0
 # Attempts per call of an interactive command. Each attempt may fail over through every node.

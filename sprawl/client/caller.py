@@ -7,6 +7,7 @@ an unknown outcome, so does the final error.
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -17,6 +18,7 @@ import msgspec
 
 from sprawl.client import bounds, forking
 from sprawl.client._health import HealthMonitor
+from sprawl.client._stale_connection import StaleConnection
 from sprawl.client.address import Address, parse_all
 from sprawl.client.credentials import Credentials
 from sprawl.client.http import Request, Response
@@ -134,8 +136,8 @@ class Caller:
     ) -> Response:
         """Send a pipelined request, trying ``to`` first. Raise ``SprawlError`` on failure."""
 
-        async def once(pool: Pool, timeout_s: float) -> Response:
-            return await pool.exchange(request, timeout_s)
+        async def once(pool: Pool, timeout_s: float, wait_s: float) -> Response:
+            return await pool.exchange(request, timeout_s, wait_s)
 
         return await self._call_with_retries(once, retry, answer_timeout_s, to)
 
@@ -144,8 +146,8 @@ class Caller:
     ) -> Response:
         """Send a request that may be slow, such as a long poll, on a dedicated connection."""
 
-        async def once(pool: Pool, timeout_s: float) -> Response:
-            return await pool.exchange_alone(request, timeout_s)
+        async def once(pool: Pool, timeout_s: float, wait_s: float) -> Response:
+            return await pool.exchange_alone(request, timeout_s, wait_s)
 
         return await self._call_with_retries(once, retry, answer_timeout_s)
 
@@ -180,9 +182,9 @@ class Caller:
         """Continue like ``call`` after a first attempt at ``pool`` that another thread has made."""
         results = [result]
 
-        async def once(pool: Pool, timeout_s: float) -> Response:
+        async def once(pool: Pool, timeout_s: float, wait_s: float) -> Response:
             if not results:
-                return await pool.exchange(request, timeout_s)
+                return await pool.exchange(request, timeout_s, wait_s)
             if isinstance(first := results.pop(), SprawlError):
                 raise first
             return first
@@ -197,13 +199,15 @@ class Caller:
 
     async def _call_with_retries(
         self,
-        once: Callable[[Pool, float], Awaitable[Response]],
+        once: Callable[[Pool, float, float], Awaitable[Response]],
         retry: Retry | None,
         answer_timeout_s: float | None,
         to: Pool | None = None,
     ) -> Response:
         retry = retry or self.retry
         answer_timeout_s = answer_timeout_s or self.answer_timeout_s
+        # A long poll adds its wait to the usual timeout.
+        held_s = max(0.0, answer_timeout_s - self.answer_timeout_s)
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + retry.timeout_s
         tries = failovers = 0
@@ -218,12 +222,15 @@ class Caller:
                 raise
             left_s = min(self.wait_s(pool, answer_timeout_s), deadline_s - loop.time())
             try:
-                response = await once(pool, max(0.001, left_s))
+                response = await once(pool, max(0.001, left_s), held_s)
                 if response.status >= 400:
                     raise error_of(response)
             except SprawlError as error:
                 error.may_be_done = error.may_be_done or is_unknown
                 is_unknown = is_unknown or error.outcome == "unknown"
+                if isinstance(error, StaleConnection) and loop.time() < deadline_s:
+                    held_s = math.inf  # The request may only be slow, so it is resent once.
+                    continue  # The node is healthy, so this needs no failover and no backoff.
                 failovers += 1
                 if is_hop_error(error):
                     self.leave(pool)

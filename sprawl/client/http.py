@@ -72,6 +72,7 @@ class Response:
 @dataclass(slots=True)
 class _Exchange:
     future: "asyncio.Future[Response]"
+    request_bytes: int
     headers: dict[str, str] = field(default_factory=dict)
     chunks: list[bytes] = field(default_factory=list)
     bytes_count: int = 0
@@ -85,6 +86,8 @@ class Connection(asyncio.Protocol):
         self.idle_since_s: float = 0.0
         self.is_open = False
         self._loop = asyncio.get_running_loop()
+        self.opened_s: Final = self._loop.time()
+        self.received_s: float | None = None
         self._transport: asyncio.Transport | None = None
         self._parser = httptools.HttpResponseParser(self)
         self._exchanges: deque[_Exchange] = deque()
@@ -111,6 +114,12 @@ class Connection(asyncio.Protocol):
         """Number of requests awaiting a response."""
         return len(self._exchanges)
 
+    @property
+    def upload_s(self) -> float:
+        """The time that a slow network needs for the oldest pending request."""
+        size = self._exchanges[0].request_bytes if self._exchanges else 0
+        return size / bounds.UPLOAD_BYTES_PER_S_MIN
+
     async def writable(self) -> None:
         """Wait until the write buffer has drained or the connection is lost."""
         await self._writable.wait()
@@ -122,7 +131,7 @@ class Connection(asyncio.Protocol):
             future.set_exception(self._lost_error("closed before the request"))
             return future
         encoded = request.encode(self.address)
-        self._exchanges.append(_Exchange(future))
+        self._exchanges.append(_Exchange(future, len(encoded)))
         self._unsent.append(encoded)
         if not self._is_flush_due:
             self._is_flush_due = True
@@ -135,13 +144,13 @@ class Connection(asyncio.Protocol):
             self._transport.writelines(self._unsent)
         self._unsent.clear()
 
-    def close(self) -> None:
-        """Abort the connection. Pending requests fail with ``connection_lost``."""
+    def close(self, error: ConnectionFailed | None = None) -> None:
+        """Abort the connection. Pending requests fail with ``error`` or ``connection_lost``."""
         if self._loop.is_closed():
             return
         if self._transport is not None:
             self._transport.abort()
-        self._fail_pending(self._lost_error("closed"))
+        self._fail_pending(error or self._lost_error("closed"))
 
     def _lost_error(self, reason: str) -> ConnectionFailed:
         return self._tls_failure or ConnectionFailed(
@@ -179,6 +188,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse responses, and abort the connection on invalid HTTP."""
+        self.received_s = self._loop.time()
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.client import bounds
+from sprawl.client._stale_connection import stale_error
 from sprawl.client.address import Address
 from sprawl.client.http import Connection, Request, Response, connect
 from sprawl.errors import BadAnswer, Closed, ConnectionFailed, SprawlError, Timeout
@@ -36,7 +37,7 @@ class Pool:
         # The start time of each pending request, oldest first.
         self._pending: dict[_Deadline, float] = {}
         self.responded_s = 0.0
-        # Set if there is another node to fail over to.
+        # Set by the health monitor.
         self.on_request: Callable[[Pool], None] | None = None
 
     @property
@@ -45,9 +46,36 @@ class Pool:
         oldest_s = next(iter(self._pending.values()), None)
         return None if oldest_s is None else max(oldest_s, self.responded_s)
 
-    def deadline(self, timeout_s: float | None, *, is_idempotent: bool = True) -> "_Deadline":
-        """Return the scope in which to wait for this node."""
-        return _Deadline(self, self._pending, timeout_s, is_idempotent=is_idempotent)
+    def deadline(
+        self, timeout_s: float | None, *, is_idempotent: bool = True, wait_s: float = 0
+    ) -> "_Deadline":
+        """Return the scope in which to wait for this node, which may hold the request for ``wait_s``."""
+        return _Deadline(self, self._pending, timeout_s, is_idempotent=is_idempotent, wait_s=wait_s)
+
+    def silent_connections(self, since_s: float) -> set[Connection]:
+        """Return the reused connections on which a response has been due since ``since_s``.
+
+        Omit the requests that cannot be resent.
+        """
+        return {
+            connection
+            for deadline, sent_s in self._pending.items()
+            for connection in deadline.used_connections
+            if deadline.is_idempotent
+            and (connection.received_s or connection.opened_s < sent_s - bounds.HEALTH_INTERVAL_S)
+            and max(sent_s + deadline.wait_s, connection.received_s or 0) + connection.upload_s
+            <= since_s
+        }
+
+    def drop_stale(self, stale: set[Connection]) -> None:
+        """Close ``stale``, and the other silent connections that a retry could use."""
+        since_s = asyncio.get_running_loop().time() - bounds.HEALTH_TIMEOUT_S
+        shared = (
+            one for one in self._shared_connections if (one.received_s or one.opened_s) < since_s
+        )
+        for connection in stale.union(shared):
+            connection.close(stale_error(self.address))
+        self.drop_idle()
 
     def abandon_requests(self) -> None:
         """Fail the pending idempotent requests, so that they are retried on another node."""
@@ -55,7 +83,7 @@ class Pool:
             deadline.abandon()
         self.drop_idle()
 
-    async def exchange(self, request: Request, timeout_s: float) -> Response:
+    async def exchange(self, request: Request, timeout_s: float, wait_s: float = 0) -> Response:
         """Send an idempotent ``request`` on a shared connection and return the response.
 
         Raises:
@@ -63,18 +91,20 @@ class Pool:
             Timeout: No response arrived in time. The outcome is unknown.
             BadAnswer: The response is invalid.
         """
-        async with self.deadline(timeout_s) as used, self._pipeline_limit:
+        async with self.deadline(timeout_s, wait_s=wait_s) as used, self._pipeline_limit:
             await self.refresh_token()
             connection = await self._least_loaded()
             used.append(connection)
             return await connection.send(request)
 
-    async def exchange_alone(self, request: Request, timeout_s: float) -> Response:
+    async def exchange_alone(
+        self, request: Request, timeout_s: float, wait_s: float = 0
+    ) -> Response:
         """Send ``request`` like ``exchange``, but on a dedicated connection."""
         is_idempotent = request.is_idempotent or request.method in {"GET", "PUT"}
         connection = await self.lend()
         try:
-            async with self.deadline(timeout_s, is_idempotent=is_idempotent) as used:
+            async with self.deadline(timeout_s, is_idempotent=is_idempotent, wait_s=wait_s) as used:
                 used.append(connection)
                 return await connection.send(request)
         except asyncio.CancelledError:
@@ -141,7 +171,7 @@ class Pool:
         while True:
             self._check_open()
             now_s = asyncio.get_running_loop().time()
-            self._drop_stale(now_s)
+            self._drop_expired(now_s)
             best = min(self._shared_connections, key=_pending_request_count, default=None)
             is_full = len(self._shared_connections) >= bounds.SHARED_CONNECTIONS_MAX
             is_opening = self._connect_lock.locked()
@@ -156,7 +186,7 @@ class Pool:
                     if not opened.is_open:
                         return opened  # Sending reports why it was closed.
 
-    def _drop_stale(self, now_s: float) -> None:
+    def _drop_expired(self, now_s: float) -> None:
         if all(_is_fresh(connection, now_s) for connection in self._shared_connections):
             return
         for stale in [c for c in self._shared_connections if not _is_fresh(c, now_s)]:
@@ -189,19 +219,21 @@ class _Deadline:
         timeout_s: float | None,
         *,
         is_idempotent: bool,
+        wait_s: float,
     ) -> None:
         self._pool = pool
         self._pending = pending
         self._timeout_s = timeout_s
-        self._is_idempotent = is_idempotent
+        self.is_idempotent = is_idempotent
+        self.wait_s: Final = wait_s
         self._is_abandoned = False
         self._loop = asyncio.get_running_loop()
         self._timeout_scope = asyncio.timeout(timeout_s)
-        self._used_connections: list[Connection] = []
+        self.used_connections: list[Connection] = []
 
     def abandon(self) -> None:
         """Expire now with ``ConnectionFailed``, if the request is idempotent."""
-        if self._is_idempotent and not self._timeout_scope.expired():
+        if self.is_idempotent and not self._timeout_scope.expired():
             self._is_abandoned = True
             self._timeout_scope.reschedule(0)
 
@@ -210,19 +242,20 @@ class _Deadline:
         if self._pool.on_request is not None:
             self._pending[self] = self._loop.time()
             self._pool.on_request(self._pool)
-        return self._used_connections
+        return self.used_connections
 
     async def __aexit__(self, *raised: object) -> None:
-        if self._pending.pop(self, None) and self._used_connections and raised[0] is None:
+        if self._pending.pop(self, None) and self.used_connections and raised[0] is None:
             self._pool.responded_s = self._loop.time()
         try:
             await self._timeout_scope.__aexit__(*raised)  # type: ignore[arg-type]
         except TimeoutError as error:
-            for connection in self._used_connections:
+            for connection in self.used_connections:
                 connection.close()
+            self._pool.drop_idle()
             url = self._pool.address.url
             if self._is_abandoned:
-                code = "connection_lost" if self._used_connections else "connection_failed"
+                code = "connection_lost" if self.used_connections else "connection_failed"
                 raise ConnectionFailed(
                     f"{url} did not respond to a health check", code=code
                 ) from None

@@ -8,10 +8,12 @@ import itertools
 import secrets
 import time
 import weakref
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from sprawl.client import bounds, forking
+from sprawl.client._stale_connection import StaleConnection, stale_error
 from sprawl.client._threads import is_gevent_patched
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.blocking_http import BlockingConnection
@@ -128,11 +130,17 @@ class BlockingPublisher:
             return None
         connection = None
         try:
-            connection = self._take_idle(pool) or self._connect(pool, timeout_s)
-            response = connection.exchange(encoded, timeout_s, partial(self._is_unresponsive, pool))
+            if (connection := self._take_idle(pool)) is not None:
+                check = self._reused_connection_check(pool, len(encoded), timeout_s)
+            else:
+                connection = self._connect(pool, timeout_s)
+                check = partial(self._is_unresponsive, pool)
+            response = connection.exchange(encoded, timeout_s, check)
         except BaseException as error:
             if connection is not None:
                 self._discard(connection)
+            if isinstance(error, StaleConnection):
+                self._close_idle()
             if isinstance(error, SprawlError):
                 return error
             raise
@@ -146,12 +154,35 @@ class BlockingPublisher:
             pool.address.token_source.invalidate()
         return response
 
+    def _reused_connection_check(
+        self, pool: Pool, request_bytes: int, timeout_s: float
+    ) -> Callable[[float], bool]:
+        """Return a check like ``_is_unresponsive`` that also raises ``StaleConnection``."""
+        is_healthy = False
+
+        async def check_connection() -> None:
+            nonlocal is_healthy
+            if is_healthy:
+                pool.drop_stale(set())
+                raise stale_error(pool.address)
+            health = self._caller.state.health
+            is_healthy = health is not None and await health.accepts_requests(pool)
+
+        def check(left_s: float) -> bool:
+            if self._is_unresponsive(pool, left_s):
+                return True
+            if timeout_s - left_s > request_bytes / bounds.UPLOAD_BYTES_PER_S_MIN:
+                self._loop.call(check_connection(), left_s)
+            return False
+
+        return check
+
     def _is_unresponsive(self, pool: Pool, timeout_s: float) -> bool:
         async def check() -> bool:
             health = self._caller.state.health
             return health is not None and await health.is_unresponsive(pool)
 
-        return pool.on_request is not None and self._loop.call(check(), timeout_s)
+        return self._loop.call(check(), timeout_s)
 
     def _take_idle(self, pool: Pool) -> BlockingConnection | None:
         while True:

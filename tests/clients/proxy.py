@@ -64,7 +64,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(content)
 
-    do_GET = do_POST = do_PUT = do_OPTIONS = forward  # noqa: N815 - names that http.server calls
+    do_GET = do_POST = do_PUT = do_PATCH = do_OPTIONS = forward  # noqa: N815 - names that http.server calls
 
 
 class Relay(ThreadingTCPServer):
@@ -73,13 +73,14 @@ class Relay(ThreadingTCPServer):
     Attributes:
         is_frozen: Accept connections but forward nothing, like the kernel of a stopped process.
         is_down: Close every connection.
+        generation: Raise it to make the open connections silent, as a load balancer can.
         rejected_count: Number of connections that were closed because of ``is_down``.
     """
 
     request_queue_size = 128
     daemon_threads = True
     is_frozen = is_down = False
-    rejected_count = 0
+    rejected_count = generation = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _RelayHandler)
@@ -93,12 +94,12 @@ class Relay(ThreadingTCPServer):
 
 class _RelayHandler(BaseRequestHandler):
     def handle(self):
-        relay = self.server
+        relay, generation = self.server, self.server.generation
         with suppress(OSError), socket.create_connection(relay.target) as upstream:
             peers = {self.request: upstream, upstream: self.request}
             while not relay.is_down:
                 for source in select.select(peers, [], [], 0.05)[0]:
-                    if relay.is_frozen or relay.is_down:
+                    if relay.is_frozen or relay.is_down or relay.generation != generation:
                         time.sleep(0.05)
                     elif data := source.recv(65_536):
                         peers[source].sendall(data)

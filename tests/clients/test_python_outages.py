@@ -41,6 +41,35 @@ def test_a_blocking_publish_fails_over_from_a_frozen_node(node, size):
         assert client.publish(topic, bytes(size)).offset == offset
 
 
+def test_a_blocking_publish_replaces_forgotten_connections(node):
+    with (
+        open_proxy(node.url, Relay) as relay,
+        sync.Client(relay.url, timeout_s=10, tries_max=1) as client,
+    ):
+        topic, offset = warm_up(client)
+        relay.generation += 1
+        assert client.publish(topic, "x").offset == offset
+
+
+async def test_a_full_pool_of_forgotten_connections_is_replaced_at_once(node):
+    topic = uuid.uuid4().hex
+    with open_proxy(node.url, Relay) as relay:
+        async with Client(relay.url, timeout_s=10, tries_max=1) as client:
+            for _ in range(2):
+                await asyncio.gather(*(client.publish(topic, "x") for _ in range(50)))
+                await asyncio.gather(*(client.topics().get(topic) for _ in range(8)))
+                relay.generation += 1
+            assert (await client.publish(topic, "x")).offset == 100
+
+
+async def test_a_slow_request_on_a_reused_connection_completes(node):
+    topic = uuid.uuid4().hex
+    async with Client(node.url, tries_max=1) as client:
+        await client.topics().put(topic)
+        page = await client.get(f"/v1/topics/{topic}/messages?from=latest&wait=5")
+        assert page["messages"] == []
+
+
 def test_a_publish_keeps_waiting_if_no_node_responds(node):
     with (
         open_proxy(node.url, Relay) as first,

@@ -317,6 +317,25 @@ def test_a_slow_request_to_a_healthy_node_is_not_abandoned(driver, node, securit
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    "driver", ["python", pytest.param("node", marks=JAVASCRIPT)], indirect=True
+)
+def test_a_client_replaces_the_connections_that_a_load_balancer_forgot(
+    driver, relay, admin, security, name
+):
+    # The deadline is shorter than the response timeout.
+    with connected(driver, [relay.url], [security[1]], _FAILOVER_S * 1000):
+        driver.start_worker(name, {"lease_s": 3})
+        driver.publish(name, {"data": "before"})
+        wait_for(driver.events, "the first job")
+        wait_until_settled(admin, name)
+        relay.generation += 1
+        driver.publish(name, {"data": "after"})
+        wait_for(lambda: driver.events()[-1][1] == "after", "the second job")
+    assert stored_texts(admin, name) == ["before", "after"]
+
+
+@pytest.mark.long
 def test_a_request_that_is_not_idempotent_waits_for_a_frozen_node(
     driver, relay, node, admin, security, name
 ):

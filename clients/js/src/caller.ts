@@ -141,10 +141,11 @@ export class Caller {
     let response: HttpResponse;
     signal?.throwIfAborted();
     if (this.closeSignal.aborted) throw closed("client");
+    const staleCheck = isIdempotent ? { waitMs, healthUrl: this.nodes.healthUrlOf(url) } : undefined;
     const request = (signal?: AbortSignal) =>
       body instanceof Uint8Array
-        ? this.transport.sendBinary!({ method, url, headers, body, timeoutMs, signal })
-        : this.transport.send({ method, url, headers, body, timeoutMs, signal });
+        ? this.transport.sendBinary!({ method, url, headers, body, timeoutMs, signal, staleCheck })
+        : this.transport.send({ method, url, headers, body, timeoutMs, signal, staleCheck });
     try {
       // A request that cannot be repeated keeps waiting for an unresponsive node.
       response = await this.nodes.monitor(url, signal, isIdempotent ? request : () => request(signal));

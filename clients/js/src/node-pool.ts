@@ -69,9 +69,7 @@ export class NodePool {
     request: (signal?: AbortSignal) => Promise<T>,
   ): Promise<T> {
     if (this.size === 1) return request(signal);
-    const node = this.#nodes
-      .filter((one) => url.startsWith(`${one.url}/`))
-      .reduce((longest, one) => (one.url.length > longest.url.length ? one : longest));
+    const node = this.#nodeOf(url);
     const controller = new AbortController();
     const abort = () => controller.abort(signal?.reason);
     signal?.throwIfAborted();
@@ -92,9 +90,21 @@ export class NodePool {
     }
   }
 
+  /** Returns the health check URL of the node that serves `url`. */
+  healthUrlOf(url: string): string {
+    return `${this.#nodeOf(url).url}/healthz`;
+  }
+
   close(): void {
     this.#isClosed = true;
     this.#changed.notify();
+  }
+
+  #nodeOf(url: string): NodeState {
+    if (this.size === 1) return this.#preferred;
+    return this.#nodes
+      .filter((one) => url.startsWith(`${one.url}/`))
+      .reduce((longest, one) => (one.url.length > longest.url.length ? one : longest));
   }
 
   #scheduleCheck(node: NodeState, delayMs: number): void {

@@ -1,6 +1,7 @@
 import * as http from "node:http";
 import * as https from "node:https";
 
+import { StaleSockets } from "./stale-sockets.js";
 import type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./transport.js";
 
 // Shorter than a node's keep-alive of 75 s.
@@ -10,15 +11,19 @@ const IDLE_MS_MAX = 60_000;
 export class NodeTransport implements Transport {
   readonly #http: http.Agent;
   readonly #https: https.Agent;
+  readonly #staleHttp: StaleSockets;
+  readonly #staleHttps: StaleSockets;
 
   constructor(tls: https.AgentOptions = {}) {
     const options = { keepAlive: true, timeout: IDLE_MS_MAX };
     this.#http = new http.Agent(options);
     this.#https = new https.Agent({ ...options, ...tls });
+    this.#staleHttp = new StaleSockets(this.#http, new http.Agent());
+    this.#staleHttps = new StaleSockets(this.#https, new https.Agent({ ...tls, keepAlive: false }));
   }
 
   send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {
-    const { method, url, headers, body, timeoutMs, signal } = given;
+    const { method, url, headers, body, timeoutMs, signal, staleCheck } = given;
     return new Promise((resolve, reject) => {
       const isTls = url.startsWith("https:");
       const options = { method, headers, signal, agent: isTls ? this.#https : this.#http };
@@ -43,6 +48,7 @@ export class NodeTransport implements Transport {
       const timeout = () => request.destroy(new Error(`no response within ${timeoutMs} ms`));
       const timer = setTimeout(timeout, timeoutMs);
       request.on("error", fail);
+      if (staleCheck) (isTls ? this.#staleHttps : this.#staleHttp).watch(request, body?.length ?? 0, staleCheck);
       request.end(body);
     });
   }
@@ -54,5 +60,7 @@ export class NodeTransport implements Transport {
   close(): void {
     this.#http.destroy();
     this.#https.destroy();
+    this.#staleHttp.close();
+    this.#staleHttps.close();
   }
 }

@@ -5,6 +5,14 @@ export interface HttpRequest {
   body?: string;
   timeoutMs: number;
   signal?: AbortSignal;
+  /** Set if the request can be resent, so that a transport may give up on a stale connection. */
+  staleCheck?: StaleCheck;
+}
+
+export interface StaleCheck {
+  /** The time for which the node may hold the request. */
+  waitMs: number;
+  healthUrl: string;
 }
 
 export interface BinaryHttpRequest extends Omit<HttpRequest, "body"> {
