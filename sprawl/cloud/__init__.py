@@ -1,6 +1,6 @@
 """The cloud tier: upload sealed log windows to an object store and read them back.
 
-Start with ``tier.py``, which assembles the components. ``plan`` schedules uploads, ``upload``
+Start with ``tier.py``, whose components ``wiring`` constructs. ``plan`` schedules uploads, ``upload``
 performs them, ``commit`` records them in the log, and ``read`` serves reads. ``cleanup`` rewrites
 and deletes objects, and ``pressure`` responds to a filling disk. ``store`` accesses S3,
 ``connection`` and ``fencing`` check the bucket's owner, and ``tools`` works without a node.

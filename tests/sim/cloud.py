@@ -21,13 +21,13 @@ import orjson
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS, SystemClock
-from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, HISTORY_KEY, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Bytes, Deadline, ObjectInfo, Upload
 from sprawl.cloud.store.worker import ObjectHandlers
-from sprawl.cloud.tier import CloudTier, Membership
+from sprawl.cloud.tier import CloudTier
 from sprawl.cloud.upload.worker import SegmentBuildHandlers
 from sprawl.cluster.links import Channel
 from sprawl.cluster.tiering_rpc import TieringRpc

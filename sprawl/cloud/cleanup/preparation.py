@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from sprawl import jobs
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.errors import SprawlError, Unavailable
 
 _POLL_S: Final = 0.25
-_RETRY_S: Final = 1.0
 
 
 class Preparation:
@@ -44,18 +44,16 @@ class Preparation:
 
     async def run(self) -> None:
         """Serve requests until cancelled."""
-        while True:
-            await self._requested.wait()
-            self._requested.clear()
-            pass_id = self._requested_id
-            try:
-                await self._prepare()
-            except SprawlError as error:
-                self._error = error.detail
-                await asyncio.sleep(_RETRY_S)
-                self._requested.set()
-            else:
-                self._prepared_id, self._error = pass_id, ""
+        await jobs.on_event("cloud.prepare-compaction", self._requested, self._serve_request)
+
+    async def _serve_request(self) -> None:
+        pass_id = self._requested_id
+        try:
+            await self._prepare()
+        except SprawlError as error:
+            self._error = error.detail
+            raise
+        self._prepared_id, self._error = pass_id, ""
 
     async def _prepare(self) -> None:
         engine, windows, planner = self._local_log.engine, self._local_log.windows, self._planner

@@ -8,13 +8,13 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Annotated, Final
 
 import msgspec
 from msgspec.structs import replace
 
+from sprawl import jobs
 from sprawl.cloud.cleanup.preparation import Preparation
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.cleanup.revisions import Revisions
@@ -99,7 +99,8 @@ class Reclaimer:
 
     async def run(self) -> None:
         """Run passes, and prepare for those of other nodes, until cancelled."""
-        await asyncio.gather(self._run_passes(), self._preparation.run())
+        passes = jobs.repeat("cloud.reclaim", self._run_next_pass)
+        await asyncio.gather(passes, self._preparation.run())
 
     async def run_periodic_pass(self) -> None:
         """Rewrite the segments for which that is worthwhile. Raises SprawlError."""
@@ -124,21 +125,15 @@ class Reclaimer:
         progress = self._pass_by_request[request.id].progress
         return progress if progress.is_done else replace(progress, error=self._last_error)
 
-    async def _run_passes(self) -> None:
-        while True:
-            pause_s = min(_SCAN_PAUSE_FACTOR * self._scan_duration_s, JANITOR_INTERVAL_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(CLOUD_RECLAIM_INTERVAL_S, pause_s)):
-                    await self._requested.wait()
-            if self._requested.is_set():
-                self._requested.clear()
-                current, self._next_full_pass = self._next_full_pass, _Pass(is_full=True)
-                await self._run_full_pass(current)
-            elif self._revisions.is_writable and self._is_supported():
-                try:
-                    await self.run_periodic_pass()
-                except SprawlError as error:
-                    self._report_error(error)
+    async def _run_next_pass(self) -> None:
+        pause_s = min(_SCAN_PAUSE_FACTOR * self._scan_duration_s, JANITOR_INTERVAL_S)
+        await jobs.wait_for_event(self._requested, max(CLOUD_RECLAIM_INTERVAL_S, pause_s))
+        if self._requested.is_set():
+            self._requested.clear()
+            current, self._next_full_pass = self._next_full_pass, _Pass(is_full=True)
+            await self._run_full_pass(current)
+        elif self._revisions.is_writable and self._is_supported():
+            await self.run_periodic_pass()
 
     def _report_error(self, error: SprawlError) -> None:
         if error.detail != self._last_error:

@@ -1,12 +1,13 @@
 """The interfaces that the cloud tier needs from the engine, the disk tier and the cluster."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Protocol
 
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
+from sprawl.features import Feature
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.windows import Window, Windows
@@ -167,3 +168,23 @@ class Peers(Protocol):
 
     async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Fetch a locally unreadable log entry from a peer. Empty if no peer can read it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Membership:
+    """The cloud tier's view of this node's cluster. The defaults suit a standalone node."""
+
+    peers: Callable[[], Peers | None] = lambda: None
+    """Returns None on a standalone node. Raises Unavailable while membership is unknown."""
+    may_claim: Callable[[], bool] = lambda: True
+    """Returns False while the node may still discard its log to join a cluster."""
+    has_metadata: Callable[[], bool] = lambda: True
+    """Returns whether this node knows the current topics of all slots."""
+    prepare_log: Callable[[], Awaitable[None]] | None = None
+    """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
+    supports: Callable[[Feature], bool] = lambda _: True
+    """Returns whether every member supports a feature."""
+    can_flush_metadata: Callable[[], bool] = lambda: False
+    """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
+    broker_ids: Callable[[], dict[str, int]] = dict
+    """Returns the Kafka broker id of each member, for the metadata object."""

@@ -8,12 +8,13 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Sequences
-from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler, wait_and_clear
+from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import Unavailable
@@ -62,9 +63,9 @@ class EarlyUploader:
 
     async def run(self) -> None:
         """Resend outstanding requests to the other leaders every second, until cancelled."""
-        while True:
-            await wait_and_clear(self._wakeup, POLL_INTERVAL_S)
-            await self._health.attempt(self._send_requests())
+        await jobs.on_event(
+            "cloud.upload-requests", self._wakeup, self._send_requests, timeout_s=POLL_INTERVAL_S
+        )
 
     async def handle_request(self, lasts: Sequences) -> str:
         """Handle a peer's request to upload each slot now, up to its sequence in ``lasts``.

@@ -3,13 +3,11 @@
 import asyncio
 from typing import Final
 
+from sprawl import jobs
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.store.client import RemoteStore
-from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_PACED_BYTES_MIN
 from sprawl.worker.host import URGENT
-
-_RETRY_S: Final = 1.0
 
 
 class UploadPacing:
@@ -38,12 +36,8 @@ class UploadPacing:
 
     async def run(self) -> None:
         """Send the updates to the worker until cancelled."""
-        while True:
-            await self._wakeup.wait()
-            self._wakeup.clear()
-            fields = {"generation": self._expedited_generation}
-            try:
-                await self._remote.call("segments.expedite", fields, urgency=URGENT)
-            except SprawlError:
-                await asyncio.sleep(_RETRY_S)
-                self._wakeup.set()
+        await jobs.on_event("cloud.pacing", self._wakeup, self._expedite)
+
+    async def _expedite(self) -> None:
+        fields = {"generation": self._expedited_generation}
+        await self._remote.call("segments.expedite", fields, urgency=URGENT)

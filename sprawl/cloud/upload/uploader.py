@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from sprawl import jobs
 from sprawl.cloud.cleanup.janitor import Janitor
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.connection.session import BucketSession
@@ -81,18 +82,17 @@ class Uploader:
     async def run(self) -> None:
         """Upload and drop windows until cancelled, reconnecting to the bucket as needed."""
         try:
-            while True:
-                for task in [task for task in self._tasks if task.done()]:
-                    self._tasks.remove(task)
-                    # An unexpected error stops the tier.
-                    task.result()
-                await self._start_due_effects()
+            await jobs.repeat("cloud.upload", self._start_due_effects)
         finally:
             for task in self._tasks:
                 task.cancel()
 
     async def _start_due_effects(self) -> None:
         """Update the planner, start its effects, and wait for the next change."""
+        for task in [task for task in self._tasks if task.done()]:
+            self._tasks.remove(task)
+            # An unexpected error stops the tier.
+            task.result()
         session = self._session
         self._pacing.update()
         # Also during an outage, because the index check from startup soon becomes stale.

@@ -30,11 +30,11 @@ def build_cloud_tier(
 ) -> "CloudTier":
     """Build the cloud tier. ``peers`` returns None while this node is standalone."""
     from sprawl._native import Replicas
-    from sprawl.cloud.plan.interfaces import LocalLog
+    from sprawl.cloud.plan.interfaces import LocalLog, Membership
     from sprawl.cloud.plan.pipeline import expedited_builds_max
     from sprawl.cloud.pressure.monitor import DiskPressure
     from sprawl.cloud.store.client import RemoteStore
-    from sprawl.cloud.tier import CloudTier, Membership
+    from sprawl.cloud.tier import CloudTier
     from sprawl.log.tiering_source import TieringSource
 
     settings, view, directory = context.settings, context.view, context.directory

@@ -192,7 +192,7 @@ async def test_rebootstrapped_node_takes_over_its_bound_bucket(replica: Replica)
 async def test_cleaned_sequences_count_as_deleted_only_without_remaining_messages(
     replica: Replica,
 ) -> None:
-    storage, indexes = replica.storage, replica.cloud._builder._window_queries
+    storage, indexes = replica.storage, replica.cloud._uploads.builder._window_queries
     slot = slot_of("t", 0)
     storage.engine.set_slots(SlotTable.single("n", 1))
     Replicas(storage.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], storage.now_ns)
@@ -227,10 +227,10 @@ async def test_leader_with_corruption_does_not_skip_missing_data(
             {state: corruption_state([1])[CORRUPTION_STATE]}
         )
     monkeypatch.setattr("sprawl.cloud.plan.window_queries.last_deleted_sequence", lambda *_: 7)
-    monkeypatch.setattr(cloud._coordinator_client, "_call", call)
-    cloud._coordinator_client.assignment, cloud.early_uploader._peer_requested_sequences = (
+    monkeypatch.setattr(cloud._connection.coordinator, "_call", call)
+    cloud._connection.coordinator.assignment, cloud.early_uploader._peer_requested_sequences = (
         Assignment({5: 1}),
         {5: 7},
     )
-    await cloud._health.attempt(cloud.early_uploader.mark_deleted_as_uploaded())
+    await cloud._connection.health.attempt(cloud.early_uploader.mark_deleted_as_uploaded())
     assert call.called == (not state)

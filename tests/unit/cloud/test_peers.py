@@ -48,7 +48,7 @@ async def test_records_from_a_non_coordinator_are_rejected(
     worker: Worker, place: StoreLocation, tmp_path: Path
 ) -> None:
     async with two(worker, place, tmp_path) as (one, other):
-        peers = other.cloud._coordinator_client._peers()
+        peers = other.cloud._connection.coordinator._peers()
         assert peers is not None
         request = SlotRequest({0: 1}, Append(dict(slot_records([(0, 0, 0, 0)], []))))
         head_lsn = one.storage.engine.head_lsn()
@@ -87,13 +87,15 @@ async def test_new_coordinator_catches_up_before_cleanup(
             await one.storage.tier.evict_memory()
         # Simulate an earlier coordinator's commit that reached the first node and a third replica.
         one.cloud.lead(1)
-        built = await one.cloud._builder.build(local_window(one.storage.tier.windows.all[-1]))
+        built = await one.cloud._uploads.builder.build(
+            local_window(one.storage.tier.windows.all[-1])
+        )
         apply_table(one, slot_table(TWO), is_counted=False)
         writing = asyncio.ensure_future(write(one.storage))
         await one.cloud.slots.log.append([one for one in built.records if one[0]])
         await cancel_tasks(writing)
         other.cloud.lead(2)
-        listing = asyncio.ensure_future(other.cloud._uploader._perform(List()))
+        listing = asyncio.ensure_future(other.cloud._uploads.uploader._perform(List()))
         await asyncio.wait({listing}, timeout=0.1)
         assert not listing.done()
         async with replicating(one, other):
@@ -113,15 +115,15 @@ async def test_build_fetches_corrupt_batches_from_peers(
         one.cloud.lead(1)
         window = next(w for w in one.storage.tier.windows.all if w.records >= 3)
         await corrupt_message(one.storage, b"2....")
-        built = await one.cloud._builder.build(local_window(window))
+        built = await one.cloud._uploads.builder.build(local_window(window))
         assert records(built) == 3
         # No replica has an intact copy.
         await corrupt_message(other.storage, b"2....")
-        assert records(await one.cloud._builder.build(local_window(window))) == 2
+        assert records(await one.cloud._uploads.builder.build(local_window(window))) == 2
         # It is unknown whether the peer has an intact copy.
         await other.node.links.stop()
         with pytest.raises(Unavailable, match="did not return it"):
-            await one.cloud._builder.build(local_window(window))
+            await one.cloud._uploads.builder.build(local_window(window))
 
 
 async def test_an_open_build_blocks_only_its_unavailable_slots(

@@ -232,7 +232,7 @@ async def test_worker_reads_the_log_files_unless_they_change_meanwhile(
         return await call(name, members, *body, **named)
 
     worker.call = watched  # type: ignore[method-assign]
-    build = await cloud._builder.build(local_window(window))
+    build = await cloud._uploads.builder.build(local_window(window))
     assert requests == ([True, False] if is_rewritten else [True])
     assert len(build.objects) == 3
     await cloud.stop()

@@ -321,7 +321,7 @@ async def test_replication_waits_for_an_interrupted_commit(
         await storage.publish(topic, EACH)
     await storage.tier.evict_memory()
     (window,) = storage.tier.windows.all
-    built = await cloud._builder.build(local_window(window))
+    built = await cloud._uploads.builder.build(local_window(window))
     some = built.records[:2]
     await cloud.recorder.commit_standalone(some, window.end_lsn, 0)
     assert await cloud.admission.prepare_source() == "a cloud upload has not finished"

@@ -50,7 +50,7 @@ async def pair(worker: Worker, place: StoreLocation, tmp_path: Path) -> AsyncIte
     )
     async with two(worker, place, tmp_path) as sides, replicating(*sides):
         one, other = sides
-        other.cloud._builder._object_store = RemoteStore(own, place, timeout_s=30)
+        other.cloud._uploads.builder._object_store = RemoteStore(own, place, timeout_s=30)
         await publish_all(one, other)
         await until(lambda: is_equal(one, other))
         await one.storage.tier.evict_memory()
@@ -87,11 +87,11 @@ def halt_after_puts(side: Side) -> tuple[asyncio.Event, asyncio.Event]:
     has_put, resume = asyncio.Event(), asyncio.Event()
 
     async def put(window: LocalWindow, built: BuiltObject) -> None:
-        await UploadSteps._put(side.cloud._upload_steps, window, built)
+        await UploadSteps._put(side.cloud._uploads.steps, window, built)
         has_put.set()
         await resume.wait()
 
-    side.cloud._upload_steps._put = put  # type: ignore[method-assign]
+    side.cloud._uploads.steps._put = put  # type: ignore[method-assign]
     return has_put, resume
 
 
@@ -153,7 +153,7 @@ async def test_cleanup_keeps_objects_that_a_peer_is_uploading(
     one.cloud.request_sealed_upload()
     await has_put.wait()
     await until(has_uploaded(one, OURS))
-    listed = await one.cloud._uploader._perform(List())
+    listed = await one.cloud._uploads.uploader._perform(List())
     assert isinstance(listed, Listed)
     assert len(segments(place)) == 2
     assert {path.stem for path in segments(place)} <= listed.named
@@ -197,13 +197,13 @@ async def test_warning_names_the_leader_that_cannot_upload(
     async def put(window: LocalWindow, built: BuiltObject) -> None:
         raise StoreUnreachable("connection refused")
 
-    other.cloud._upload_steps._put = put  # type: ignore[method-assign]
+    other.cloud._uploads.steps._put = put  # type: ignore[method-assign]
     one.cloud.request_sealed_upload()
     warning = "because node two cannot upload the slots it leads: uploading: connection refused"
     await until(lambda: warning in caplog.text)
     await until(has_uploaded(one, OURS))
     assert one.cloud.stats().waiting_windows > 0
-    del other.cloud._upload_steps._put
+    del other.cloud._uploads.steps._put
     await until(has_uploaded(one))
     assert is_there_once(place)
 
@@ -251,7 +251,9 @@ async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
     has_put, resume = halt_after_puts(other)
     one.cloud.request_sealed_upload()
     await has_put.wait()
-    await until(lambda: has_uploaded(one, OURS)() and not one.cloud._planner.is_uploading)
+    await until(
+        lambda: has_uploaded(one, OURS)() and not one.cloud._connection.planner.is_uploading
+    )
     monkeypatch.setattr(
         one.cloud.session._object_store, "get", AsyncMock(side_effect=StoreUnreachable("away"))
     )

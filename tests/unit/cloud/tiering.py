@@ -12,12 +12,12 @@ from unittest.mock import Mock
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of, topic_id_parse
 from sprawl.clock import SystemClock
-from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
-from sprawl.cloud.tier import CloudTier, Membership
+from sprawl.cloud.tier import CloudTier
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.worker.host import Worker

@@ -1,0 +1,53 @@
+"""Tell a segment that was replaced or has expired from one that is lost."""
+
+import asyncio
+from typing import Final
+
+from sprawl._native import SegmentManifest
+from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.errors import Unavailable
+from sprawl.limits import CLOUD_MANIFEST_APPLY_S
+from sprawl.log.read.pages import CloudReadRequest
+
+
+class MissingSegments:
+    """Compares a segment that a read did not find with the local log."""
+
+    def __init__(self, log: LocalLog) -> None:
+        self._engine: Final = log.engine
+        self._disk: Final = log.disk
+        self._catalogue: Final = log.catalogue
+        self._now_ns: Final = log.now_ns
+
+    async def require_current(self, cold: CloudReadRequest) -> None:
+        """Raise Unavailable if a missing segment was replaced, so that the read is retried.
+
+        A replica applies a replacement only when it seals a window.
+        """
+        if not self._disk.is_replica:
+            return
+        try:
+            await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)
+        except TimeoutError:
+            raise Unavailable("this replica is still catching up", retry_after_s=1) from None
+        if cold.found.key not in await asyncio.to_thread(self._catalogue.segment_keys):
+            raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
+
+    def skip_expired(self, cold: CloudReadRequest) -> bool:
+        """Advance the log start offset past a missing range if it and all older data has expired.
+
+        The coordinator can delete an expired segment before this node applies the deletion. Return
+        False if the range should still exist.
+        """
+        topic_id, partition = cold.request.partition_id
+        manifest = SegmentManifest(cold.found.manifest_part)
+        ((slot, *_),) = manifest.covers
+        now_ns = self._now_ns()
+        for found in self._catalogue.ranges(slot, topic_id, partition):
+            is_expired = 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+            if self._engine.is_needed(topic_id, partition, found.last + 1) and not is_expired:
+                return False
+            if found.last >= cold.found.last:
+                break
+        self._engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
+        return True
