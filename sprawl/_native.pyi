@@ -1869,12 +1869,25 @@ class LogRecovery:
     def set_cloud(self, is_on: bool) -> None:
         """Set whether to report a cloud tier even while it is empty."""
 
-    def restore_cloud(self, manifest_part: _Buffer, end_lsn: int) -> None:
-        """Recover cloud totals from a manifest part. Raises LogDamaged.
+    def restore_cloud(self, spans: Sequence[CloudSpan], end_lsn: int) -> None:
+        """Recover cloud totals from the spans of one partition in one segment.
 
         Call this in offset order, after topics and start offsets and before disk batches. Repeated
         ranges, removed offsets and unknown topics are ignored. ``end_lsn`` is an upper bound on the
         data's original LSNs.
+        """
+
+    def restore_cloud_totals(
+        self,
+        partition_id: tuple[int, int],
+        offsets: tuple[int, int],
+        totals: tuple[int, int],
+        times_ns: tuple[int, int],
+        end_lsn: int,
+    ) -> None:
+        """Recover several ranges without a TTL at once, like ``restore_cloud``.
+
+        The pairs are (first, end), (records, log bytes) and (oldest, newest).
         """
 
     def restore_topics(self, value: _Buffer) -> None:

@@ -1101,8 +1101,9 @@ UPLOAD_AGE_S: Final = 1_800
 # Bytes of one record of `$sys.manifest`, and of such records appended before the disk has them.
 MANIFEST_PART_BYTES: Final = 24 * KIB
 MANIFEST_BATCH_BYTES: Final = 512 * KIB
-# Bytes of manifests that are kept in memory for look-ups.
-CATALOGUE_BYTES: Final = 16 * MIB
+# The most of `-diskMaxSize` that the cloud catalogue counts for. No upload can free its space, so
+# the rest of it is stored on top of the limit.
+CATALOGUE_DISK_PERCENT: Final = 25
 # Bytes of row groups and footers that are kept of what cloud reads fetched.
 COLD_CACHE_BYTES: Final = 144 * MIB
 # Bytes prefetched for all sequential readers together (under half of the cache, or they would be

@@ -5,11 +5,12 @@ downloaded.
 """
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple, Protocol
 
+from sprawl._native import SegmentManifest
 from sprawl.backup import archive
 from sprawl.backup.archive import OBJECTS_PREFIX, Manifest
 from sprawl.backup.client import BackupClient
@@ -26,6 +27,7 @@ from sprawl.cloud.store.layout import (
     segment_name,
 )
 from sprawl.errors import LogDamaged, NotFound, Unavailable
+from sprawl.log.catalogue.manifest_records import manifest_states
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore
 
@@ -59,12 +61,9 @@ class CopyRawLog(Protocol):
         """Write the log's files below ``folder``. Raises Unavailable to start over."""
 
 
-def list_segments(catalogue: Catalogue) -> dict[str, archive.Digest]:
+def list_segments(parts: Iterable[SegmentManifest]) -> dict[str, archive.Digest]:
     """Return the size and checksum of each cloud segment, by key."""
-    return {
-        segment.key: archive.Digest(segment.size, segment.sha256.hex())
-        for _, segment in catalogue.manifest_parts()
-    }
+    return {segment.key: archive.Digest(segment.size, segment.sha256.hex()) for segment in parts}
 
 
 def create_backup(
@@ -161,8 +160,8 @@ class _Backup:
             files, end_lsn = SlotDownload(
                 leaders, self._folder, store, self._progress, self._report_corruption
             ).run(started.estimated_bytes, can_pause=started.can_pause)
-            catalogue = Catalogue(store)
-            segments, open_build = list_segments(catalogue), catalogue.open_build()
+            segments = list_segments(manifest_states(store.state))
+            open_build = Catalogue(store).open_build()
         return CopiedLog(archive.FORMAT, files, end_lsn, segments, open_build)
 
     def _copy_objects(self, segments: dict[str, archive.Digest], open_build: str) -> list[str]:

@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import LedSlots
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
-from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.catalogue.manifest_records import SLOT_KEY, manifest_states
 from sprawl.log.checkpoint.records import start_offset_states
 from sprawl.log.checkpoint.slot_ends import resume_state
 from sprawl.log.index.slot_entries import Batch
@@ -40,7 +41,7 @@ class SlotDownload:
         self._leaders: Final = leaders
         self._folder: Final = folder
         self._store: Final = store
-        self._catalogue: Final = Catalogue(store)
+        self._last_uploaded: Final = cache(self._find_last_uploaded)
         self._progress: Final = progress
         self._report_corruption: Final = report_corruption
         self._keep_alive_s = 0.0
@@ -129,7 +130,12 @@ class SlotDownload:
             and decode_counter(name, start_offset) >= batch.base + batch.records
         ):
             return False
-        return self._catalogue.last_offset(batch.slot, batch.topic_id, batch.partition) < batch.base
+        return self._last_uploaded(batch.slot, batch.topic_id, batch.partition) < batch.base
+
+    def _find_last_uploaded(self, slot: int, topic_id: int, partition: int) -> int:
+        parts = manifest_states(self._store.state, SLOT_KEY.pack(slot))
+        spans = (part.partition(topic_id, partition) for part in parts)
+        return max((span.last for span in spans if span), default=-1)
 
     def _report_progress_and_keep_alive(self, size_bytes: int) -> None:
         self._progress.advance(size_bytes)

@@ -5,7 +5,7 @@ so call them on pool threads.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Final
 
 from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
@@ -15,12 +15,10 @@ from sprawl.limits import SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
-    MANIFEST_STATE,
-    SLOT_KEY,
-    decode_manifest_state,
     slot_records,
     states_of_records,
 )
+from sprawl.log.catalogue.schema import PartRow
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.publisher_ids import (
     IMPORTED_WINDOW,
@@ -224,10 +222,10 @@ class SlotExport:
         known = self._watermarks | self._raised_watermarks
         for slot, watermark in Catalogue(self._store).watermarks():
             if watermark > (after := known.get(slot, -1)):
-                for sequence, name, value in self._manifest_states(slot, after, watermark):
-                    if decode_manifest_state(name, value)[0] > self._next_lsn:
+                for row, _ in self._manifest_parts(slot, after, watermark):
+                    if row.end_lsn > self._next_lsn:
                         break
-                    self._raised_watermarks[slot] = self._unsent_watermarks[slot] = sequence
+                    self._raised_watermarks[slot] = self._unsent_watermarks[slot] = row.sequence
 
     def _load_transactions(self) -> list[_State]:
         return [item for _, item in records_of_slots(self._store.state, self._slots)]
@@ -288,24 +286,16 @@ class SlotExport:
 
     def _cloud_index(self, slot: int, after: int, watermark: int) -> Iterator[_State]:
         """Yield the manifests in ``(after, watermark]``, as if their data had left the disk."""
-        for _, name, value in self._manifest_states(slot, after, watermark):
-            yield name, bytes(_LSN_BYTES) + value[_LSN_BYTES:]
+        parts = [(row.key, part) for row, part in self._manifest_parts(slot, after, watermark)]
         ((_, records),) = slot_records([(slot, 0, 0, watermark)], [])
-        yield from states_of_records(records, 0).items()
+        yield from states_of_records(parts + records, 0).items()
 
-    def _manifest_states(self, slot: int, after: int, last: int) -> list[tuple[int, bytes, bytes]]:
-        """Return the sequence, key and value of a slot's manifest states in ``(after, last]``."""
-        prefix, states = MANIFEST_STATE + SLOT_KEY.pack(slot), []
-        start = MANIFEST_STATE + MANIFEST_PART_KEY.pack(slot, after + 1, 0, 0)
-        with self._store.state.view() as view:
-            while found := view.seek_ge(start, prefix):
-                name, value = found
-                sequence = MANIFEST_PART_KEY.unpack_from(name, len(MANIFEST_STATE))[1]
-                if sequence > last:
-                    break
-                states.append((sequence, name, bytes(value)))
-                start = name + b"\0"
-        return states
+    def _manifest_parts(self, slot: int, after: int, last: int) -> list[tuple[PartRow, bytes]]:
+        """Return a slot's parts with sequences in ``(after, last]``, each with its encoded form."""
+        with Catalogue(self._store).reading() as reader:
+            following = reader.parts_from(MANIFEST_PART_KEY.pack(slot, after + 1, 0, 0))
+            rows = takewhile(lambda row: row.sequence <= last, following)
+            return [(row, reader.encoded(row)) for row in rows]
 
     def _key_indexes(self) -> Iterator[_State]:
         """Yield the idempotency keys and producer state of batches that the export may omit."""

@@ -15,7 +15,8 @@ from typing import Final
 from sprawl._native import Replicas
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
-from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, WATERMARK_STATE
+from sprawl.log.catalogue.manifest_records import WATERMARK_STATE
+from sprawl.log.catalogue.segments import dropped_slots_state
 from sprawl.log.checkpoint.dropped_partitions import dropped_partitions_state, removal_transactions
 from sprawl.log.checkpoint.records import (
     sequence_states,
@@ -162,9 +163,11 @@ class SlotDropper:
         states, deletes = await run(partial(checkpoint_changes, log.store.state, slots, partitions))
         pruned, complete = self._pruning.forget_slots(slots_of(slots))
         deletes = [name for name in (*deletes, *complete) if name not in floors]
+        if (catalogue := log.catalogue) is not None:
+            states |= dropped_slots_state(slots)
         await self._put_states(states | pruned | floors, deletes)
-        if log.catalogue is not None:
-            await run(log.catalogue.reload)
+        while catalogue is not None and await run(catalogue.has_dropped_slots):
+            await self._write(catalogue.remove_dropped_slots)
 
     async def _remove_slots_from_index(self, number: int, slots: Slots) -> None:
         """Remove ``slots`` from the index of the window at position ``number`` in the list."""
@@ -223,7 +226,6 @@ def checkpoint_changes(
 def _keys_of_slot(store: StateStore, slot: int) -> Iterator[bytes]:
     number = slot.to_bytes(2, "big")
     yield WATERMARK_STATE + number
-    yield from store.names(MANIFEST_STATE + number)
     yield from store.names(SLOT_END_STATE + number)
     yield from store.names(slot_prefix(slot))
     (prefix,) = subscription_states({b"/" + number: b""})

@@ -18,6 +18,7 @@ from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Database, Started
 from sprawl.clock import Clock
 from sprawl.errors import SprawlError
+from sprawl.log.catalogue.conversion import convert_manifest_states
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import subscriptions_state
 from sprawl.log.recovery.replica_status import (
@@ -27,7 +28,7 @@ from sprawl.log.recovery.replica_status import (
     SHARED_REPLICA,
     UNVERIFIED_STATE,
 )
-from sprawl.log.recovery.restore import unapplied_manifest_states
+from sprawl.log.recovery.restore import apply_logged_manifests
 from sprawl.log.recovery.scan import find_corruption, scan_log
 from sprawl.log.store.boot_records import BOOT_STATE, BootHistory, boot_state
 from sprawl.log.store.environment import FOLDER_NAME, Environment
@@ -65,10 +66,12 @@ def copy_raw_log(
             log = scan_log(store, BootHistory(_BOOT_NUMBER + 1, _BOOT_NUMBER, was_clean=True))
             catalogue = Catalogue(store)
             if started.has_cloud:
-                store.state.put(unapplied_manifest_states(store, log, catalogue))
+                convert_manifest_states(store, catalogue)
+                apply_logged_manifests(store, log, catalogue)
             for found in find_corruption(store.payloads, store.start_lsn(), log.end_lsn):
                 report_corruption(f"log positions {found.lsn} to {found.end_lsn} are corrupt")
-            segments, open_build = list_segments(catalogue), catalogue.open_build()
+            segments = list_segments(one.manifest for one in catalogue.segments())
+            open_build = catalogue.open_build()
     return CopiedLog(LMDB_FORMAT, [LMDB_FILE], log.end_lsn, segments, open_build)
 
 

@@ -222,8 +222,6 @@ class Shelf:
     def begin_process(self) -> None:
         """Reload the catalogue from the store, as at startup."""
         self.catalogue = Catalogue(self.store)
-        for _ in self.catalogue.load():
-            pass
 
     def seal(self, header: Any, items: Any, data: bytes) -> None:
         """Store a sealed log segment, and apply the cloud manifest records in it."""
@@ -235,8 +233,8 @@ class Shelf:
         for states, deletes in subscription_changes(subscription_records(snapshot), window.end_lsn):
             self.store.state.put(states, deletes)
         if learned is not None:
-            self.store.state.put(learned.states, learned.removed)
-            self.catalogue.apply_update(learned)
+            self.catalogue.apply(learned.slots)
+            self.catalogue.remove_parts(learned.removed_keys)
         self.windows.append(window)
 
 

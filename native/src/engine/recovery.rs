@@ -1,16 +1,16 @@
 //! Rebuilds the log's state from window indexes, checkpoints and manifests at startup.
 use super::{cloud_range, Engine};
-use crate::codec::released;
 use crate::errors::to_py;
+use crate::named_tuples::CloudSpan;
+use crate::segment::from_range;
 use crate::slice::View;
 use crate::state::EngineState;
 use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
 use sprawl_core::disk;
 use sprawl_core::disk::{PartitionEntries, SlotEntries};
-use sprawl_core::log::{StoredBatch, TopicRecord};
+use sprawl_core::log::{CloudRange, StoredBatch, TopicRecord};
 use sprawl_core::problem::{Code, Problem};
-use sprawl_core::segment::Manifest;
 use std::sync::Arc;
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -86,15 +86,31 @@ impl LogRecovery {
         self.state.lock().edge.log.storage.partitions.set_cloud(is_on);
     }
 
-    fn restore_cloud(&self, py: Python<'_>, manifest_part: View, end_lsn: u64) -> PyResult<()> {
-        let parsed = released(py, manifest_part.len(), || Manifest::parse(&manifest_part));
-        let manifest = parsed.map_err(|error| to_py(error.into()))?;
-        let mut inner = self.state.lock();
-        for index in 0..manifest.partitions.len() {
-            let ranges: Vec<_> = manifest.spans(index).iter().map(cloud_range).collect();
-            inner.edge.log.storage.restore_cloud(&ranges, end_lsn);
-        }
-        Ok(())
+    fn restore_cloud(&self, spans: Vec<CloudSpan>, end_lsn: u64) {
+        let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
+        self.state.lock().edge.log.storage.restore_cloud(&ranges, end_lsn);
+    }
+
+    fn restore_cloud_totals(
+        &self,
+        partition_id: (u64, u16),
+        offsets: (u64, u64),
+        totals: (u64, u64),
+        times_ns: (i64, i64),
+        end_lsn: u64,
+    ) {
+        let range = CloudRange {
+            topic_id: partition_id.0,
+            partition: partition_id.1,
+            first: offsets.0,
+            end: offsets.1,
+            records: totals.0,
+            bytes: totals.1,
+            oldest_ns: times_ns.0,
+            newest_ns: times_ns.1,
+            last_expiry_ns: 0,
+        };
+        self.state.lock().edge.log.storage.restore_cloud(&[range], end_lsn);
     }
 
     fn restore_sequences(&self, value: View) -> PyResult<()> {

@@ -78,8 +78,10 @@ class SegmentRewriter:
     def _ranges_by_segment(self, plan: Plan) -> dict[str, _Ranges]:
         segments: dict[str, _Ranges] = {}
         for partition in plan.partitions.values():
-            for found in self._catalogue.ranges(partition.slots[0], *partition.id):
-                if found.last >= partition.start_offset and found.first < partition.end:
+            for found in self._catalogue.ranges(
+                partition.slots[0], *partition.id, partition.start_offset
+            ):
+                if found.first < partition.end:
                     segments.setdefault(original_key(found.key), []).append((partition, found))
         return segments
 

@@ -21,7 +21,7 @@ from sprawl.limits import JANITOR_DELETES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
-_RELEASED_PER_REQUEST: Final = 50_000
+_SEGMENTS_PER_REQUEST: Final = 2_000
 
 
 class Janitor:
@@ -110,24 +110,35 @@ class Janitor:
 
     async def _delete_expired(self, epoch: int | None) -> None:
         """Delete the segments that have had no readable record for the whole grace period."""
-        report = await self._recorder.leaders.require(Expire(), epoch)
-        # Slots can reference different revisions of a segment while it is being replaced.
-        readable = set(map(original_key, report.readable))
-        released = sorted(key for key in report.segments if original_key(key) not in readable)
+        released = await self._find_unreadable(epoch)
         due = await grace_periods.segments_due_for_deletion(
             self._log_store, self._disk, released, self._now_ns()
         )
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if self._ownership.is_owner:
-            for at in range(0, len(due), _RELEASED_PER_REQUEST):
-                await self._delete_released(due[at : at + _RELEASED_PER_REQUEST], epoch)
+            for at in range(0, len(due), _SEGMENTS_PER_REQUEST):
+                await self._delete_released(due[at : at + _SEGMENTS_PER_REQUEST], epoch)
+
+    async def _find_unreadable(self, epoch: int | None) -> list[str]:
+        """Apply TTLs, and return the segments in which no slot has a readable record."""
+        report = await self._recorder.leaders.require(Expire(keys=[]), epoch)
+        # Leaders below feature level 11 report all of their segments instead of candidates.
+        candidates = sorted({*report.candidates, *report.segments}.difference(report.readable))
+        unreadable: list[str] = []
+        for at in range(0, len(candidates), _SEGMENTS_PER_REQUEST):
+            keys = candidates[at : at + _SEGMENTS_PER_REQUEST]
+            report = await self._recorder.leaders.require(Expire(keys=keys), epoch)
+            # Slots can reference different revisions of a segment while it is being replaced.
+            originals = set(map(original_key, keys)).difference(map(original_key, report.readable))
+            unreadable += (key for key in report.segments if original_key(key) in originals)
+        return sorted(set(unreadable))
 
     async def _delete_released(self, due: list[str], epoch: int | None) -> None:
         """Remove segments from the log, then from the inventory, then from the bucket."""
         # With this evidence the next cleanup finishes the job after a crash.
         await self._ownership.acquire(mark=object_names_of(due))
         self._recorder.invalidate_segments()
-        report = await self._recorder.leaders.require(Expire(due), epoch)
+        report = await self._recorder.leaders.require(Expire(due, due), epoch)
         await self._recorder.update_inventory(epoch)
         segments = sorted(set(due).difference(report.segments))
         objects: list[list[str]] = []

@@ -26,6 +26,7 @@ from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S, JANITOR_INTERVAL_S
+from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -34,6 +35,7 @@ _RETRY_S: Final = 1.0
 # Manifests round expiry times up to this.
 _EXPIRY_RESOLUTION_S: Final = 1.0
 _REQUESTS_MAX: Final = 1024
+_SEGMENTS_PER_PERIODIC_PASS: Final = 1024
 # Periodic passes are at least this multiple of a scan's duration apart.
 _SCAN_PAUSE_FACTOR: Final = 50
 
@@ -76,6 +78,8 @@ class Reclaimer:
         self._pass_by_request: Final[dict[str, _Pass]] = {}
         # When periodic passes retry the segments that could not be rewritten, by key.
         self._retry_at_s: dict[str, float] = {}
+        # The estimates of the candidates that were not worth rewriting, by key.
+        self._rejected: dict[str, int] = {}
         self._scan_duration_s = 0.0
         self._last_error = ""
 
@@ -203,17 +207,39 @@ class Reclaimer:
         clock = asyncio.get_running_loop().time
         await self._revisions.recover()
         started_s = clock()
-        report = await self._recorder.leaders.require(GetUsage(), epoch)
-        if is_full and report.usages:
+        report = await self._recorder.leaders.require(GetUsage([], is_full), epoch)
+        if is_full and (report.has_segments or report.usages):
             # Otherwise the recovery above was skipped, and replaced revisions may be left.
             self._revisions.require_recovered()
         self._retry_at_s = {key: at_s for key, at_s in self._retry_at_s.items() if at_s > started_s}
-        usages = (one for one in report.usages if is_full or one.key not in self._retry_at_s)
-        selected = await asyncio.to_thread(
-            lambda: select_segments(merge_usages(usages), is_full=is_full)
-        )
+        # Leaders below feature level 11 report all of their segments instead of candidates.
+        candidates = {one.key: one.reclaimable_bytes for one in report.usages if one.removals}
+        candidates |= report.candidates
+        if is_full:
+            keys = None if report.has_more_candidates else [*candidates]
+            selected = await self._check_candidates(keys, epoch, is_full=True)
+        else:
+            self._rejected = dict(self._rejected.items() & candidates.items())
+            skipped = self._rejected.keys() | self._retry_at_s.keys()
+            keys = [key for key in candidates if key not in skipped][:_SEGMENTS_PER_PERIODIC_PASS]
+            selected = await self._check_candidates(keys, epoch, is_full=False)
+            self._rejected |= {k: candidates[k] for k in set(keys) - {one.key for one in selected}}
         self._scan_duration_s = clock() - started_s
         return selected
+
+    async def _check_candidates(
+        self, keys: list[str] | None, epoch: int | None, *, is_full: bool
+    ) -> list[SegmentUsage]:
+        """Get the usage of segments from all slots, and select those to rewrite. None means all."""
+        if keys == []:
+            return []
+        usages = (await self._recorder.leaders.require(GetUsage(keys), epoch)).usages
+        if keys is not None:
+            originals = set(map(original_key, keys))
+            usages = [one for one in usages if original_key(one.key) in originals]
+        return await asyncio.to_thread(
+            lambda: select_segments(merge_usages(usages), is_full=is_full)
+        )
 
     def _record_result(
         self, current: _Pass, usage: SegmentUsage, result: int | SprawlError

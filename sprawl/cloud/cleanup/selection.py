@@ -3,29 +3,27 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from sprawl.cloud.commit import usage_tracking
 from sprawl.cloud.commit.slot_requests import SegmentUsage
 from sprawl.limits import MIB
 
-# Above this ratio of stored to live bytes, some segment is over 2/7 removed messages. Rewriting it
-# writes less than 2.5 bytes for each byte that it frees.
-_SPACE_AMPLIFICATION_MAX: Final = 1.4
 # No upload is committed while a batch is replaced, and the worker holds its downloads in memory.
 _BATCH_SEGMENTS_MAX: Final = 8
 _BATCH_DOWNLOAD_BYTES: Final = 32 * MIB
 
 
 def select_segments(usages: Sequence[SegmentUsage], *, is_full: bool) -> list[SegmentUsage]:
-    """Return the segments to rewrite, those with the largest share of removed messages first."""
-    candidates = [one for one in usages if one.removals]
-    candidates.sort(key=lambda one: one.reclaimable_bytes / one.size_bytes, reverse=True)
-    stored_bytes = sum(one.size_bytes for one in usages)
-    live_bytes = stored_bytes - sum(one.reclaimable_bytes for one in candidates)
-    for count, one in enumerate(candidates):
-        is_cheap = 2 * one.reclaimable_bytes >= one.size_bytes
-        if not (is_full or is_cheap or stored_bytes > _SPACE_AMPLIFICATION_MAX * live_bytes):
-            return candidates[:count]
-        stored_bytes -= one.reclaimable_bytes
-    return candidates
+    """Return the candidates to rewrite, those with the largest share of removed messages first.
+
+    A node that proposes a segment may store only the slots whose rows are removed.
+    """
+    share_min = 0 if is_full else 1 - 1 / usage_tracking.SPACE_AMPLIFICATION_MAX
+    selected = (one for one in usages if one.removals and _removed_share(one) >= share_min)
+    return sorted(selected, key=_removed_share, reverse=True)
+
+
+def _removed_share(usage: SegmentUsage) -> float:
+    return usage.reclaimable_bytes / usage.size_bytes
 
 
 def split_into_batches(usages: Sequence[SegmentUsage]) -> Iterator[list[SegmentUsage]]:

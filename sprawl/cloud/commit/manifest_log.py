@@ -7,13 +7,14 @@ inherited before it uses a slot's catalogue, and applies its own records as soon
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final
 
 from sprawl.cloud.plan.interfaces import LocalLog, Records
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.errors import Unavailable
-from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.manifest_records import Record, revision_states
+from sprawl.log.catalogue.manifest_records import Record
+from sprawl.log.catalogue.updates import SlotUpdate, split_into_transactions
 
 # Slots appended to before yielding to the event loop.
 _SLOTS_PER_TURN: Final = 32
@@ -50,7 +51,12 @@ class ManifestLog:
 
     @asynccontextmanager
     async def lock(self, epochs: Epochs) -> AsyncIterator[list[int]]:
-        """Lock and yield the slots that are led in ``epochs`` and have a current catalogue."""
+        """Lock and yield the slots that are led in ``epochs`` and have a current catalogue.
+
+        A replica omits locked slots, because their request may be waiting for a quorum.
+        """
+        while not (self._disk.is_replica or self._locked_slots.isdisjoint(epochs)):  # noqa: ASYNC110
+            await asyncio.sleep(_COMMIT_POLL_S)
         wanted = [slot for slot in self.slots_still_led(epochs) if slot not in self._locked_slots]
         self._locked_slots.update(wanted)
         try:
@@ -122,24 +128,12 @@ class ManifestLog:
             await asyncio.sleep(_COMMIT_POLL_S)
 
     async def commit(
-        self, recorded: Sequence[tuple[int, list[Record]]], states: dict[bytes, bytes]
+        self, recorded: Sequence[tuple[int, list[Record]]], updates: Sequence[SlotUpdate]
     ) -> None:
-        """Append records, then store ``states``, their form in the catalogue."""
+        """Append records, then apply ``updates``, their parsed form, to the catalogue."""
         await self.append(recorded)
-        await self._apply_to_catalogue(recorded, states)
+        await self._apply_to_catalogue(updates)
 
-    async def _apply_to_catalogue(
-        self, recorded: Sequence[tuple[int, list[Record]]], states: dict[bytes, bytes]
-    ) -> None:
-        if revised := await asyncio.to_thread(revision_states, states):
-            await self._disk.put_states(revised)
-        # Parts sort before watermarks, so a stored watermark implies its parts.
-        names = sorted(states.keys() - revised.keys())
-        for at in range(0, len(names), STATES_PUT_MAX):
-            await self._disk.put_states({n: states[n] for n in names[at : at + STATES_PUT_MAX]})
-
-        def add() -> None:
-            for slot, records in recorded:
-                self._catalogue.add(slot, records)
-
-        await asyncio.to_thread(add)
+    async def _apply_to_catalogue(self, updates: Sequence[SlotUpdate]) -> None:
+        for batch in split_into_transactions(updates):
+            await self._disk.run_transaction(partial(self._catalogue.apply, batch))

@@ -55,8 +55,8 @@ from sprawl.log.catalogue.manifest_records import (
     Record,
     original_key,
     slot_records,
-    states_of_records,
 )
+from sprawl.log.catalogue.updates import overwriting_updates
 from sprawl.model import COORDINATOR_SLOT
 
 
@@ -244,7 +244,7 @@ class Recorder:
             self.require_leading(epoch)
             records = (record for of_slot in batch.values() for record in of_slot)
             await self._manifest_log.commit(
-                list(batch.items()), states_of_records(records, end_lsn)
+                list(batch.items()), overwriting_updates(records, end_lsn)
             )
 
     async def commit_builds(

@@ -9,30 +9,29 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.commit.segment_scans import scan_parts, slot_of_part
 from sprawl.cloud.commit.slot_requests import Removal, SegmentUsage, SlotReport
-from sprawl.cloud.commit.slot_scans import scan_parts, slot_of_part
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.native_types import CloudSpan
 
 _ALL_OFFSETS: Final = (1 << 63) - 1
 # Bounds the duration of a scan, and the size of its response.
 _PAGE_RANGES: Final = 50_000
 
 
-def scan_usage(log: LocalLog, slots: Sequence[int]) -> SlotReport:
-    """Report the usage of the first of ``slots``, which are in ascending order. Blocks."""
-    scanned, parts = scan_parts(log.store, log.catalogue, slots)
-    rules, usages = _RemovalRules(log), []
+def scan_usage(log: LocalLog, slots: Sequence[int], keys: Iterable[str] | None) -> SlotReport:
+    """Report the usage of the given segments, or of all, in the first of ``slots``. Blocks."""
+    scanned, parts = scan_parts(log.catalogue, slots, keys)
+    rules, usages = RemovalRules(log), []
     ranges_count, last_slot = 0, -1
     for name, part in parts.items():
         slot = slot_of_part(name)
         if ranges_count >= _PAGE_RANGES and slot != last_slot:
             del scanned[scanned.index(slot) :]
             break
-        candidates = rules.removals(part)
-        groups, removals = part.usage(candidates)
-        usages.append(SegmentUsage(part.key, part.size, {g[0]: g[1:] for g in groups}, removals))
-        ranges_count, last_slot = ranges_count + len(candidates), slot
+        usages.append(rules.usage(part))
+        ranges_count, last_slot = ranges_count + len(part.partitions), slot
     return SlotReport(scanned, usages=merge_usages(usages))
 
 
@@ -48,33 +47,33 @@ def merge_usages(usages: Iterable[SegmentUsage]) -> list[SegmentUsage]:
     return list({original_key(key): by_key[key] for key in sorted(by_key)}.values())
 
 
-class _RemovalRules:
+class RemovalRules:
     """Decides which rows are removed, during one scan."""
 
     def __init__(self, log: LocalLog) -> None:
-        self._now_ns: Final = log.now_ns()
+        self.now_ns: Final = log.now_ns()
         self._downtime: Final = log.engine.downtime()
         self._retention: Final = cache(log.engine.segment_retention)
 
-    def removals(self, part: SegmentManifest) -> list[Removal]:
-        """Return a removal for each partition that has rows in a manifest part."""
-        return [
-            (
-                *span.partition_id,
-                self._start_offset(*span.partition_id),
-                self._expired_ns(span.oldest_ns),
-            )
-            for span in part.partitions
-            if span.records
-        ]
+    def usage(self, part: SegmentManifest) -> SegmentUsage:
+        """Return the live and the removed rows of a manifest part."""
+        groups, removals = part.usage([self._removal(s) for s in part.partitions if s.records])
+        return SegmentUsage(part.key, part.size, {one[0]: one[1:] for one in groups}, removals)
 
-    def _start_offset(self, topic_id: int, partition: int) -> int:
+    def start_offset(self, topic_id: int, partition: int) -> int:
+        """Return the offset below which a partition's rows are removed."""
         if (retention := self._retention(topic_id)) is None:
             return _ALL_OFFSETS
         _, start_offsets = retention
         return start_offsets[partition] if partition < len(start_offsets) else 0
 
-    def _expired_ns(self, oldest_ns: int) -> int:
-        """Return the latest expiry time that has passed, not counting downtime since ``oldest_ns``."""
-        downtime_ns = sum(max(0, end - max(start, oldest_ns)) for start, end in self._downtime)
-        return max(0, self._now_ns - downtime_ns) // SECOND_NS * SECOND_NS
+    def removal_time_ns(self, span: CloudSpan) -> int:
+        """Return when the rows of a span with a TTL count as removed, without further downtime."""
+        return -(-span.expiry_ns // SECOND_NS) * SECOND_NS + self._downtime_ns(span)
+
+    def _removal(self, span: CloudSpan) -> Removal:
+        expired_ns = max(0, self.now_ns - self._downtime_ns(span)) // SECOND_NS * SECOND_NS
+        return *span.partition_id, self.start_offset(*span.partition_id), expired_ns
+
+    def _downtime_ns(self, span: CloudSpan) -> int:
+        return sum(max(0, end - max(start, span.oldest_ns)) for start, end in self._downtime)

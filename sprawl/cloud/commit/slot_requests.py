@@ -34,7 +34,10 @@ class GetCovers(_Message, tag=2):
 
 
 class ListSegments(_Message, tag=3):
-    """Report ``segments``."""
+    """Report ``segments`` and, if requested, ``sizes``. Before level 11, all are listed."""
+
+    prefix: str = ""
+    with_sizes: bool = False
 
 
 class Expire(_Message, tag=4):
@@ -44,6 +47,9 @@ class Expire(_Message, tag=4):
     """
 
     release: list[str] = []
+    keys: list[str] | None = None
+    """The segments to report, in any revision; None for all. If empty, ``candidates`` has those
+    that may be unreadable. Before level 11, all are reported."""
 
 
 class LocateUpload(_Message, tag=5):
@@ -74,7 +80,21 @@ class Seal(_Message, tag=8):
 
 
 class GetUsage(_Message, tag=9):
-    """Report ``usages``. Needs feature level 10."""
+    """Report ``usages`` and ``has_segments``. Needs feature level 10."""
+
+    keys: list[str] | None = None
+    """As in ``Expire``. The ``candidates`` are the segments that may be worth rewriting."""
+    is_full: bool = False
+    """Whether each segment with a removed row is a candidate."""
+
+
+class ListSequences(_Message, tag=10):
+    """Report ``sequences`` and ``segments`` for a (first, last) sequence range of each slot.
+
+    Needs feature level 11.
+    """
+
+    ranges: dict[Slot, tuple[_Number, _Number]]
 
 
 Operation = (
@@ -87,6 +107,7 @@ Operation = (
     | GetState
     | Seal
     | GetUsage
+    | ListSequences
 )
 
 
@@ -129,6 +150,14 @@ class SlotReport(Struct, omit_defaults=True):
     readable: list[str] = []
     """Those of them in which the slots have readable records."""
     usages: list[SegmentUsage] = []
+    candidates: dict[str, int] = {}
+    """Estimated reclaimable bytes by segment key, according to all slots on the leader's node."""
+    has_more_candidates: bool = False
+    has_segments: bool = False
+    sizes: dict[str, tuple[int, int, int]] = {}
+    """By key, a segment's size, its number of ranges in the slots, and its oldest append time."""
+    sequences: dict[Slot, list[int]] = {}
+    """The distinct last sequences of each slot's segments, in ascending order."""
     ahead: bool = False
     """Whether the upload reaches past the end of the log."""
     pending: bool = False
@@ -152,6 +181,13 @@ class SlotReport(Struct, omit_defaults=True):
         self.segments = list(dict.fromkeys(self.segments + other.segments))
         self.readable = list(dict.fromkeys(self.readable + other.readable))
         self.usages += other.usages
+        for key, size in other.candidates.items():
+            self.candidates[key] = self.candidates.get(key, 0) + size
+        self.has_more_candidates |= other.has_more_candidates
+        self.has_segments |= other.has_segments
+        for key, (size, ranges, oldest_ns) in other.sizes.items():
+            self.sizes[key] = size, ranges + self.sizes.get(key, (0, 0))[1], oldest_ns
+        self.sequences |= other.sequences
         self.ahead |= other.ahead
         self.pending |= other.pending
         self.part_counts |= other.part_counts

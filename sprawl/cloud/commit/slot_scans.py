@@ -4,20 +4,17 @@ A scan takes slots in ascending order and may stop early, to bound its duration 
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl._native import Engine, SegmentManifest, slot_of
+from sprawl._native import Engine, slot_of
 from sprawl.cloud.commit.slot_requests import SlotReport
 from sprawl.limits import MIB, SLOTS_COUNT
-from sprawl.log.catalogue.manifest_records import MANIFEST_STATE
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.offset_history import load_history_around
 from sprawl.log.checkpoint.records import load_subscriptions, without_largest_pages
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
-_PAGE_PARTS: Final = 20_000
 _PAGE_BYTES: Final = 8 * MIB
 # Progress pages of one slot. With the slots before it, they must fit in one response.
 _PROGRESS_PAGES_BYTES_MAX: Final = 14 * MIB
@@ -25,60 +22,6 @@ _OFFSET_BYTES: Final = 32
 _TOPICS_PER_LOCK: Final = 200
 # End offsets are rounded down to this, so that publishing rarely changes the metadata object.
 _END_OFFSET_STEP: Final = 1 << 20
-
-
-@dataclass(slots=True)
-class ExpiryScan:
-    """The uploaded data that retention no longer needs, and the segments that it still needs.
-
-    ``ranges`` has (manifest, topic id, partition) for each expired range; expanded into offset
-    spans, it could be 100 times larger.
-    """
-
-    ranges: list[tuple[SegmentManifest, int, int]] = field(default_factory=list)
-    readable: set[str] = field(default_factory=set)
-
-
-def slot_of_part(name: bytes) -> int:
-    """Return the slot in the state key of a manifest part."""
-    return int.from_bytes(name.removeprefix(MANIFEST_STATE)[:2], "big")
-
-
-def scan_parts(
-    store: LogStore, catalogue: Catalogue, slots: Sequence[int]
-) -> tuple[list[int], dict[bytes, SegmentManifest]]:
-    """Return the slots that were scanned, and their manifest parts by state key."""
-    scanned: list[int] = []
-    parts: dict[bytes, SegmentManifest] = {}
-    next_used = -1
-    for slot in slots:
-        scanned.append(slot)
-        if slot > next_used:
-            with store.state.view() as states:
-                found = states.seek_ge(MANIFEST_STATE + slot.to_bytes(2, "big"), MANIFEST_STATE)
-                next_used = SLOTS_COUNT if found is None else slot_of_part(found[0])
-        if slot == next_used:
-            parts.update(catalogue.manifest_parts(slot))
-        if len(parts) >= _PAGE_PARTS:
-            break
-    return scanned, parts
-
-
-def find_expired(engine: Engine, parts: Sequence[SegmentManifest], now_ns: int) -> ExpiryScan:
-    """Classify parts given in offset order. A live range retains later ones in its partition."""
-    found = ExpiryScan()
-    kept: set[tuple[int, int]] = set()
-    for manifest in parts:
-        for span in manifest.partitions:
-            place = span.partition_id
-            if not engine.is_needed(*place, span.last + 1):
-                continue
-            if place not in kept and 0 < engine.kept_until(span.oldest_ns, span.expiry_ns) < now_ns:
-                found.ranges.append((manifest, *place))
-            else:
-                kept.add(place)
-                found.readable.add(manifest.key)
-    return found
 
 
 def read_covers(catalogue: Catalogue, slots: Sequence[int]) -> dict[int, int]:

@@ -1,24 +1,23 @@
 """Serve the coordinator's requests for the slots that this node leads."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
 
+from sprawl.cloud.commit import segment_scans, usage_tracking
 from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.recovery_point import RecoveryPoint
+from sprawl.cloud.commit.segment_expiry import expire_segments
 from sprawl.cloud.commit.segment_usage import scan_usage
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import Unavailable
-from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, Record
-from sprawl.log.catalogue.segments import unapplied_states
-from sprawl.log.checkpoint.publisher_ids import expired_publisher_id_keys
+from sprawl.log.catalogue.manifest_records import Record
 
 # A slot without a quorum holds up the coordinator for at most this long.
 _TIMEOUT_S: Final = 20.0
@@ -45,7 +44,6 @@ class SlotService:
         self._log_store: Final = log.store
         self._catalogue: Final = log.catalogue
         self._window_queries: Final = window_queries
-        self._now_ns: Final = log.now_ns
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
 
     async def handle(self, body: bytes) -> bytes:
@@ -67,7 +65,7 @@ class SlotService:
     async def _serve_with_timeout(self, request: SlotRequest) -> SlotReport:
         if not self._disk.is_replica:
             return await self._serve_locked(request)
-        # Cancellation could separate the stored catalogue from its cache.
+        # Cancellation could separate the appended records from the catalogue.
         task = asyncio.create_task(self._serve_locked(request), name="cloud.slot_request")
         self._tasks.add(task)
         task.add_done_callback(self._forget_task)
@@ -96,10 +94,38 @@ class SlotService:
             except BaseException:
                 self.log.invalidate(slots)
                 raise
-            if not set(self.log.slots_still_led(request.epochs)).issuperset(report.slots):
-                # The slot may have been dropped from this node during the scan.
-                raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
-            return report
+        report = await self._scan_unlocked(request.operation, report)
+        if not set(self.log.slots_still_led(request.epochs)).issuperset(report.slots):
+            # The slot may have been dropped from this node during the scan.
+            raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+        return report
+
+    async def _scan_unlocked(self, operation: requests.Operation, report: SlotReport) -> SlotReport:
+        """Run the reads that can take long. Other requests would find locked slots unavailable."""
+        log, catalogue, slots = self._local_log, self._catalogue, report.slots
+        match operation:
+            case requests.ListSegments(prefix, with_sizes):
+                return await asyncio.to_thread(
+                    segment_scans.list_segments, catalogue, slots, prefix, with_sizes=with_sizes
+                )
+            case requests.Expire(keys=[]):
+                await usage_tracking.refresh_usage(log)
+                report.candidates = await asyncio.to_thread(
+                    usage_tracking.unreadable_candidates, catalogue
+                )
+            case requests.GetUsage([], is_full):
+                is_current = await usage_tracking.refresh_usage(log)
+                report.candidates = await asyncio.to_thread(
+                    usage_tracking.rewrite_candidates, catalogue, is_full=is_full
+                )
+                is_truncated = len(report.candidates) >= usage_tracking.CANDIDATES_MAX
+                report.has_more_candidates = is_truncated or not is_current
+                report.has_segments = catalogue.segments_count > 0
+            case requests.GetUsage(keys):
+                report = await asyncio.to_thread(scan_usage, log, slots, keys)
+                # A restart must not bring back a topic or offsets whose rows are gone.
+                await self._disk.save_start_offsets()
+        return report
 
     async def _run_operation(self, operation: requests.Operation, slots: list[int]) -> SlotReport:
         report, catalogue = SlotReport(slots), self._catalogue
@@ -114,15 +140,12 @@ class SlotService:
                         {s: led[s] for s in slots if s in led}
                     )
                     report.oldest_local_ns, report.upload_target_ns = times
-            case requests.ListSegments():
-                report.slots, parts = await asyncio.to_thread(
-                    scans.scan_parts, self._log_store, catalogue, slots
+            case requests.ListSequences(ranges):
+                report = await asyncio.to_thread(
+                    segment_scans.list_sequences, catalogue, slots, ranges
                 )
-                report.segments = sorted({part.key for part in parts.values()})
-            case requests.Expire(release):
-                report = await self._expire_segments(slots, set(release))
-            case requests.GetUsage():
-                report = await self._scan_usage(slots)
+            case requests.Expire():
+                report = await expire_segments(self._local_log, self.log, slots, operation)
             case requests.LocateUpload(lasts):
                 ours = {slot: lasts.get(slot, -1) for slot in slots}
                 end_lsn = await self._window_queries.query(
@@ -131,9 +154,7 @@ class SlotService:
                 report.ahead, report.pending = end_lsn is None, bool(end_lsn)
             case requests.CountParts(lasts, part):
                 report.part_counts = await asyncio.to_thread(
-                    lambda: {
-                        s: len(catalogue.stored_parts(s, lasts.get(s, 0), part)) for s in slots
-                    }
+                    segment_scans.count_parts, catalogue, {s: lasts.get(s, 0) for s in slots}, part
                 )
             case requests.Seal():
                 await self._disk.seal_until_now()
@@ -153,55 +174,9 @@ class SlotService:
 
     async def _append(self, recorded: Mapping[int, list[Record]]) -> None:
         records = [record for of_slot in recorded.values() for record in of_slot]
-        states = await self._window_queries.query(
-            unapplied_states, records, self._catalogue, self._window_queries.window_ends
+        updates = await self._window_queries.query(
+            self._catalogue.plan, records, self._window_queries.window_ends
         )
         # A repeated record must not follow a newer one with the same key.
-        new = {name.partition(b":")[2] for name in states}
-        changed = [one for one in recorded.items() if any(key in new for key, _ in one[1])]
-        if changed:
-            await self.log.commit(changed, states)
-
-    async def _scan_usage(self, slots: list[int]) -> SlotReport:
-        report = await asyncio.to_thread(scan_usage, self._local_log, slots)
-        # A restart must not bring back a topic or offsets whose rows are gone.
-        await self._disk.save_start_offsets()
-        return report
-
-    async def _expire_segments(self, slots: list[int], release: Collection[str]) -> SlotReport:
-        slots, parts = await asyncio.to_thread(
-            scans.scan_parts, self._log_store, self._catalogue, slots
-        )
-        found = await asyncio.to_thread(
-            scans.find_expired, self._engine, list(parts.values()), self._now_ns()
-        )
-        for manifest, topic_id, partition in found.ranges:
-            self._engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
-            # Let publishes run between ranges.
-            await asyncio.sleep(0)
-        keys = {part.key for part in parts.values()}
-        if unreadable := keys - found.readable:
-            # After the deletion, the log start offset may be the only record of a partition's end.
-            await self._disk.save_start_offsets()
-        released = unreadable.intersection(release)
-        names = [name for name, part in parts.items() if part.key in released]
-        for at in range(0, len(names), STATES_PUT_MAX):
-            await self._remove_manifest_parts(
-                {name: parts[name].key for name in names[at : at + STATES_PUT_MAX]}
-            )
-        oldest_ns = self._catalogue.time_range[0] or self._now_ns()
-        if names := await asyncio.to_thread(
-            expired_publisher_id_keys, self._log_store.state, oldest_ns
-        ):
-            await self._disk.put_states({}, names)
-        return SlotReport(slots, segments=sorted(keys - released), readable=sorted(found.readable))
-
-    async def _remove_manifest_parts(self, parts: Mapping[bytes, str]) -> None:
-        """Delete manifest parts, given as state keys with their segments' keys."""
-        tombstones: dict[int, list[tuple[bytes, None]]] = {}
-        for name in parts:
-            key = name.removeprefix(MANIFEST_STATE)
-            tombstones.setdefault(scans.slot_of_part(name), []).append((key, None))
-        await self.log.append(list(tombstones.items()))
-        await self._disk.put_states({}, list(parts))
-        await asyncio.to_thread(self._catalogue.remove, parts, parts.values())
+        if updates:
+            await self.log.commit([(one.slot, recorded[one.slot]) for one in updates], updates)

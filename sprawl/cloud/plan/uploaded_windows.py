@@ -6,15 +6,15 @@ stay above a slot's watermark forever. Partition offsets decide those cases. Run
 """
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import groupby
+from collections.abc import Callable, Iterator, Mapping
+from itertools import groupby, takewhile
 from typing import Final
 
 from sprawl._native import Engine, last_entries
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
 from sprawl.errors import LogDamaged
-from sprawl.log.catalogue.segments import Catalogue, CloudRange
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.cleanup.retention import indexed_expiry
 from sprawl.log.index.windows import Window, Windows, newest_sequences
@@ -105,8 +105,6 @@ class UploadedWindows:
                 elif self._has_unuploaded_start(window, place, first):
                     missing[place] = first
             if missing:
-                # The cache may predate manifest fragments that arrived with the watermarks.
-                self._catalogue.invalidate_slot(slot)
                 spans += self._missing_spans(slot, missing)
         return spans
 
@@ -145,10 +143,9 @@ class UploadedWindows:
         """
         now_ns = self._now_ns()
         for place, end in ends.items():
-            below = [one for one in self._catalogue.ranges(slot, *place) if one.first < end]
-            last = max((one.last for one in below), default=-1)
+            last = self._catalogue.last_offset(slot, *place, below=end)
             # The log start offset must not skip live data in the bucket.
-            if last < end - 1 and not self._has_live_range(place, below, now_ns):
+            if last < end - 1 and not self._has_live_data(slot, place, now_ns, below=end):
                 yield CloudSpan(
                     *place, slot, first=last + 1, last=end - 1, records=end - 1 - last, expiry_ns=1
                 )
@@ -238,13 +235,10 @@ class UploadedWindows:
                 return False
         return True
 
-    def _has_live_data(self, slot: int, place: Partition, now_ns: int) -> bool:
+    def _has_live_data(self, slot: int, place: Partition, now_ns: int, below: int = 2**63) -> bool:
         """Return whether the bucket has readable records of a partition, even if also on disk."""
-        return self._has_live_range(place, self._catalogue.ranges(slot, *place), now_ns)
-
-    def _has_live_range(self, place: Partition, ranges: Iterable[CloudRange], now_ns: int) -> bool:
+        retained = self._catalogue.retained_ranges(self._engine, slot, *place)
         return any(
-            self._engine.is_needed(*place, found.last + 1)
-            and not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
-            for found in ranges
+            not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+            for found in takewhile(lambda found: found.first < below, retained)
         )

@@ -30,7 +30,7 @@ class MissingSegments:
             await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)
         except TimeoutError:
             raise Unavailable("this replica is still catching up", retry_after_s=1) from None
-        if cold.found.key not in await asyncio.to_thread(self._catalogue.segment_keys):
+        if not await asyncio.to_thread(self._catalogue.has_segment, cold.found.key):
             raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
 
     def skip_expired(self, cold: CloudReadRequest) -> bool:
@@ -43,11 +43,10 @@ class MissingSegments:
         manifest = SegmentManifest(cold.found.manifest_part)
         ((slot, *_),) = manifest.covers
         now_ns = self._now_ns()
-        for found in self._catalogue.ranges(slot, topic_id, partition):
-            is_expired = 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
-            if self._engine.is_needed(topic_id, partition, found.last + 1) and not is_expired:
-                return False
-            if found.last >= cold.found.last:
+        for found in self._catalogue.retained_ranges(self._engine, slot, topic_id, partition):
+            if found.first > cold.found.last:
                 break
+            if not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns:
+                return False
         self._engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
         return True

@@ -6,12 +6,12 @@ fewer segments, or have a slot's rows in other segments.
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import object_name
-from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, Record
+from sprawl.log.catalogue.manifest_records import Record
 from sprawl.log.store.state_store import decode_counter
 
 
@@ -33,17 +33,14 @@ async def delete_surplus_parts(log: LocalLog, recorded: Sequence[tuple[int, list
     """
 
     def find() -> list[bytes]:
-        names = []
-        for _, records in recorded:
-            slot_key, watermark = records[-1]
-            prefix = MANIFEST_STATE + slot_key + decode_counter(slot_key, watermark).to_bytes(8)
-            current = {MANIFEST_STATE + key for key, _ in records}
-            names += [name for name, _ in log.store.state.items(prefix) if name not in current]
-        return names
+        keys: list[bytes] = []
+        with log.catalogue.reading() as reader:
+            for _, records in recorded:
+                slot_key, watermark = records[-1]
+                prefix = slot_key + decode_counter(slot_key, watermark).to_bytes(8)
+                keys += {row.key for row in reader.parts_with_prefix(prefix)} - dict(records).keys()
+        return keys
 
-    if not (names := await asyncio.to_thread(find)):
-        return False
-    for at in range(0, len(names), STATES_PUT_MAX):
-        await log.disk.put_states({}, names[at : at + STATES_PUT_MAX])
-    await asyncio.to_thread(log.catalogue.reload)
-    return True
+    if keys := await asyncio.to_thread(find):
+        await log.disk.run_transaction(partial(log.catalogue.remove_parts, keys))
+    return bool(keys)

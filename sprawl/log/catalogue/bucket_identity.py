@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, OWNER_KEY
+from sprawl.log.catalogue.schema import SEGMENTS
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.log_store import FORMAT_STATE, REPLICA_STATE, require_format
 from sprawl.log.store.state_store import first_states
@@ -27,6 +28,9 @@ from sprawl.log.store.state_store import first_states
 HISTORY_STATE: Final = b"history"
 CLUSTER_STATE: Final = b"cluster"
 BINDING_STATE: Final = b"pledge"
+
+SEGMENT_STATES: Final = (SEGMENTS, MANIFEST_STATE)
+"""A log refers to segments if it has a state record with one of these prefixes."""
 
 TAKEOVER_STATE: Final = b"heir"
 """State key for a pending bucket takeover: the previous owner's history id, then ``SplitPositions``."""
@@ -84,13 +88,15 @@ class BucketIdentity(Struct, frozen=True):
 
 def read_bucket_identity(directory: Path) -> BucketIdentity:
     """Read the ids that tie a closed log to its cloud objects, without modifying the log."""
-    names = [HISTORY_STATE, MANIFEST_STATE, CLUSTER_STATE, TAKEOVER_STATE, REPLICA_STATE, OWNER_KEY]
-    history, segment, cluster, pending_takeover, replica, owner = first_states(directory, names)
+    names = [HISTORY_STATE, CLUSTER_STATE, TAKEOVER_STATE, REPLICA_STATE, OWNER_KEY]
+    history, cluster, pending_takeover, replica, owner, *segments = first_states(
+        directory, [*names, *SEGMENT_STATES]
+    )
     history_id = decode_id(HISTORY_STATE, history and history[1])
     fork_id = decode_owner(owner and owner[1]).for_history(history_id).fork_id
     return BucketIdentity(
         history_id,
-        has_segments=segment is not None,
+        has_segments=any(segments),
         cluster_id=fork_id or decode_id(CLUSTER_STATE, cluster and cluster[1]),
         takeover_from=decode_id(
             TAKEOVER_STATE, pending_takeover and pending_takeover[1][:_ID_BYTES]
@@ -106,13 +112,13 @@ def require_usable(directory: Path, *, has_cloud: bool) -> None:
     """
     path = directory / FOLDER_NAME
     try:
-        number, segment = first_states(directory, [FORMAT_STATE, MANIFEST_STATE])
+        number, *segments = first_states(directory, [FORMAT_STATE, *SEGMENT_STATES])
         if number is not None:
             require_format(path, number[1])
     except LogDamaged:
         # A replica can recover from corruption, so leave that decision to `open_tier`.
         return
-    if segment is not None and not has_cloud:
+    if any(segments) and not has_cloud:
         raise cloud_is_off(path)
 
 

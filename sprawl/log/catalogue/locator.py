@@ -44,8 +44,10 @@ class PartitionLocator:
         """Return whether the cloud tier has a partition's offset."""
         return self.cloud_range_at(topic_id, partition, offset) is not None
 
-    def cloud_spans(self, topic_id: int, partition: int, offset: int) -> list[CloudSpan]:
-        """Return up to ``RETIRE_RANGES_MAX`` of the partition's cloud spans from ``offset``.
+    def cloud_spans(
+        self, topic_id: int, partition: int, offset: int, count_max: int = RETIRE_RANGES_MAX
+    ) -> list[CloudSpan]:
+        """Return up to ``count_max`` of the partition's cloud spans from ``offset``.
 
         A span is a group of uploaded records that expire together.
         """
@@ -54,4 +56,4 @@ class PartitionLocator:
         if slot is None:
             return []
         spans = self._catalogue.spans(slot, topic_id, partition, offset)
-        return list(islice(spans, RETIRE_RANGES_MAX))
+        return list(islice(spans, count_max))

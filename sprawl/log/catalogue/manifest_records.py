@@ -1,7 +1,8 @@
 """Encode ``$sys.manifest`` records, and convert them to state records.
 
 A manifest part is the share of a segment's manifest that belongs to one slot. A build is the upload
-of one window, and a revision is a copy of a segment with fewer rows.
+of one window, and a revision is a copy of a segment with fewer rows. Backups and restores hold
+parts as ``cold:`` records, which a node moves into its catalogue at startup.
 
 | state | key | value |
 |---|---|---|
@@ -13,13 +14,16 @@ of one window, and a revision is a copy of a segment with fewer rows.
 
 import re
 import struct
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import groupby
 from typing import Final
+
+import msgspec
 
 from sprawl._native import SegmentManifest, state_entries
 from sprawl.errors import LogDamaged
 from sprawl.limits import MANIFEST_PART_BYTES
-from sprawl.log.store.state_store import encode_counter
+from sprawl.log.store.state_store import StateStore, encode_counter
 
 MANIFEST_STATE: Final = b"cold:"
 WATERMARK_STATE: Final = b"cover:"
@@ -47,6 +51,55 @@ SlotSequence = tuple[int, int]
 
 # Follows the part number of a compacted segment: a counter, then a time that makes it unique.
 _KEY_REVISION_REGEX: Final = re.compile(r"(?<=-\d{4})r([0-9a-f]{8})[0-9a-f]{16}(?=(?:\.parquet)?$)")
+
+
+# The segment number in the keys of a replacement's records. They have the form of part keys.
+_REPLACEMENT_SEGMENT: Final = 0xFFFF
+
+
+class Replacement(msgspec.Struct, array_like=True):
+    """The result of a merge in one slot: the inputs' original keys, and the outputs' parts."""
+
+    input_keys: list[str]
+    parts: list[Record]
+
+
+def replacement_records(
+    slot: int, merged_ns: int, input_keys: Iterable[str], parts: Iterable[Record]
+) -> list[Record]:
+    """Encode a replacement. Append its records together, once every member supports merges.
+
+    ``merged_ns`` must differ between merges, and no key of ``parts`` may have been used before.
+    """
+    data = msgspec.msgpack.encode(Replacement(list(map(original_key, input_keys)), list(parts)))
+    return [
+        (
+            MANIFEST_PART_KEY.pack(slot, merged_ns, _REPLACEMENT_SEGMENT, number),
+            data[at : at + MANIFEST_PART_BYTES],
+        )
+        for number, at in enumerate(range(0, len(data), MANIFEST_PART_BYTES))
+    ]
+
+
+def is_replacement(key: bytes) -> bool:
+    """Return whether a key of the size of a part key belongs to a replacement."""
+    return bool(MANIFEST_PART_KEY.unpack(key)[2] == _REPLACEMENT_SEGMENT)
+
+
+def decode_replacements(records: Mapping[bytes, bytes]) -> list[Replacement]:
+    """Reassemble the output of ``replacement_records``. Raises LogDamaged."""
+    try:
+        return [
+            msgspec.msgpack.decode(b"".join(records[key] for key in keys), type=Replacement)
+            for _, keys in groupby(sorted(records), segment_prefix)
+        ]
+    except msgspec.MsgspecError as error:
+        raise LogDamaged(f"invalid segment replacement record: {error}") from error
+
+
+def segment_prefix(key: bytes) -> bytes:
+    """Return the prefix that a part key shares with the segment's other parts in the slot."""
+    return key[:-2]
 
 
 def original_key(key: str) -> str:
@@ -96,12 +149,12 @@ def manifest_records(value: bytes) -> list[Record]:
 
 
 def removed_parts(value: bytes) -> list[bytes]:
-    """Return the state keys of the segment manifests that have tombstones in ``value``.
+    """Return the keys of the manifest parts that have tombstones in ``value``.
 
     ``value`` is from a log window index's state section, which holds internal topic records.
     """
     return [
-        MANIFEST_STATE + key
+        key
         for key, state in state_entries(value)
         if state is None and len(key) == MANIFEST_PART_KEY.size
     ]
@@ -130,13 +183,10 @@ def decode_manifest_state(name: bytes, value: bytes) -> tuple[int, bytes]:
     return _LSN_STRUCT.unpack_from(value)[0], value[_LSN_STRUCT.size :]
 
 
-def revision_states(states: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Select the parts of compacted segments. Write them in one transaction."""
-    return {
-        name: value
-        for name, value in states.items()
-        if name.startswith(MANIFEST_STATE) and is_revision(decode_manifest_state(name, value)[1])
-    }
+def manifest_states(store: StateStore, prefix: bytes = b"") -> Iterator[SegmentManifest]:
+    """Yield the parts in the ``cold:`` records whose part keys start with ``prefix``."""
+    for name, value in store.items(MANIFEST_STATE + prefix):
+        yield SegmentManifest(decode_manifest_state(name, value)[1])
 
 
 def is_revision(part: bytes) -> bool:

@@ -1,17 +1,17 @@
 """The local catalogue of the cloud tier: which segment holds which offsets.
 
-It is derived from durable ``$sys.manifest`` records. Slots are loaded on demand into a cache of
-``CATALOGUE_BYTES``. Methods may block, so call them on pool threads. See docs/design/cloud.md.
+It is derived from durable ``$sys.manifest`` records, and only its totals are in memory. Methods
+block: read on pool threads, and write in committer jobs. See docs/design/catalogue.md.
 """
 
-import threading
-from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import islice, takewhile
+from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import SegmentManifest
-from sprawl.limits import CATALOGUE_BYTES
+from sprawl._native import Engine, SegmentManifest
 from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
     CLUSTER_STATE,
@@ -25,25 +25,35 @@ from sprawl.log.catalogue.bucket_identity import (
 )
 from sprawl.log.catalogue.manifest_records import (
     BUILD_KEY,
-    MANIFEST_PART_KEY,
-    MANIFEST_STATE,
     OWNER_KEY,
     SLOT_KEY,
     WATERMARK_STATE,
     Record,
     SlotSequence,
-    decode_manifest_state,
-    is_revision,
     original_key,
-    states_of_records,
 )
+from sprawl.log.catalogue.reader import CatalogueReader
+from sprawl.log.catalogue.schema import (
+    DROPPED_SLOTS_STATE,
+    SEGMENTS_BY_KEY,
+    Partition,
+    RangeRow,
+    Segment,
+)
+from sprawl.log.catalogue.updates import (
+    PARTS_PER_TRANSACTION,
+    FindWindowEnds,
+    SlotUpdate,
+    parse_updates,
+)
+from sprawl.log.catalogue.writer import CatalogueWriter
 from sprawl.log.index.windows import Window, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
 from sprawl.native_types import CloudSpan
 
-_SlotManifests = tuple[tuple[SegmentManifest, bytes], ...]
-"""The manifests of a slot, each parsed and encoded."""
+# Bounds the duration and the memory of a read transaction.
+_ROWS_PER_READ: Final = 1_024
 
 
 class CloudRange(Struct, frozen=True):
@@ -62,172 +72,148 @@ class CloudRange(Struct, frozen=True):
     """The time at which the last record expires, or 0 for never."""
 
 
-class CatalogueUpdate(Struct, frozen=True):
-    """The changes to the cloud segment catalogue that a newly sealed log window contains.
-
-    ``states`` are the records to write and ``removed`` the manifests to delete, both by state key.
-    """
-
-    states: Mapping[bytes, bytes]
-    removed: Mapping[bytes, SegmentManifest]
-
-
 class Catalogue:
-    """The index of one log's cloud segments, with a per-slot cache of their manifests."""
+    """The index of one log's cloud segments."""
 
     def __init__(self, store: LogStore) -> None:
         self._log_store = store
-        self._lock = threading.Lock()
-        self._cached_slots: OrderedDict[int, tuple[_SlotManifests, int]] = OrderedDict()
-        self._cached_bytes = 0
-        self._segment_sizes: dict[str, int] = {}
-        self._segment_time_ranges: dict[str, tuple[int, int]] = {}
-        # The newest key of each compacted segment, by its original key.
-        self._newest_revision_keys: dict[str, str] = {}
+        with self.reading() as reader:
+            self.totals = reader.totals()
         self.changes = 0
-        """Incremented whenever manifest records are added or replicated."""
+        """Incremented whenever manifest records are applied."""
 
     @property
     def segments_count(self) -> int:
         """The number of committed segments."""
-        return len(self._segment_sizes)
+        return self.totals.segments_count
 
     @property
     def stored_bytes(self) -> int:
         """The total size of the committed segments."""
-        return sum(self._segment_sizes.values())
+        return self.totals.stored_bytes
 
     @property
     def time_range(self) -> tuple[int, int]:
         """The oldest and newest append times in all segments, or zeros if there are none."""
-        times = tuple(self._segment_time_ranges.values())
-        return min((t for t, _ in times), default=0), max((t for _, t in times), default=0)
+        totals = self.totals
+        return totals.oldest_ns, totals.newest_ns
+
+    @contextmanager
+    def reading(self) -> Iterator[CatalogueReader]:
+        """Open a read transaction. The thread must not read the store in another way meanwhile."""
+        with self._log_store.state.view() as view:
+            yield CatalogueReader(view)
+
+    @contextmanager
+    def writing(self) -> Iterator[CatalogueWriter]:
+        """Store the block's changes atomically. No other thread may write meanwhile."""
+        with self._log_store.state.view() as view:
+            writer = CatalogueWriter(view)
+            yield writer
+            (states, deletes), totals = writer.finish()
+        if states or deletes:
+            self._log_store.state.put(states, deletes)
+        self.totals = totals
+
+    # --- Changes ---
+
+    def plan(self, records: Iterable[Record], find_ends: FindWindowEnds) -> list[SlotUpdate]:
+        """Return the updates of the slots for which some of ``records`` are not applied yet."""
+        with self.reading() as reader:
+            updates = {u.slot: u for u in parse_updates(records) if not u.is_applied(reader)}
+            sequences = {
+                (slot, sequence)
+                for slot, update in updates.items()
+                for sequence in update.new_sequences(reader.watermark(slot))
+            }
+        for (slot, sequence), end_lsn in find_ends(sequences).items():
+            updates[slot].end_lsns[sequence] = end_lsn
+        return list(updates.values())
+
+    def apply(self, updates: Iterable[SlotUpdate]) -> None:
+        """Apply updates of different slots in one transaction."""
+        with self.writing() as writer:
+            for update in updates:
+                update.apply(writer)
+        self.changes += 1
+
+    def remove_parts(self, keys: Iterable[bytes]) -> None:
+        """Remove manifest parts in one transaction."""
+        with self.writing() as writer:
+            writer.remove_parts(keys)
+        self.changes += 1
+
+    def has_dropped_slots(self) -> bool:
+        """Return whether ``remove_dropped_slots`` has work left."""
+        return self._log_store.state.get(DROPPED_SLOTS_STATE) is not None
+
+    def remove_dropped_slots(self) -> None:
+        """Remove the next parts of the slots in ``dropped_slots_state``, and finally that record."""
+        with self.writing() as writer:
+            dropped = set(SLOT_KEY.iter_unpack(writer.state(DROPPED_SLOTS_STATE) or b""))
+            slots = (slot for slot in writer.used_slots() if (slot,) in dropped)
+            rows = (row for slot in slots for row in writer.parts_from(SLOT_KEY.pack(slot)))
+            keys = [row.key for row in islice(rows, PARTS_PER_TRANSACTION)]
+            writer.remove_parts(keys)
+            if len(keys) < PARTS_PER_TRANSACTION:
+                writer.deletes.append(DROPPED_SLOTS_STATE)
+        self.changes += 1
+
+    # --- Segments ---
+
+    def segments(self, prefix: str = "") -> Iterator[Segment]:
+        """Yield every referenced revision whose original key has ``prefix``, by original key."""
+        start = prefix.encode()
+        while True:
+            with self.reading() as reader:
+                following = islice(reader.segments(SEGMENTS_BY_KEY, start), _ROWS_PER_READ)
+                found = list(takewhile(lambda one: one.manifest.key.startswith(prefix), following))
+            yield from found
+            if len(found) < _ROWS_PER_READ:
+                return
+            start = found[-1].key_row + b"\0"
 
     def segment_keys(self) -> list[str]:
-        """Return the keys of all committed segments."""
-        with self._lock:
-            return list(self._segment_sizes)
+        """Return the key of each segment's newest revision. This reads all segments."""
+        keys = sorted(segment.manifest.key for segment in self.segments())
+        return list({original_key(key): key for key in keys}.values())
 
-    def owner_record(self) -> OwnerRecord:
-        """Return the stored record of this log's bucket ownership, or a blank one."""
-        return decode_owner(self._log_store.state.get(OWNER_KEY))
+    def has_segment(self, key: str) -> bool:
+        """Return whether ``key`` is the newest revision of a committed segment."""
+        with self.reading() as reader:
+            return key == max((one.manifest.key for one in reader.revisions(key)), default=None)
 
-    def load(self) -> Iterator[tuple[int, bytes]]:
-        """Yield the stored manifests in slot order, adding their segments to the statistics.
+    def days(self) -> list[str]:
+        """Return the ``YYYY-MM-DD`` dates in the segments' keys, in ascending order."""
+        days, start = [], b""
+        with self.reading() as reader:
+            while segment := next(reader.segments(SEGMENTS_BY_KEY, start), None):
+                folder = segment.manifest.key.rpartition("/")[0]
+                days.append(folder.rpartition("=")[2])
+                start = folder.encode() + b"\xff"
+        return days
 
-        Each item is the end position of the uploaded log window and an encoded single-slot part of
-        a manifest. Call once at startup.
-        """
-        for name, value in self._log_store.state.items(MANIFEST_STATE):
-            end_lsn, part = decode_manifest_state(name, value)
-            self._count_segment(SegmentManifest(part))
-            yield end_lsn, part
+    # --- Manifest parts ---
 
-    def reload(self) -> None:
-        """Recompute the statistics and clear the cache, after whole slots were deleted."""
-        with self._lock:
-            fresh = Catalogue(self._log_store)
-            for _, manifest in self.manifest_parts():
-                fresh._count_segment(manifest)
-            self._segment_sizes, self._segment_time_ranges, self._newest_revision_keys = (
-                fresh._segment_sizes,
-                fresh._segment_time_ranges,
-                fresh._newest_revision_keys,
-            )
-            self._cached_slots.clear()
-            self._cached_bytes = 0
-            self.changes += 1
+    def used_slots(self) -> list[int]:
+        """Return the slots that have manifest parts, in ascending order."""
+        with self.reading() as reader:
+            return list(reader.used_slots())
 
-    def count_segments(self, states: Mapping[bytes, bytes]) -> None:
-        """Add the segments in the state records ``states`` to the size and time statistics.
+    def manifest_parts(self, slot: int | None = None) -> Iterator[tuple[bytes, SegmentManifest]]:
+        """Yield the key and contents of each manifest part of one slot, or of all."""
+        for one in self.used_slots() if slot is None else [slot]:
+            with self.reading() as reader:
+                rows = reader.parts_from(SLOT_KEY.pack(one))
+                parts = [(row.key, reader.manifest(row)) for row in rows]
+            yield from parts
 
-        Recovery uses this for manifests that it has not stored yet.
-        """
-        for name, value in states.items():
-            if name.startswith(MANIFEST_STATE):
-                self._count_segment(SegmentManifest(decode_manifest_state(name, value)[1]))
+    def stored_manifests(self, keys: Iterable[bytes]) -> dict[bytes, SegmentManifest]:
+        """Return the parts that are still stored under the given keys."""
+        with self.reading() as reader:
+            return {row.key: reader.manifest(row) for row in filter(None, map(reader.part, keys))}
 
-    def add(self, slot: int, records: Iterable[Record]) -> None:
-        """Update the cache and statistics after a slot's manifest ``records`` were stored.
-
-        This is idempotent.
-        """
-        with self._lock:
-            for key, part in records:
-                if len(key) == MANIFEST_PART_KEY.size:
-                    self._count_segment(SegmentManifest(part))
-            # Invalidate the cached slot.
-            self._evict_slot(slot)
-            self.changes += 1
-
-    def apply_update(self, update: CatalogueUpdate) -> None:
-        """Update the cache and statistics after another node's manifest changes were stored."""
-        manifests = {
-            name: SegmentManifest(decode_manifest_state(name, value)[1])
-            for name, value in update.states.items()
-            if name.startswith(MANIFEST_STATE)
-        }
-        with self._lock:
-            for name in (*manifests, *update.removed):
-                self._evict_slot(SLOT_KEY.unpack_from(name, len(MANIFEST_STATE))[0])
-            for manifest in manifests.values():
-                self._count_segment(manifest)
-            for manifest in update.removed.values():
-                self._forget_segment(manifest.key)
-            self.changes += 1
-
-    def uploaded_offsets(
-        self, slot: int, ends: Mapping[tuple[int, int], int], after: int
-    ) -> dict[tuple[int, int], tuple[int, int]]:
-        """Return the (first, last) uploaded offsets of the partitions in ``ends``.
-
-        ``ends`` maps (topic id, partition) to the end offset at which its search can stop. Only
-        manifests that end after slot sequence ``after`` are read, bypassing the cache. Partitions
-        that appear in none of them are omitted.
-        """
-        prefix, left = MANIFEST_STATE + SLOT_KEY.pack(slot), dict(ends)
-        uploaded: dict[tuple[int, int], tuple[int, int]] = {}
-        with self._log_store.state.view() as states:
-            found = states.seek_ge(prefix + (after + 1).to_bytes(8, "big"), prefix)
-            while found is not None and left:
-                name, value = found
-                manifest = SegmentManifest(decode_manifest_state(name, bytes(value))[1])
-                for partition, end in tuple(left.items()):
-                    if (listed := manifest.partition(*partition)) is not None:
-                        uploaded[partition] = (
-                            uploaded.get(partition, (listed.first,))[0],
-                            listed.last,
-                        )
-                        if listed.last >= end - 1:
-                            del left[partition]
-                found = states.seek_ge(name + b"\0", prefix)
-        return uploaded
-
-    def invalidate_slot(self, slot: int) -> None:
-        """Drop a slot from the cache, so that the next lookup sees all stored manifests."""
-        with self._lock:
-            self._evict_slot(slot)
-
-    def stored_manifests(self, names: Iterable[bytes]) -> dict[bytes, SegmentManifest]:
-        """Return the manifests that are still stored under the given state keys."""
-        found = ((name, self._log_store.state.get(name)) for name in names)
-        return {
-            name: SegmentManifest(decode_manifest_state(name, value)[1])
-            for name, value in found
-            if value is not None
-        }
-
-    def remove(self, names: Iterable[bytes], keys: Iterable[str]) -> None:
-        """Update the cache and statistics after manifests were deleted from the store.
-
-        ``names`` are their state keys, and ``keys`` the object keys of the now unreferenced
-        segments.
-        """
-        with self._lock:
-            for name in names:
-                self._evict_slot(SLOT_KEY.unpack_from(name, len(MANIFEST_STATE))[0])
-            for key in keys:
-                self._forget_segment(key)
+    # --- Partition ranges ---
 
     def find(
         self, slot: int, topic_id: int, partition: int, offset: int, since_ns: int
@@ -236,55 +222,76 @@ class Catalogue:
 
         If ``since_ns`` is nonzero, ranges appended entirely before that time are skipped.
         """
-        for found in self.ranges(slot, topic_id, partition):
-            if found.last >= offset and (since_ns == 0 or found.newest_ns >= since_ns):
-                return found
-        return None
+        key = slot, topic_id, partition
+        with self.reading() as reader:
+            if since_ns:
+                offset = max(offset, reader.bisect(key, lambda row: row.newest_ns_max >= since_ns))
+            found = (_cloud_range(reader, key, row) for row in reader.ranges(key, offset))
+            return next((one for one in found if not since_ns or one.newest_ns >= since_ns), None)
 
-    def ranges(self, slot: int, topic_id: int, partition: int) -> Iterator[CloudRange]:
-        """Yield all cloud ranges of a partition in offset order."""
-        for manifest, part in self._manifests_of_slot(slot):
-            found = manifest.partition(topic_id, partition)
-            if found is not None:
-                yield CloudRange(
-                    manifest.key,
-                    part,
-                    found.first,
-                    found.last,
-                    found.records,
-                    found.log_bytes,
-                    found.oldest_ns,
-                    found.newest_ns,
-                    found.expiry_ns,
-                )
+    def ranges(
+        self, slot: int, topic_id: int, partition: int, offset: int = 0
+    ) -> Iterator[CloudRange]:
+        """Yield a partition's ranges that end at or after ``offset``, reading them on demand."""
+        key, count = (slot, topic_id, partition), 2
+        while True:
+            with self.reading() as reader:
+                rows = islice(reader.ranges(key, offset), count)
+                found = [_cloud_range(reader, key, row) for row in rows]
+            yield from found
+            if len(found) < count:
+                return
+            offset, count = found[-1].last + 1, min(2 * count, _ROWS_PER_READ)
 
-    def last_offset(self, slot: int, topic_id: int, partition: int) -> int:
-        """Return a partition's highest offset in the cloud, or -1 if it has none."""
-        for manifest, _ in reversed(self._manifests_of_slot(slot)):
-            if (found := manifest.partition(topic_id, partition)) is not None:
-                return found.last
-        return -1
+    def retained_ranges(
+        self, engine: Engine, slot: int, topic_id: int, partition: int
+    ) -> Iterator[CloudRange]:
+        """Yield a partition's ranges that its log start offset has not passed."""
+        with self.reading() as reader:
+            offset = reader.bisect(
+                (slot, topic_id, partition),
+                lambda row: engine.is_needed(topic_id, partition, row.last + 1),
+            )
+        return self.ranges(slot, topic_id, partition, offset)
+
+    def last_offset(self, slot: int, topic_id: int, partition: int, below: int = 2**63) -> int:
+        """Return the last offset of the partition's last range that starts ``below``, or -1."""
+        key = slot, topic_id, partition
+        with self.reading() as reader:
+            row = next(reader.ranges(key, below), None)
+            if row is None or row.first >= below:
+                row = next(reader.ranges_before(key, below), None)
+            return -1 if row is None else row.last
 
     def spans(self, slot: int, topic_id: int, partition: int, offset: int) -> Iterator[CloudSpan]:
         """Yield a partition's spans of records that expire together, from ``offset`` upwards."""
-        for manifest, _ in self._manifests_of_slot(slot):
-            found = manifest.partition(topic_id, partition)
-            if found is not None and found.last >= offset:
-                yield from (
-                    span for span in manifest.spans(topic_id, partition) if span.last >= offset
-                )
+        for found in self.ranges(slot, topic_id, partition, offset):
+            spans = SegmentManifest(found.manifest_part).spans(topic_id, partition)
+            yield from (span for span in spans if span.last >= offset)
 
-    def manifest_parts(self, slot: int | None = None) -> Iterator[tuple[bytes, SegmentManifest]]:
-        """Yield (state key, manifest) for the stored manifest parts of one slot, or of all."""
-        prefix = MANIFEST_STATE if slot is None else MANIFEST_STATE + SLOT_KEY.pack(slot)
-        for name, value in self._log_store.state.items(prefix):
-            yield name, SegmentManifest(decode_manifest_state(name, value)[1])
+    def uploaded_offsets(
+        self, slot: int, ends: Mapping[tuple[int, int], int], after: int
+    ) -> dict[tuple[int, int], tuple[int, int]]:
+        """Return the (first, last) uploaded offsets of the partitions in ``ends``.
 
-    def stored_parts(self, slot: int, sequence: int, segment: int) -> list[tuple[int, bytes]]:
-        """Return the (window end, part) pairs that a slot has for one segment, in order."""
-        return self._load_parts(
-            MANIFEST_STATE + MANIFEST_PART_KEY.pack(slot, sequence, segment, 0)[:-2]
-        )
+        ``ends`` maps (topic id, partition) to the end offset at which its search can stop. Only
+        segments that end after slot sequence ``after`` count. Partitions without any are omitted.
+        """
+        uploaded: dict[tuple[int, int], tuple[int, int]] = {}
+        with self.reading() as reader:
+            for partition, end in ends.items():
+                key = slot, *partition
+                reaching = next(reader.ranges(key, end - 1), None)
+                earlier = reader.ranges_before(key, reaching.last + 1 if reaching else end)
+                if rows := list(takewhile(lambda row: row.sequence > after, earlier)):
+                    uploaded[partition] = rows[-1].first, rows[0].last
+        return uploaded
+
+    # --- Watermarks and bucket identity ---
+
+    def owner_record(self) -> OwnerRecord:
+        """Return the stored record of this log's bucket ownership, or a blank one."""
+        return decode_owner(self._log_store.state.get(OWNER_KEY))
 
     def is_uploaded(self, window: Window) -> bool:
         """Return True if a sealed log window has entries and all of them have been uploaded."""
@@ -333,101 +340,16 @@ class Catalogue:
         """
         return decode_takeover(self._log_store.state.get(TAKEOVER_STATE) or b"")
 
-    def _count_segment(self, manifest: SegmentManifest) -> None:
-        """Record a segment's size, and widen its time range by that of one manifest part."""
-        key, oldest_ns, newest_ns = manifest.key, manifest.oldest_ns, manifest.newest_ns
-        original = original_key(key)
-        newest = self._newest_revision_keys.get(original, original)
-        if key < newest:
-            return
-        if key > newest:
-            self._forget_segment(newest)
-            self._newest_revision_keys[original] = key
-        known = self._segment_time_ranges.get(key, (oldest_ns, newest_ns))
-        self._segment_sizes[key] = manifest.size
-        self._segment_time_ranges[key] = (min(known[0], oldest_ns), max(known[1], newest_ns))
 
-    def _forget_segment(self, key: str) -> None:
-        original = original_key(key)
-        newest = self._newest_revision_keys.pop(original, original)
-        self._segment_sizes.pop(newest, None)
-        self._segment_time_ranges.pop(newest, None)
-
-    def _load_parts(self, prefix: bytes) -> list[tuple[int, bytes]]:
-        """Read parts in one transaction, because compaction replaces several at once."""
-        parts, start = [], prefix
-        with self._log_store.state.view() as states:
-            while found := states.seek_ge(start, prefix):
-                parts.append(decode_manifest_state(found[0], bytes(found[1])))
-                start = found[0] + b"\0"
-        return parts
-
-    def _manifests_of_slot(self, slot: int) -> _SlotManifests:
-        with self._lock:
-            kept = self._cached_slots.get(slot)
-            if kept is not None:
-                self._cached_slots.move_to_end(slot)
-                return kept[0]
-            # Load under the lock, so that a concurrent addition is not missed.
-            parts = [part for _, part in self._load_parts(MANIFEST_STATE + SLOT_KEY.pack(slot))]
-            found = tuple((SegmentManifest(part), part) for part in parts)
-            # Each part is cached both encoded and parsed.
-            self._cache_slot(slot, found, 2 * sum(map(len, parts)))
-            return found
-
-    def _cache_slot(self, slot: int, found: _SlotManifests, size: int) -> None:
-        self._evict_slot(slot)
-        self._cached_slots[slot] = (found, size)
-        self._cached_bytes += size
-        while self._cached_bytes > CATALOGUE_BYTES and len(self._cached_slots) > 1:
-            self._evict_slot(next(iter(self._cached_slots)))
-
-    def _evict_slot(self, slot: int) -> None:
-        if (kept := self._cached_slots.pop(slot, None)) is not None:
-            self._cached_bytes -= kept[1]
+def dropped_slots_state(slots: Iterable[int]) -> dict[bytes, bytes]:
+    """Encode the slots of a drop. Their parts can be too many for the drop's own transaction."""
+    return {DROPPED_SLOTS_STATE: b"".join(map(SLOT_KEY.pack, slots))}
 
 
-def unapplied_states(
-    records: Iterable[Record],
-    catalogue: Catalogue,
-    ends: Callable[[Collection[SlotSequence]], Mapping[SlotSequence, int]],
-) -> dict[bytes, bytes]:
-    """Return the state records for manifest records that have not been applied.
-
-    That happens after a crash, or when another node appended them. ``ends`` maps each (slot,
-    sequence) to the end of the local window that contains it, or to 0.
-    """
-    states: dict[bytes, bytes] = {}
-    missing: list[tuple[SlotSequence, Record]] = []
-    for key, value in records:
-        if key == OWNER_KEY:
-            # The state can be ahead of the sealed windows.
-            if decode_owner(value).serial > catalogue.owner_record().serial:
-                states[key] = value
-            continue
-        if key == BUILD_KEY:
-            # Records are in log order, so the newest one wins.
-            states |= states_of_records([(key, value)], 0)
-            continue
-        if len(key) == MANIFEST_PART_KEY.size:
-            slot, sequence, _, _ = MANIFEST_PART_KEY.unpack(key)
-        else:
-            slot, sequence = SLOT_KEY.unpack(key)[0], decode_counter(b"cover", value)
-        if catalogue.watermark(slot) < sequence:
-            missing.append(((slot, sequence), (key, value)))
-        elif len(key) == MANIFEST_PART_KEY.size and is_revision(value):
-            states |= _revised_part_state(catalogue, key, value)
-    found = ends({position for position, _ in missing})
-    for position, record in missing:
-        states |= states_of_records([record], found[position])
-    return states
-
-
-def _revised_part_state(catalogue: Catalogue, key: bytes, part: bytes) -> dict[bytes, bytes]:
-    """Return the state record for a revised part, or {} if its segment is newer or deleted."""
-    slot, sequence, segment, number = MANIFEST_PART_KEY.unpack(key)
-    stored = catalogue.stored_parts(slot, sequence, segment)
-    known, new = [SegmentManifest(one).key for _, one in stored], SegmentManifest(part).key
-    if not known or max(known) > new or known[number : number + 1] == [new]:
-        return {}
-    return states_of_records([(key, part)], stored[0][0])
+def _cloud_range(reader: CatalogueReader, partition: Partition, row: RangeRow) -> CloudRange:
+    part = reader.encoded(reader.part_of(partition, row))
+    manifest = SegmentManifest(part)
+    span = manifest.partition(*partition[1:])
+    assert span is not None, "a range is stored together with its part"
+    times = span.oldest_ns, span.newest_ns, span.expiry_ns
+    return CloudRange(manifest.key, part, row.first, row.last, row.records, row.log_bytes, *times)

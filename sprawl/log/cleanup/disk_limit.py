@@ -5,6 +5,7 @@ import sys
 from typing import Final
 
 from sprawl.limits import (
+    CATALOGUE_DISK_PERCENT,
     DISK_AHEAD_PERCENT,
     DISK_CLEAN_PERCENT,
     DISK_DROP_PERCENT,
@@ -34,6 +35,7 @@ class DiskLimit:
         self._configured_bytes: Final = configured_bytes
         self.is_configured: Final = configured_bytes > 0
         self._logged_state = "ok"
+        self._has_logged_exemption = False
         # The file system capacity available to the log at the last measurement.
         self._capacity_bytes = 1
         self._is_map_nearly_full = False
@@ -128,10 +130,26 @@ class DiskLimit:
         end_lsn, store = self._log.stored_lsn(), self._log.store
         self._capacity_bytes = max(1, store.capacity_bytes())
         self._is_map_nearly_full = store.environment.is_map_nearly_full()
-        used_bytes = store.used_bytes()
+        used_bytes = max(0, store.used_bytes() - self._exempt_bytes())
         unwritten_bytes = max(0, self._engine.head_lsn() - end_lsn)
         store.limit_reclaimable_bytes(self.bytes_max - used_bytes - unwritten_bytes)
         return used_bytes, end_lsn
+
+    def _exempt_bytes(self) -> int:
+        """Return the size of the cloud catalogue beyond its share of a configured limit."""
+        if (catalogue := self._log.catalogue) is None or not self.is_configured:
+            return 0
+        share_bytes = self._configured_bytes * CATALOGUE_DISK_PERCENT // 100
+        exempt_bytes = max(0, catalogue.totals.local_bytes - share_bytes)
+        if exempt_bytes and not self._has_logged_exemption:
+            self._has_logged_exemption = True
+            _log.warning(
+                "the index of the cloud tier needs more than %d %% of the disk limit of %d bytes; "
+                "the data directory can exceed the limit by the rest: raise -diskMaxSize",
+                CATALOGUE_DISK_PERCENT,
+                self._configured_bytes,
+            )
+        return exempt_bytes
 
     def _log_usage(self, state: str, percent: float) -> None:
         if state == self._logged_state:

@@ -16,6 +16,7 @@ from sprawl.limits import (
     RETIRE_BATCHES_MAX,
     RETIRE_LOOKUP_BYTES,
     RETIRE_PARTITIONS_MAX,
+    RETIRE_RANGES_MAX,
     RETIRE_RECORDS_MAX,
     RETIRE_ROUND_S_MAX,
 )
@@ -101,10 +102,12 @@ class RetentionPass:
 
 async def _retire_from_cloud(log: OpenLog, overdue: PartitionOverRetention) -> None:
     partition, offset = overdue.partition, overdue.start_offset
-    while spans := await log.pool.run(partial(log.locator.cloud_spans, *partition, offset)):
+    # Most steps remove only the first span or two.
+    count = 4
+    while spans := await log.pool.run(partial(log.locator.cloud_spans, *partition, offset, count)):
         if not log.engine.retire_cloud(spans):
             return
-        offset = spans[-1].last + 1
+        offset, count = spans[-1].last + 1, min(4 * count, RETIRE_RANGES_MAX)
     if offset < overdue.cloud_end:
         # The leader deleted the rest from the cloud while it was still in a local window, so no
         # tier has it now.

@@ -61,11 +61,15 @@ def transaction_items(
 
 
 def manifest_record_items(
-    store: LogStore, catalogue: Catalogue, slots: Iterable[int]
+    store: LogStore, catalogue: Catalogue, slots: Iterable[int], first: Position
 ) -> Iterator[tuple[Position, int, tuple[int, Record]]]:
-    """List the manifest records of the uploads that have left the local disk."""
+    """List the manifest records of the uploads that have left the local disk, for one page."""
     for slot in slots:
-        for key, value in export_cloud_index(store, catalogue, slot):
+        first_key = b""
+        if slot == first[0] and first[1]:
+            is_past_parts = first[1][0]
+            first_key = slot.to_bytes(2) + b"\xff" if is_past_parts else first[1][1:]
+        for key, value in export_cloud_index(store, catalogue, slot, first_key):
             # A stored upload watermark implies its manifest parts, so it goes last.
             position = slot, bytes([len(key) != MANIFEST_PART_KEY.size]) + key
             yield position, len(value), (slot, (key, value))

@@ -7,24 +7,25 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import Engine, SegmentManifest, TtlIndex
+from sprawl._native import Engine, TtlIndex
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
     CLUSTER_STATE,
     HISTORY_STATE,
+    SEGMENT_STATES,
     cloud_is_off,
     new_history,
 )
+from sprawl.log.catalogue.conversion import convert_manifest_states
+from sprawl.log.catalogue.engine_totals import load_cloud_totals
 from sprawl.log.catalogue.manifest_records import (
-    MANIFEST_STATE,
     Record,
     SlotSequence,
     manifest_records,
-    revision_states,
     window_ends,
 )
-from sprawl.log.catalogue.segments import Catalogue, unapplied_states
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import load_time, time_state
 from sprawl.log.checkpoint.records import (
@@ -65,7 +66,7 @@ from sprawl.log.recovery.tail import recovering
 from sprawl.log.store.boot_records import LogLocation, boot_state
 from sprawl.log.store.index_store import IndexStore, Section, section_values
 from sprawl.log.store.journal import Journal
-from sprawl.log.store.log_store import REPLICA_STATE, LogStore
+from sprawl.log.store.log_store import REPLICA_STATE, LogStore, format_state
 from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
 from sprawl.log.store.state_store import StateStore, decode_counter
 from sprawl.model import DISK_ONLY_KINDS
@@ -116,13 +117,23 @@ def recover_log(
     The stored log is unchanged in both cases, and ``store`` must be closed.
     """
     boot_number = location.boots.number
-    with recovering(store, location.boots) as journal:
+    prepare = partial(_prepare_catalogue, store, has_cloud=has_cloud)
+    with recovering(store, location.boots, prepare) as journal:
         recovered = _load_log(store, journal, location, hooks, has_cloud=has_cloud)
     # The journal records this boot before the store does, so a journal that lags is stale.
     journal.begin(boot_number)
     store.state.put(boot_state(boot_number))
     dispose_of_quarantined_log(store, boot_number)
     return recovered
+
+
+def _prepare_catalogue(store: LogStore, *, has_cloud: bool) -> None:
+    """Finish the changes to the catalogue that can be too large for one transaction."""
+    catalogue = Catalogue(store)
+    while catalogue.has_dropped_slots():
+        catalogue.remove_dropped_slots()
+    if has_cloud:
+        convert_manifest_states(store, catalogue)
 
 
 def _load_log(
@@ -189,7 +200,7 @@ def _load_log(
 
 def _require_no_cloud_data(store: LogStore) -> None:
     """Raise StartError if this log or its other replicas use a cloud tier."""
-    if next(store.state.items(MANIFEST_STATE), None) is not None:
+    if any(next(store.state.items(prefix), None) for prefix in SEGMENT_STATES):
         raise cloud_is_off(store.path)
     if store.state.get(REPLICA_STATE) in {None, LOST_REPLICA}:
         return
@@ -235,13 +246,9 @@ def _restore_windows(
             later |= subscription_records(values)
             transactions += _index_section_values(store.index, found, window, Section.TRANSACTIONS)
     restore_offsets_and_sequences(engine, store.state)
-    unapplied: dict[bytes, bytes] = {}
     if catalogue is not None:
         engine.recovery.set_cloud(True)
-        unapplied = unapplied_manifest_states(store, found, catalogue)
-        if revised := revision_states(unapplied):
-            store.state.put(revised)
-        catalogue.count_segments(unapplied)
+        apply_logged_manifests(store, found, catalogue)
         _restore_cloud_ranges(engine, store.state, found, catalogue)
     # Transactions come before batches, whose gaps show which aborted ranges are no longer stored.
     advanced = advanced_states(store.state, transactions)
@@ -264,7 +271,7 @@ def _restore_windows(
         raise LogDamaged(
             f"the log holds messages of topic id {unconfigured_id:x}, but not the topic's config record"
         )
-    state = unapplied | advanced
+    state = advanced | format_state()
     deletes: list[bytes] = []
     for states, names in subscription_changes(later, found.sealed_lsn):
         state |= states
@@ -327,21 +334,13 @@ def _restore_cloud_ranges(
     been deleted locally, the whole part is counted in the cloud and none of it on disk.
     """
     local_lsn = found.windows[0].first_lsn if found.windows else found.end_lsn
-    is_replica = store.get(REPLICA_STATE) is not None
-    for end_lsn, part in catalogue.load():
-        if end_lsn <= local_lsn:
-            engine.recovery.restore_cloud(part, end_lsn)
-        elif is_replica:
-            ((slot, _, first, _),) = SegmentManifest(part).covers
-            if last_deleted_sequence(store, slot) >= first:
-                # Local windows describe their own batches. The rest precede them.
-                engine.recovery.restore_cloud(part, local_lsn)
+    for slot in catalogue.used_slots():
+        deleted = last_deleted_sequence(store, slot)
+        load_cloud_totals(engine, catalogue, slot, local_lsn=local_lsn, last_deleted=deleted)
 
 
-def unapplied_manifest_states(
-    store: LogStore, found: ScannedLog, catalogue: Catalogue
-) -> dict[bytes, bytes]:
-    """Return state records for manifests that were logged but not applied before a crash."""
+def apply_logged_manifests(store: LogStore, found: ScannedLog, catalogue: Catalogue) -> None:
+    """Apply the manifest records that were logged but not applied before a crash."""
     records: list[Record] = []
     for window in found.windows:
         for value in _index_section_values(store.index, found, window, Section.STATE):
@@ -359,7 +358,7 @@ def unapplied_manifest_states(
         )
         return window_ends(sequences, partial(last_deleted_sequence, store.state), windows)
 
-    return unapplied_states(records, catalogue, ends)
+    catalogue.apply(catalogue.plan(records, ends))
 
 
 def _index_section_values(

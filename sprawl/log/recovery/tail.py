@@ -7,7 +7,7 @@ shutdown. See docs/design/storage.md.
 
 import logging
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
@@ -25,11 +25,14 @@ _log: Final = logging.getLogger("sprawl.log")
 
 
 @contextmanager
-def recovering(store: LogStore, boots: BootHistory) -> Iterator[Journal]:
+def recovering(
+    store: LogStore, boots: BootHistory, prepare: Callable[[], None] = lambda: None
+) -> Iterator[Journal]:
     """Bring all commits into the store, in one transaction with the writes of the ``with`` block.
 
     If the block raises, the stored log stays as it was, and ``store`` must be closed. Raises
     StartError if the journal is missing, corrupt or older than the log, or if the log is stale.
+    ``prepare`` runs after those checks, and before the transaction.
     """
     clean_lsn = clean_shutdown_lsn(store, boots)
     journal, recovery = _open_or_create_journal(store), store.file_recovery()
@@ -38,6 +41,7 @@ def recovering(store: LogStore, boots: BootHistory) -> Iterator[Journal]:
     store.reserve.release()
     # This only finishes a committed drop, and can be too large for one transaction.
     remove_dropped_slots(store)
+    prepare()
     with store.environment.single_transaction("recovering the log"):
         try:
             records = list(journal.records())

@@ -1,29 +1,35 @@
 """Apply replicated ``$sys.manifest`` records to the local cloud catalogue.
 
 Records are applied when their window is sealed, so they are known to be committed. They produce the
-same state records as on the leader, with local log positions. Records that were already applied are
+same catalogue as on the leader, with local log positions. Records that were already applied are
 skipped. See docs/design/cloud.md.
 """
 
 import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
-from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.catalogue.manifest_records import (
     SlotSequence,
     manifest_records,
     removed_parts,
-    revision_states,
     window_ends,
 )
-from sprawl.log.catalogue.segments import Catalogue, CatalogueUpdate, unapplied_states
+from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.catalogue.updates import PARTS_PER_TRANSACTION, SlotUpdate, split_into_transactions
 from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.index.windows import Window, newest_sequences, newest_sequences_in
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.index_store import Item, Section, section_values
 from sprawl.log.store.log_store import LogStore
+
+
+class CatalogueUpdate(NamedTuple):
+    """The changes in a sealed window: the records to apply, and then the parts to remove."""
+
+    slots: list[SlotUpdate]
+    removed_keys: list[bytes]
 
 
 def plan_catalogue_update(
@@ -40,7 +46,7 @@ def plan_catalogue_update(
     """
     values = list(section_values(items, Section.STATE))
     records = [record for value in values for record in manifest_records(value)]
-    removed = catalogue.stored_manifests(name for value in values for name in removed_parts(value))
+    removed = [key for value in values for key in removed_parts(value)]
 
     def newest() -> Iterator[tuple[int, Mapping[int, int]]]:
         for window in windows:
@@ -50,8 +56,8 @@ def plan_catalogue_update(
     def ends(sequences: Collection[SlotSequence]) -> dict[SlotSequence, int]:
         return window_ends(sequences, partial(last_deleted_sequence, store.state), newest())
 
-    states = unapplied_states(records, catalogue, ends)
-    return CatalogueUpdate(states, removed) if states or removed else None
+    slots = catalogue.plan(records, ends)
+    return CatalogueUpdate(slots, removed) if slots or removed else None
 
 
 class ManifestApplier:
@@ -74,12 +80,21 @@ class ManifestApplier:
         )
 
     async def apply(self, update: CatalogueUpdate) -> None:
-        """Persist the catalogue changes, then apply them to the in-memory catalogue."""
-        for manifest in update.removed.values():
+        """Store the catalogue changes."""
+        for batch in split_into_transactions(update.slots):
+            await self._log.committer.execute(partial(self._catalogue.apply, batch))
+        for at in range(0, len(update.removed_keys), PARTS_PER_TRANSACTION):
+            await self._remove_parts(update.removed_keys[at : at + PARTS_PER_TRANSACTION])
+
+    async def _remove_parts(self, keys: Sequence[bytes]) -> None:
+        if not (parts := await self._run_in_pool(partial(self._catalogue.stored_manifests, keys))):
+            return
+        removed = {manifest.key for manifest in parts.values()}
+        for manifest in parts.values():
             for span in manifest.partitions:
                 topic_id, partition = span.partition_id
                 if self._log.engine.may_have_compacted(topic_id) and await self._run_in_pool(
-                    partial(self._has_other_segments, update, span.slot, topic_id, partition)
+                    partial(self._has_other_segments, removed, span.slot, topic_id, partition)
                 ):
                     # Compaction can empty a segment that follows live ones.
                     continue
@@ -87,21 +102,12 @@ class ManifestApplier:
                 self._log.engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
             await asyncio.sleep(0)
         await self._log.checkpointer.save_start_offsets()
-        if revised := await self._run_in_pool(partial(revision_states, update.states)):
-            await self._log.committer.put_states(revised)
-        # Manifest keys sort before coverage keys, so a stored coverage implies its manifests.
-        names = sorted(update.states.keys() - revised.keys())
-        for at in range(0, len(names), STATES_PUT_MAX):
-            batch = names[at : at + STATES_PUT_MAX]
-            await self._log.committer.put_states({name: update.states[name] for name in batch})
-        await self._log.committer.put_states({}, list(update.removed))
-        await self._run_in_pool(partial(self._catalogue.apply_update, update))
+        await self._log.committer.execute(partial(self._catalogue.remove_parts, keys))
 
     def _has_other_segments(
-        self, update: CatalogueUpdate, slot: int, topic_id: int, partition: int
+        self, removed: Collection[str], slot: int, topic_id: int, partition: int
     ) -> bool:
-        """Return whether a partition is in any segment that ``update`` does not remove."""
-        removed = {manifest.key for manifest in update.removed.values()}
+        """Return whether a partition is in any segment whose key is not in ``removed``."""
         return any(
             found.key not in removed for found in self._catalogue.ranges(slot, topic_id, partition)
         )

@@ -15,12 +15,11 @@ from sprawl._native import seal_window
 from sprawl.clock import SECOND_NS
 from sprawl.errors import DiskFailed, SprawlError, Unavailable
 from sprawl.limits import SNAPSHOT_TIMEOUT_S
-from sprawl.log.catalogue.segments import CatalogueUpdate
 from sprawl.log.checkpoint.records import subscription_changes, subscription_records
 from sprawl.log.checkpoint.transactions import advanced_states
 from sprawl.log.index.windows import IndexCorrupted, Window, window_of
 from sprawl.log.open_log import OpenLog
-from sprawl.log.seal.manifest_apply import ManifestApplier
+from sprawl.log.seal.manifest_apply import CatalogueUpdate, ManifestApplier
 from sprawl.log.store.index_store import Item, Section, section_values
 from sprawl.log.store.payloads import Buffer
 from sprawl.log.store.state_store import StateChanges

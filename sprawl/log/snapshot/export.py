@@ -276,7 +276,7 @@ class SnapshotExporter:
         rest = None
         match cursor.phase:
             case _Phase.CLOUD if disk.catalogue is not None:
-                items = states.manifest_record_items(store, disk.catalogue, remaining)
+                items = states.manifest_record_items(store, disk.catalogue, remaining, first)
                 content.cloud, rest = await run(lambda: states.take_page(items, first))
                 partitions = await run(partial(states.cloud_partitions, content.cloud))
                 self._add_partition_metadata(sorted(partitions), content)

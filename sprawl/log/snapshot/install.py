@@ -11,7 +11,8 @@ from itertools import groupby
 
 from sprawl._native import Engine, Replicas, key_hash_range
 from sprawl.errors import InvalidRequest, Unavailable
-from sprawl.log.catalogue.slot_export import cloud_index_states, load_cloud_index
+from sprawl.log.catalogue.engine_totals import load_cloud_totals
+from sprawl.log.catalogue.updates import overwriting_updates
 from sprawl.log.checkpoint.publisher_ids import imported_publisher_id_states
 from sprawl.log.checkpoint.records import dedup_state_of, imported_dedup_states
 from sprawl.log.checkpoint.slot_ends import resume_state, slot_end_states
@@ -92,13 +93,11 @@ class SnapshotInstaller:
             raise Unavailable("the cloud tier is off on this node", retry_after_s=1)
         # Recovery loads the cloud index only for the topics of sealed windows.
         await self._seal()
-        states = partial(cloud_index_states, catalogue, [record for _, record in page])
-        await disk.committer.put_states(await disk.pool.run(states))
-        for slot, records in _by_slot(page):
-            load = partial(
-                load_cloud_index, self._engine.recovery.restore_cloud, catalogue, slot, records
-            )
-            await disk.pool.run(load)
+        updates = await disk.pool.run(partial(overwriting_updates, [one for _, one in page], 0))
+        await disk.committer.execute(partial(catalogue.apply, updates))
+        # A slot's watermark follows its last part.
+        for slot in (update.slot for update in updates if update.watermark >= 0):
+            await disk.pool.run(partial(load_cloud_totals, self._engine, catalogue, slot))
 
     async def _install_positions(self, content: PageContent) -> dict[bytes, bytes]:
         """Set the ends of slots and partitions, and return them as state records."""

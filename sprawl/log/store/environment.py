@@ -429,8 +429,19 @@ class View:
 
     def key_le(self, key: bytes, prefix: bytes = b"") -> bytes | None:
         """Return the greatest key <= ``key`` if it has ``prefix``, without reading its value."""
-        found = bytes(self._cursor.key()) if self._move_le(key) else None
-        return found if found is not None and found.startswith(prefix) else None
+        return self._current_key(self._move_le(key), prefix)
+
+    def key_ge(self, key: bytes, prefix: bytes) -> bytes | None:
+        """Return the least key >= ``key`` if it has ``prefix``, without reading its value."""
+        return self._current_key(self._cursor.set_range(key), prefix)
+
+    def key_lt(self, key: bytes, prefix: bytes) -> bytes | None:
+        """Return the greatest key < ``key`` if it has ``prefix``, without reading its value."""
+        cursor = self._cursor
+        return self._current_key(cursor.prev() if cursor.set_range(key) else cursor.last(), prefix)
+
+    def _current_key(self, is_found: bool, prefix: bytes) -> bytes | None:
+        return key if is_found and (key := bytes(self._cursor.key())).startswith(prefix) else None
 
     def seek_le(self, key: bytes, prefix: bytes = b"") -> tuple[bytes, memoryview] | None:
         """Return the entry with the greatest key <= ``key``, if it has ``prefix``."""

@@ -26,8 +26,11 @@ from sprawl.log.store.payloads import PayloadStore, Rewrite
 from sprawl.log.store.reserve import SpaceReserve
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
 
-FORMAT: Final = 7
-"""The format of every log that this version opens. ``sprawl.upgrade`` converts the older ones."""
+FORMAT: Final = 8
+"""The format that this version writes."""
+
+# Recovery converts this format. ``sprawl.upgrade`` imports older logs before they are opened.
+_OPENED_FORMAT_MIN: Final = 7
 
 LOG_START_STATE: Final = b"cut"
 """State key: a counter with the position below which the log has been deleted."""
@@ -274,14 +277,19 @@ class LogStore:
     def _require_format(self) -> None:
         if (value := self.state.get(FORMAT_STATE)) is not None:
             require_format(self.path, value)
-            if (found := decode_counter(FORMAT_STATE, value)) < FORMAT:
+            if (found := decode_counter(FORMAT_STATE, value)) < _OPENED_FORMAT_MIN:
                 raise unusable_path_error(self.path, f"log format {found} must be upgraded first")
         elif next(self.environment.items("log", b""), None) is not None:
             raise unusable_path_error(self.path, "it holds a log without a format number")
         else:
             with self.environment.writing("creating the log") as txn:
                 create_files(self.environment, txn)
-                self.state.write(txn, {FORMAT_STATE: encode_counter(FORMAT)})
+                self.state.write(txn, format_state())
+
+
+def format_state() -> dict[bytes, bytes]:
+    """Encode the state record that keeps older versions from opening the log."""
+    return {FORMAT_STATE: encode_counter(FORMAT)}
 
 
 def require_format(path: Path, value: bytes) -> None:

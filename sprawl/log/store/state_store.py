@@ -52,7 +52,12 @@ def counter_epoch(value: bytes) -> int:
 
 
 class StateView(View):
-    """A consistent view of the state records, whose seeks verify checksums."""
+    """A consistent view of the state records, whose reads verify checksums."""
+
+    def get(self, key: bytes) -> memoryview | None:
+        """Return a record's value, or None."""
+        stored = super().get(key)
+        return None if stored is None else memoryview(_verified(key, bytes(stored)))
 
     def _found(self, is_found: bool, prefix: bytes) -> tuple[bytes, memoryview] | None:
         found = super()._found(is_found, prefix)

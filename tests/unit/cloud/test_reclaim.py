@@ -134,7 +134,7 @@ async def test_the_retry_of_a_commit_keeps_a_later_revision(storage, cloud, plac
     await storage.publish("a", 10)
     await upload_until(storage, cloud, lambda: cloud.stats().error)
     storage.engine.topic_purge("a", [6])
-    monkeypatch.setattr("sprawl.cloud.cleanup.selection._SPACE_AMPLIFICATION_MAX", 1)
+    monkeypatch.setattr("sprawl.cloud.commit.usage_tracking.SPACE_AMPLIFICATION_MAX", 1)
     await cloud.reclaimer.run_periodic_pass()
     assert row_counts(place) == [4]
     await upload(storage, cloud)

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import struct
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -15,7 +14,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.window_tracker import local_window
 from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE
-from sprawl.log.catalogue.manifest_records import MANIFEST_STATE, WATERMARK_STATE
+from sprawl.log.catalogue.manifest_records import WATERMARK_STATE, states_of_records
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.recovery.lost_entries import corruption_state
@@ -147,8 +146,7 @@ async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the segment.
     pieces = {name: one for name, one in cloud.catalogue.manifest_parts() if name not in older}
-    await storage.tier.committer.put_states({}, list(pieces))
-    cloud.catalogue.remove(pieces, [manifest.key for manifest in pieces.values()])
+    await storage.tier.committer.execute(lambda: cloud.catalogue.remove_parts(pieces))
     storage.tier.pins.is_pinned = lambda: False
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
@@ -174,9 +172,8 @@ async def test_log_start_offset_skips_a_deleted_first_segment(
         await storage.publish("a", EACH - 2)
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     # Simulate another coordinator deleting the first segment.
-    (name, manifest), _ = cloud.catalogue.manifest_parts()
-    await storage.tier.committer.put_states({}, [name])
-    cloud.catalogue.remove([name], [manifest.key])
+    (key, _), _ = cloud.catalogue.manifest_parts()
+    await storage.tier.committer.execute(lambda: cloud.catalogue.remove_parts([key]))
     storage.tier.pins.is_pinned = lambda: False
     await drop_covered(storage)
     assert storage.tier.windows.all == ()
@@ -214,10 +211,9 @@ async def test_restart_skips_no_offsets_for_corruption_before_the_oldest_window(
     await storage.tier.evict_memory()
     # Simulate the leader uploading both at once: the manifest ends at the remaining window.
     (window,) = storage.tier.windows.all
-    pieces = {
-        name: struct.pack("<Q", window.end_lsn) + value[8:]
-        for name, value in storage.tier.store.state.items(MANIFEST_STATE)
-    }
+    with cloud.catalogue.reading() as reader:
+        rows = [row for slot in reader.used_slots() for row in reader.newest_parts(slot)]
+        pieces = states_of_records([(row.key, reader.encoded(row)) for row in rows], window.end_lsn)
     await storage.tier.committer.put_states(pieces | corruption_state([window.first_lsn]))
     await storage.tier.replica.become_replica()
     await storage.tier.committer.put_states({CLUSTER_STATE: bytes(16)})

@@ -11,7 +11,7 @@ from sprawl._native import (
 )
 from sprawl.clock import SystemClock
 from sprawl.log.catalogue.manifest_records import next_revision_key, slot_records
-from sprawl.log.catalogue.segments import Catalogue, unapplied_states
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore
 from tests.support.storage.local import NOW, Storage, directory, steps
 from tests.unit.log.publishing import offsets_after, publish
@@ -114,11 +114,8 @@ def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory
         catalogue = Catalogue(store)
         # Recovery replays the old records too.
         for manifest in (old, new, old):
-            [(slot, records)] = slot_records(manifest.covers, [manifest])
-            store.state.put(
-                unapplied_states(records, catalogue, lambda places: dict.fromkeys(places, 0))
-            )
-            catalogue.add(slot, records)
+            [(_, records)] = slot_records(manifest.covers, [manifest])
+            catalogue.apply(catalogue.plan(records, lambda places: dict.fromkeys(places, 0)))
         assert catalogue.segment_keys() == [new.key]
         ranges = list(catalogue.ranges(1, 9, 0))
     assert len(ranges) > 1

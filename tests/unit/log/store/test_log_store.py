@@ -380,12 +380,12 @@ def test_newer_lmdb_format_is_rejected(tmp_path: Path) -> None:
     assert "LMDB data format 3; this version reads 1" in startup_error(tmp_path)
 
 
-@pytest.mark.parametrize("number", [0, 8])
+@pytest.mark.parametrize("number", [0, 9])
 def test_unsupported_log_format_is_rejected(tmp_path: Path, number: int) -> None:
     with open_store(tmp_path) as store:
         store.state.put({b"format": encode_counter(number)})
     before = (tmp_path / "log/data.mdb").read_bytes()
-    assert f"log format {number}; this version reads 1 to 7" in startup_error(tmp_path)
+    assert f"log format {number}; this version reads 1 to 8" in startup_error(tmp_path)
     assert (tmp_path / "log/data.mdb").read_bytes() == before
 
 

@@ -1,0 +1,88 @@
+"""Give the engine each partition's offsets and totals in the cloud tier.
+
+A partition's summary stands for all ranges between its first and its last one. Ranges with a TTL
+are loaded one by one, because the engine schedules their expiry.
+"""
+
+from collections.abc import Callable
+from itertools import islice, takewhile
+
+from sprawl._native import Engine
+from sprawl.log.catalogue.reader import CatalogueReader
+from sprawl.log.catalogue.schema import Partition, PartitionSummary, PartRow, RangeRow
+from sprawl.log.catalogue.segments import Catalogue
+
+
+def load_cloud_totals(
+    engine: Engine, catalogue: Catalogue, slot: int, *, local_lsn: int = 0, last_deleted: int = -1
+) -> None:
+    """Load a slot's ranges that the local log, which starts at ``local_lsn``, does not have whole.
+
+    ``last_deleted`` is the slot's last deleted sequence. The engine must know the topics and log
+    start offsets, and have none of the slot's batches yet. Blocks.
+    """
+    with catalogue.reading() as reader:
+
+        def has_left_disk(part: PartRow) -> bool:
+            return reader.has_left_disk(part, local_lsn, last_deleted)
+
+        for partition, summary in reader.summaries(slot):
+            loader = _PartitionLoader(engine, reader, partition, local_lsn)
+            loader.load(summary, has_left_disk)
+
+
+class _PartitionLoader:
+    def __init__(
+        self, engine: Engine, reader: CatalogueReader, partition: Partition, local_lsn: int
+    ) -> None:
+        self._engine = engine
+        self._reader = reader
+        self._partition = partition
+        self._id = partition[1:]
+        self._local_lsn = local_lsn
+
+    def load(self, summary: PartitionSummary, has_left_disk: Callable[[PartRow], bool]) -> None:
+        reader, partition = self._reader, self._partition
+        on_disk = []
+        for last in reader.ranges_before(partition):
+            if has_left_disk(reader.part_of(partition, last)):
+                break
+            on_disk.append(last)
+        else:
+            return
+        start = reader.bisect(
+            partition, lambda row: self._engine.is_needed(*self._id, row.last + 1)
+        )
+        if start <= last.last:
+            reader.rebase(partition, summary, start)
+            for row in (*on_disk, last):
+                summary.add(row, -1)
+            self._load_before(last, summary)
+        # Even a removed range tells recovery when the partition was last written.
+        self._load_range(last)
+
+    def _load_before(self, last: RangeRow, rest: PartitionSummary) -> None:
+        """Load the retained ranges before ``last``, whose totals are ``rest``."""
+        ranges = self._reader.ranges(self._partition, rest.start_offset)
+        rows = takewhile(lambda row: row != last, ranges)
+        # The log start offset can be inside the first range.
+        for row in rows:
+            self._load_range(row)
+            rest.add(row, -1)
+            if not (rest.ttl_ranges_count or rest.has_overlap):
+                break
+        for first in islice(rows, 1):
+            previous = next(self._reader.ranges_before(self._partition, last.last))
+            manifest = self._reader.manifest(self._reader.part_of(self._partition, first))
+            self._engine.recovery.restore_cloud_totals(
+                self._id,
+                (first.first, previous.last + 1),
+                (rest.records, rest.log_bytes),
+                (manifest.spans(*self._id)[0].oldest_ns, previous.newest_ns_max),
+                min(previous.end_lsn, self._local_lsn),
+            )
+
+    def _load_range(self, row: RangeRow) -> None:
+        spans = self._reader.manifest(self._reader.part_of(self._partition, row)).spans(*self._id)
+        # Local windows describe their own batches. The rest precede them.
+        self._engine.recovery.restore_cloud(spans, min(row.end_lsn, self._local_lsn))
