@@ -136,6 +136,7 @@ def test_pages_move_with_their_partitions(nodes, tmp_path, restarts):
     assert_retries_wait(queue, cluster[1])
     first.spawn()
     until_settled(cluster)
+    assert [node.name for node in cluster if "are missing" in node.log.read_text()] == []
     call(first, "DELETE", "subscriptions/workers")
 
     def has_no_pages():

@@ -206,10 +206,12 @@ class SubscriptionLoader:
         resume from the (partition, progress, leases) entries in ``states``.
         """
         count = live.native.partitions_count
-        if any(progress_lacks_pages(progress) for _, progress, _ in states):
-            _report_missing_pages(live)
-        for partition in live.native.serve(scope, states):
+        invalid = live.native.serve(scope, states)
+        # The owner's slot also has progress of partitions that other nodes lead, without its pages.
+        for partition in filter(live.native.serves, invalid):
             _report_invalid_progress(live, partition)
+        if any(live.native.serves(at) and progress_lacks_pages(state) for at, state, _ in states):
+            _report_missing_pages(live)
         live.scope = slots
         if states:
             live.loaded_ns = self._now_ns()
