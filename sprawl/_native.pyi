@@ -2780,11 +2780,13 @@ class Page:
         gaps: Sequence[tuple[int, int]],
         *,
         is_cold: bool = False,
+        is_from_peer: bool = False,
     ) -> Page:
         """Build a page from ordered envelopes, covering the requested offset up to ``end``.
 
-        ``gaps`` lists corrupt offset ranges. Releases the GIL. Raises ValueError for corrupt bytes
-        or another partition's data.
+        ``gaps`` lists corrupt offset ranges. Releases the GIL. Raises ValueError for corrupt bytes,
+        another partition's data or offsets that do not ascend. A peer's page ends before repeated
+        offsets instead, because versions up to 0.4.0 can send them.
         """
 
     @property
@@ -3029,13 +3031,14 @@ class SegmentManifest:
         since_ns: int,
         records_max: int,
         bytes_max: int,
+        end: int | None = None,
     ) -> tuple[bytes, int, int] | None:
         """Decode a page and return its envelopes, the offset to continue at, and the record count.
 
         ``footer`` is the file from ``footer_at``, and ``data`` is the range from ``locate``,
         starting at ``at``. Stops after ``records_max`` records (0 for no limit) or about
-        ``bytes_max`` bytes, but not before the first record. Releases the GIL. Raises LogDamaged if
-        the bytes do not match the manifest.
+        ``bytes_max`` bytes, but not before the first record. Omits the offsets from ``end``.
+        Releases the GIL. Raises LogDamaged if the bytes do not match the manifest.
         """
 
 def pattern_covers(granted: str, requested: str) -> bool:

@@ -326,7 +326,7 @@ impl Page {
 #[pymethods]
 impl Page {
     #[new]
-    #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false))]
+    #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false, is_from_peer = false))]
     fn new(
         py: Python<'_>,
         want: ReadRequest,
@@ -334,12 +334,14 @@ impl Page {
         parts: Vec<View>,
         gaps: Vec<(u64, u64)>,
         is_cold: bool,
+        is_from_peer: bool,
     ) -> PyResult<Self> {
         let want = want_of(want);
         let made = py.detach(|| {
             let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
             let bytes = slices.concat();
-            page::Page::new(&want, end, bytes, gaps)
+            let build = if is_from_peer { page::Page::from_peer } else { page::Page::new };
+            build(&want, end, bytes, gaps)
         });
         let inner = made.map_err(PyValueError::new_err)?;
         Ok(Self { inner: Arc::new(inner), is_cold })

@@ -80,7 +80,7 @@ fn main() {
         let manifests: usize = built.segments.iter().map(|segment| segment.manifest.encode().len()).sum();
         let segment = &built.segments[0];
         let (data, manifest) = (&segment.data, &segment.manifest);
-        let seek = Seek { topic_id: 50, partition: 0, offset: 0, since_ns: 0 };
+        let seek = Seek { topic_id: 50, partition: 0, offset: 0, since_ns: 0, end: u64::MAX };
         let found = manifest.locate(&seek, 1_000, 8 << 20).expect("a topic of the window");
         let footer = &data[manifest.footer_at as usize..];
         let range = &data[found.at as usize..(found.at + found.length) as usize];

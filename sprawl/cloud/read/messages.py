@@ -13,6 +13,7 @@ class PageRequest(msgspec.Struct):
     """A request for records from the segment whose manifest is in the request body.
 
     ``records_max`` is 0 for no limit. ``bypass_cache`` discards the segment's cached bytes first.
+    The response omits the offsets from ``end``.
     """
 
     prefix: str
@@ -24,6 +25,7 @@ class PageRequest(msgspec.Struct):
     bytes_max: int
     bypass_cache: bool
     hidden_ranges: list[tuple[int, int]] = []
+    end: int | None = None
 
 
 class PageResponse(msgspec.Struct):

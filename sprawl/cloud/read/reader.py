@@ -213,6 +213,7 @@ class CloudReader:
             bytes_max=bytes_max,
             bypass_cache=bypass_cache,
             hidden_ranges=list(await self._run_in_pool(partial(self._load_hidden, cold))),
+            end=cold.end,
         )
         async with self._fetch_limit:
             response = await self._object_store.call(
@@ -224,8 +225,7 @@ class CloudReader:
         page = msgspec.convert(response.members, PageResponse)
         self._count_fetches(page.requests, page.fetched_bytes)
         self.stats.kept_reads += page.requests == 0
-        end = min(page.end, cold.end)
-        return response.body, end, min(page.records, end - first)
+        return response.body, page.end, page.records
 
     async def _find_segment(self, request: ReadRequest) -> CloudRange | None:
         try:
@@ -293,7 +293,9 @@ class _PageBuilder(msgspec.Struct):
 
     def add_disk_parts(self, parts: UnverifiedPage) -> None:
         """Append entries read from disk. If any is corrupt, leave them all to the next read."""
-        if len(parts.present) == len(parts.data) and not parts.gaps:
+        # A segment can end inside a batch, which the disk then has whole.
+        is_aligned = not parts.located or parts.located[0].base >= self.end
+        if is_aligned and len(parts.present) == len(parts.data) and not parts.gaps:
             self.parts += parts.present
             self.end = parts.end
 

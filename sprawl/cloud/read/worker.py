@@ -80,6 +80,7 @@ class SegmentReadHandlers:
             request.since_ns,
             request.records_max,
             request.bytes_max,
+            request.end,
         )
         if found is None:
             raise _missing_offset_error(manifest, request)

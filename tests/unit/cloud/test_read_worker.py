@@ -30,11 +30,17 @@ class Segment:
         self.range = max(self.manifest.partitions, key=lambda found: found.records)
 
     def page(
-        self, offset: int, bytes_max: int = MIB, *, records_max: int = 0, bypass_cache: bool = False
+        self,
+        offset: int,
+        bytes_max: int = MIB,
+        *,
+        records_max: int = 0,
+        bypass_cache: bool = False,
+        end: int | None = None,
     ) -> tuple[PageResponse, bytes]:
         topic_id, partition, *_ = self.range
         request = PageRequest(
-            PREFIX, topic_id, partition, offset, 0, records_max, bytes_max, bypass_cache
+            PREFIX, topic_id, partition, offset, 0, records_max, bytes_max, bypass_cache, end=end
         )
         response = self.work.call("segments.page", msgspec.to_builtins(request), self.piece)
         return msgspec.convert(response.members, PageResponse), bytes(response.body)
@@ -69,6 +75,24 @@ def test_page_honours_records_max(tmp_path: Path) -> None:
     assert rest.end == whole.end
     want = ReadRequest(*made.range.partition_id, first, 0, 1 << 62, 0)
     assert Page(want, whole.end, [few, others], []).end == whole.end
+
+
+def test_page_stops_where_the_disk_begins(tmp_path: Path) -> None:
+    made = Segment(tmp_path)
+    first = made.range[3]
+    found, entries = made.page(first, end=first + 10)
+    assert (found.end, found.records) == (first + 10, 10)
+    assert entries == made.page(first, records_max=10)[1]
+
+
+def test_page_never_repeats_an_offset(tmp_path: Path) -> None:
+    made = Segment(tmp_path)
+    first = made.range[3]
+    parts = [made.page(offset, records_max=10)[1] for offset in (first, first + 9)]
+    want = ReadRequest(*made.range.partition_id, first, 0, 1 << 62, 0)
+    with pytest.raises(ValueError, match="offsets do not ascend"):
+        Page(want, first + 19, parts, [])
+    assert Page(want, first + 19, parts, [], is_from_peer=True).end == first + 10
 
 
 def test_missing_offset_is_reported_as_corruption(tmp_path: Path) -> None:

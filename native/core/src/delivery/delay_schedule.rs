@@ -116,6 +116,7 @@ impl Schedule {
     }
 
     fn insert(&mut self, due: Due) {
+        debug_assert!(self.index.get(due.offset).is_none(), "record {} is already scheduled", due.offset);
         self.index.insert(due, ());
         self.ranges.push(due.offset..due.offset + 1);
         merge(&mut self.ranges);

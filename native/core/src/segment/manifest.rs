@@ -115,7 +115,7 @@ pub struct Manifest {
     pub(super) expiry_runs: Vec<Vec<u8>>,
 }
 
-/// The start position of a cloud read.
+/// The range of a cloud read.
 #[derive(Clone, Copy, Debug)]
 pub struct Seek {
     /// Id of the topic.
@@ -126,6 +126,8 @@ pub struct Seek {
     pub offset: u64,
     /// Minimum append time, ns since the Unix epoch. 0 seeks by offset only.
     pub since_ns: i64,
+    /// The exclusive end of a page. A replica's disk may have the rest of the segment's offsets.
+    pub end: u64,
 }
 
 /// One range of the file that holds whole row groups.

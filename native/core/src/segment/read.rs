@@ -86,7 +86,7 @@ pub fn page(
         let is_last = range.row + u64::from(range.count) <= group.row + u64::from(group.rows);
         end = Some(if is_last { range.last + 1 } else { manifest.groups[index + 1].first });
     }
-    let Some(end) = end else {
+    let Some(end) = end.map(|end| end.min(seek.end)) else {
         let length = bytes.len();
         return Err(SegmentError::new(format!(
             "{length} bytes at offset {at} contain none of the requested row groups"
@@ -152,7 +152,8 @@ fn read_group(
     let fitting = (encoder.room() as u64).saturating_mul(u64::from(group.rows));
     let fitting = fitting / (found.total_byte_size() as u64).max(1) + 1;
     let offsets = &offsets[skip..];
-    let wanted = offsets.len().min(fitting as usize).min(encoder.records_max - encoder.records);
+    let below_end = offsets.partition_point(|&offset| (offset as u64) < seek.end);
+    let wanted = below_end.min(fitting as usize).min(encoder.records_max - encoder.records);
     let (offsets, later) = offsets.split_at(wanted);
     source.rows.start += skip;
     source.rows.end = source.rows.start + wanted;

@@ -269,7 +269,7 @@ fn read_all(segments: &Segments, place: (u64, u16), bytes_max: usize) -> Vec<u8>
         let (mut offset, manifest) = (0, Manifest::parse(&segment.manifest.encode()).unwrap());
         let footer = &segment.data[manifest.footer_at as usize..];
         loop {
-            let seek = Seek { topic_id: place.0, partition: place.1, offset, since_ns: 0 };
+            let seek = Seek { topic_id: place.0, partition: place.1, offset, since_ns: 0, end: u64::MAX };
             let Some(found) = manifest.locate(&seek, 4, 600) else { break };
             let bytes = &segment.data[found.at as usize..(found.at + found.length) as usize];
             let page =
@@ -420,7 +420,7 @@ fn a_read_takes_one_range_and_begins_at_its_offset() {
     let segments = build(&[&log], &topics(), &bounds).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     assert_eq!((segments.segments.len(), manifest.groups.len()), (1, 5));
-    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 105 + 50, since_ns: 0 };
+    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 105 + 50, since_ns: 0, end: u64::MAX };
     let found = manifest.locate(&seek, 100, u64::MAX).unwrap();
     // 50 rows of the second group follow the wanted offset, so another one is taken for 100.
     assert_eq!(found.at, manifest.groups[1].at);
@@ -440,7 +440,7 @@ fn a_read_by_time_begins_with_the_first_record_of_that_time() {
     let segments = build(&[&log], &topics(), &Bounds { group_rows: 30, ..Bounds::default() }).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     let since_ns = records_of(&log)[&(id_of(0), 0)][117].append_ns;
-    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns };
+    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns, end: u64::MAX };
     let found = manifest.locate(&seek, 1, 1).unwrap();
     let bytes = &data[found.at as usize..(found.at + found.length) as usize];
     let page =
@@ -457,7 +457,7 @@ fn a_flipped_bit_is_never_read() {
     let log = window(&[batch_spec(0, 3), batch_spec(2, 3)]);
     let segments = build(&[&log], &topics(), &Bounds::default()).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
-    let seek = Seek { topic_id: id_of(2), partition: 0, offset: 0, since_ns: 0 };
+    let seek = Seek { topic_id: id_of(2), partition: 0, offset: 0, since_ns: 0, end: u64::MAX };
     let footer_at = manifest.footer_at as usize;
     let groups_end = (manifest.groups[0].at + manifest.groups[0].length) as usize;
     let read = |data: &[u8]| {
@@ -495,7 +495,13 @@ fn partition_with_many_ttls_splits_into_readable_parts() {
     let (mut found, footer) = (Vec::new(), &data[manifest.footer_at as usize..]);
     for part in &slots[0].1 {
         let own = Manifest::parse(part).unwrap();
-        let seek = Seek { topic_id: id_of(0), partition: 0, offset: own.partitions[0].first, since_ns: 0 };
+        let seek = Seek {
+            topic_id: id_of(0),
+            partition: 0,
+            offset: own.partitions[0].first,
+            since_ns: 0,
+            end: u64::MAX,
+        };
         let at = own.locate(&seek, 1, 1).unwrap();
         let bytes = &data[at.at as usize..(at.at + at.length) as usize];
         let page = page(&own, footer, at.at, bytes.to_vec(), &seek, 0, usize::MAX).unwrap().unwrap();
@@ -584,7 +590,7 @@ fn read_skips_a_gap_between_row_groups() {
     let Segment { data, manifest } = &segments.segments[0];
     assert_eq!((manifest.groups[0].first, manifest.groups[1].first), (5, 20));
     // Offsets 15 to 19 have no records. A page ending at 15 would be requested forever.
-    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 15, since_ns: 0 };
+    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 15, since_ns: 0, end: u64::MAX };
     let found = manifest.locate(&seek, 1, 1).unwrap();
     let bytes = &data[found.at as usize..(found.at + found.length) as usize];
     let page = page(manifest, &data[manifest.footer_at as usize..], found.at, bytes.to_vec(), &seek, 0, 1)
@@ -661,7 +667,7 @@ fn headers_round_trip_and_a_row_group_lists_a_bounded_number() {
         let listed = group.column(schema::Index::HeaderName as usize).num_values() as usize;
         assert!(listed <= 4_096 + schema::LISTED_HEADERS_MAX, "{listed} headers in one row group");
     }
-    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns: 0 };
+    let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns: 0, end: u64::MAX };
     let at = manifest.locate(&seek, 100, u64::MAX).unwrap();
     let bytes = data[at.at as usize..(at.at + at.length) as usize].to_vec();
     let footer = &data[manifest.footer_at as usize..];

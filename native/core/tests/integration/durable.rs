@@ -512,7 +512,7 @@ impl Node {
             for range in &manifest.partitions {
                 let (topic_id, partition, mut offset) = (range.topic_id, range.partition, range.first);
                 while offset <= range.last {
-                    let seek = Seek { topic_id, partition, offset, since_ns: 0 };
+                    let seek = Seek { topic_id, partition, offset, since_ns: 0, end: u64::MAX };
                     let at = manifest.locate(&seek, 1, 1).unwrap();
                     let bytes = &data[at.at as usize..(at.at + at.length) as usize];
                     let page = segment::page(&manifest, footer, at.at, bytes.to_vec(), &seek, 0, 1)

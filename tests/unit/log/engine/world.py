@@ -146,7 +146,7 @@ class World:
                 footer, held = data[manifest.footer_at :], data[at : at + length]
                 page = manifest.page(footer, at, held, *place, 0, 1 << 20)
                 assert page is not None
-                return Page(want, page[1], [page[0]] * self.copies, [])
+                return Page(want, page[1], [page[0]] * self.copies, [], is_from_peer=True)
         parts = []
         for window in self.windows:
             for value in window.values(PARTITION_ORDER):
@@ -158,7 +158,7 @@ class World:
                 for _base, rel, length, _records, _append in found_on_disk:
                     at = window.first_lsn + rel
                     parts.append(self.log[at : at + length])
-        return Page(want, end, parts * self.copies, [])
+        return Page(want, end, parts * self.copies, [], is_from_peer=True)
 
     def read(self, topic: str, query: bytes = b"") -> list[int]:
         """Return the payloads that a reader gets across all tiers."""

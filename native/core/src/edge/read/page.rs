@@ -43,7 +43,7 @@ impl Entry {
     }
 }
 
-/// Verified batches of one partition, in order. Other offsets in `[first, end)` have no record.
+/// Verified batches of one partition, with ascending offsets. Other offsets in `[first, end)` have no record.
 ///
 /// A page has no markers, but may have aborted and undecided batches until [`Page::committed`].
 pub struct Page {
@@ -79,21 +79,32 @@ impl Page {
     /// Builds a page from complete log entries of the wanted partition, in offset order.
     ///
     /// # Errors
-    /// Describes the first entry that is corrupt, truncated or from another partition.
+    /// Describes the first entry that is corrupt, truncated, out of order or from another partition.
     pub fn new(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
         Self::from_slice(want, end, &bytes.into(), gaps)
     }
 
     /// Like [`Page::new`], but shares the memory of `bytes`.
-    pub fn from_slice(
+    pub fn from_slice(want: &Want, end: u64, bytes: &Slice, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
+        Self::parse(want, end, bytes, gaps, false)
+    }
+
+    /// Like [`Page::new`], but ends the page before a batch that repeats offsets. Up to version 0.4.0, a
+    /// node sends such batches where the bucket and its disk overlap.
+    pub fn from_peer(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
+        Self::parse(want, end, &bytes.into(), gaps, true)
+    }
+
+    fn parse(
         want: &Want,
         mut end: u64,
         bytes: &Slice,
         mut gaps: Vec<(u64, u64)>,
+        may_repeat: bool,
     ) -> Result<Self, String> {
         let (mut entries, mut hidden, mut has_markers) = (Vec::new(), Vec::new(), false);
         let (mut inflated, mut removed) = (Vec::new(), Vec::new());
-        let (mut at, mut expanded_bytes) = (0, 0);
+        let (mut at, mut expanded_bytes, mut next) = (0, 0, 0);
         while at < bytes.len() {
             let found = Envelope::check(&bytes[at..]).map_err(|error| error.to_string())?;
             let (mut envelope, length) =
@@ -118,11 +129,15 @@ impl Page {
                 .map_err(|error| error.to_string())?
                 .ok_or("a batch without header")?;
             let base = header.base_offset as u64;
-            if expanded_bytes >= EXPANDED_BYTES_MAX && base > want.offset {
-                end = end.min(base);
+            if base < next && !(may_repeat && next > want.offset) {
+                return Err(format!("offsets do not ascend: {base} at byte {at} follows {}", next - 1));
+            }
+            if base < next || expanded_bytes >= EXPANDED_BYTES_MAX && base > want.offset {
+                end = end.min(base.max(next));
                 gaps.retain(|(first, _)| *first < end);
                 break;
             }
+            next = base.saturating_add(envelope.records_count.into());
             if header.is_compacted() && header.original_count() == i64::from(envelope.records_count) {
                 for (envelope, base, run) in
                     compacted::expand(&envelope, stored).map_err(|error| error.to_string())?

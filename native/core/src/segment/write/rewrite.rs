@@ -110,8 +110,13 @@ fn for_each_entry(
     mut visit: impl FnMut(&[u8]) -> Result<(), SegmentError>,
 ) -> Result<Option<(Envelope, Range<u64>)>, SegmentError> {
     let footer = &data[manifest.footer_at as usize..];
-    let mut seek =
-        Seek { topic_id: range.topic_id, partition: range.partition, offset: range.first, since_ns: 0 };
+    let mut seek = Seek {
+        topic_id: range.topic_id,
+        partition: range.partition,
+        offset: range.first,
+        since_ns: 0,
+        end: u64::MAX,
+    };
     let (mut count, mut hidden_tail) = (0, None);
     while let Some(page) = page(manifest, footer, 0, data.clone(), &seek, 0, SEGMENT_GROUP_BYTES)? {
         let mut rest = &page.envelopes[..];
