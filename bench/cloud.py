@@ -273,7 +273,7 @@ def p99_during_reads(port: int, read: Callable[[int], None]) -> dict[str, float]
 
 
 class BucketReader:
-    """Reads from the bucket as a node does: cached footer, one range request, decode."""
+    """Reads from the bucket as a node does: one range request, decode."""
 
     def __init__(self, settings: dict[str, str]) -> None:
         place = parse_location(
@@ -292,19 +292,17 @@ class BucketReader:
         self._segments = []
         for info in bucket.objects(MANIFESTS_PREFIX):
             manifest = SegmentManifest(bucket.read(info.key))
-            footer = self._get(manifest, manifest.footer_at, manifest.size - manifest.footer_at)
-            self._segments += [(found, manifest, footer) for found in manifest.partitions]
+            self._segments += [(found, manifest) for found in manifest.partitions]
 
     def read(self, offset: int) -> None:
         """Read up to 1,000 messages of the largest topic, starting at ``offset``."""
         topic_id = max(self._segments, key=lambda segment: segment[0].records)[0].topic_id
-        for (found_id, partition, _, first, last, *_), manifest, footer in self._segments:
+        for (found_id, partition, _, first, last, *_), manifest in self._segments:
             if found_id == topic_id and first <= offset <= last:
                 place = manifest.locate(topic_id, partition, offset, 0, 0, 0)
                 assert place is not None
                 data = self._get(manifest, *place)
                 assert manifest.page(
-                    footer,
                     place[0],
                     data,
                     topic_id,

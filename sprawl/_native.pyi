@@ -3017,12 +3017,13 @@ class SegmentManifest:
         ``rows_max`` records or ``bytes_max`` bytes, and at least one row group.
         """
 
-    def row_groups(self, topic_id: int, partition: int, offset: int) -> list[tuple[int, int, int]]:
-        """Return (start, length, end offset) of a partition's row groups, from ``offset`` on."""
+    def row_groups(
+        self, topic_id: int, partition: int, offset: int, since_ns: int = 0
+    ) -> list[tuple[int, int, int]]:
+        """Return (start, length, end offset) of a partition's row groups from an offset and time."""
 
     def page(
         self,
-        footer: _Buffer,
         at: int,
         data: bytes,
         topic_id: int,
@@ -3035,8 +3036,8 @@ class SegmentManifest:
     ) -> tuple[bytes, int, int] | None:
         """Decode a page and return its envelopes, the offset to continue at, and the record count.
 
-        ``footer`` is the file from ``footer_at``, and ``data`` is the range from ``locate``,
-        starting at ``at``. Stops after ``records_max`` records (0 for no limit) or about
+        ``data`` is the range from ``locate``, starting at ``at``.
+        Stops after ``records_max`` records (0 for no limit) or about
         ``bytes_max`` bytes, but not before the first record. Omits the offsets from ``end``.
         Releases the GIL. Raises LogDamaged if the bytes do not match the manifest.
         """

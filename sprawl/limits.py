@@ -146,6 +146,8 @@ TOPIC_STATE_BYTES_MAX: Final = 60 * KIB
 TTL_HISTORY_MAX: Final = 1024
 # Target size of a Parquet row group, the smallest unit that a cloud read fetches.
 SEGMENT_GROUP_BYTES: Final = 4 * MIB
+# Bytes from which a row group ends with its partition.
+SEGMENT_SHARED_GROUP_BYTES: Final = 32 * KIB
 # Rows of a row group of a segment.
 SEGMENT_GROUP_ROWS_MAX: Final = 65_536
 # Bytes written after which a segment ends; its last row group may reach above it.
@@ -281,6 +283,7 @@ SHARED: Final = (
     "SEGMENT_BYTES_MAX",
     "SEGMENT_PARTITIONS_MAX",
     "SEGMENT_PARTS_MAX",
+    "SEGMENT_SHARED_GROUP_BYTES",
     "DOWNTIME_INTERVALS_MAX",
 )
 

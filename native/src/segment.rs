@@ -260,17 +260,17 @@ impl SegmentManifest {
         self.inner.locate(&seek, rows_max, bytes_max).map(|found| (found.at, found.length))
     }
 
-    fn row_groups(&self, topic_id: u64, partition: u16, offset: u64) -> Vec<(u64, u64, u64)> {
-        let groups = self.inner.row_groups(&Seek { topic_id, partition, offset, since_ns: 0, end: u64::MAX });
+    #[pyo3(signature = (topic_id, partition, offset, since_ns = 0))]
+    fn row_groups(&self, topic_id: u64, partition: u16, offset: u64, since_ns: i64) -> Vec<(u64, u64, u64)> {
+        let groups = self.inner.row_groups(&Seek { topic_id, partition, offset, since_ns, end: u64::MAX });
         groups.into_iter().map(|(group, end)| (group.at, group.length, end)).collect()
     }
 
     #[allow(clippy::too_many_arguments, reason = "a single call from Python")]
-    #[pyo3(signature = (footer, at, data, topic_id, partition, offset, since_ns, records_max, bytes_max, end = None))]
+    #[pyo3(signature = (at, data, topic_id, partition, offset, since_ns, records_max, bytes_max, end = None))]
     fn page<'py>(
         &self,
         py: Python<'py>,
-        footer: View,
         at: u64,
         data: PyBackedBytes,
         topic_id: u64,
@@ -282,7 +282,7 @@ impl SegmentManifest {
         end: Option<u64>,
     ) -> PyResult<Option<(Bound<'py, PyBytes>, u64, usize)>> {
         let seek = Seek { topic_id, partition, offset, since_ns, end: end.unwrap_or(u64::MAX) };
-        let page = py.detach(|| segment::page(&self.inner, &footer, at, data, &seek, records_max, bytes_max));
+        let page = py.detach(|| segment::page(&self.inner, at, data, &seek, records_max, bytes_max));
         Ok(page.map_err(to_py_error)?.map(|page| (PyBytes::new(py, &page.envelopes), page.end, page.records)))
     }
 

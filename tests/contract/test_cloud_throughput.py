@@ -114,9 +114,9 @@ def test_sequential_reader_finds_later_segments_in_the_cache(
         return [message["offset"] for message in page["messages"]]
 
     assert read(0) == list(range(50))
-    assert len(requested(proxy, "GET", ".parquet")) == 2, "a single read prefetches nothing"
+    assert len(requested(proxy, "GET", ".parquet")) == 1, "a single read prefetches nothing"
     assert read(50) == list(range(50, 100))
-    # One footer and one row group per segment.
-    until(lambda: metric(node, "sprawl_cloud_requests_total") == 10, "all segments are prefetched")
+    # One row group per segment.
+    until(lambda: metric(node, "sprawl_cloud_requests_total") == 5, "all segments are prefetched")
     assert [one for offset in range(100, 500, 50) for one in read(offset)] == list(range(100, 500))
-    assert len(requested(proxy, "GET", ".parquet")) == 10
+    assert len(requested(proxy, "GET", ".parquet")) == 5

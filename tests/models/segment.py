@@ -103,3 +103,23 @@ def records_of(envelopes: bytes) -> list[tuple[int, int, int, batch.Record]]:
             for offset, record in batch.decode(encoded)
         ]
     return out
+
+
+def partitioned_window(records_by_partition, value_bytes=1024, number=0):
+    """Return the window ``number`` of a series in which topic 7 gets one batch per partition."""
+    rng, log = random.Random(number), []
+    for partition, count in enumerate(records_by_partition):
+        encoded = encode_batch([(None, rng.randbytes(value_bytes), None, 0) for _ in range(count)])
+        log.append(
+            encode_envelope(
+                (number * count).to_bytes(8) + encoded[8:],
+                slot=ids.slot_of(TOPICS[7], partition),
+                epoch=0,
+                partition=partition,
+                sequence=number * len(records_by_partition) + partition,
+                topic_id=7,
+                append_ns=APPEND_NS + number,
+                records_count=count,
+            )
+        )
+    return b"".join(log)

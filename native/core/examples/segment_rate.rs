@@ -82,13 +82,12 @@ fn main() {
         let (data, manifest) = (&segment.data, &segment.manifest);
         let seek = Seek { topic_id: 50, partition: 0, offset: 0, since_ns: 0, end: u64::MAX };
         let found = manifest.locate(&seek, 1_000, 8 << 20).expect("a topic of the window");
-        let footer = &data[manifest.footer_at as usize..];
         let range = &data[found.at as usize..(found.at + found.length) as usize];
         let start = cpu_s();
         let mut read_bytes = 0;
         for _ in 0..READS_COUNT {
-            let page = page(manifest, footer, found.at, range.to_vec(), &seek, 0, 1 << 20)
-                .expect("a range that holds");
+            let page =
+                page(manifest, found.at, range.to_vec(), &seek, 0, 1 << 20).expect("a range that holds");
             read_bytes = page.expect("rows of the topic").envelopes.len();
         }
         println!(

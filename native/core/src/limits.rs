@@ -126,6 +126,8 @@ pub const TTL_HISTORY_MAX: usize = 1024;
 /// Bytes of keys, values and strings per row group, which is the smallest unit that a cloud read
 /// fetches.
 pub const SEGMENT_GROUP_BYTES: usize = 4 * 1024 * 1024;
+/// Bytes from which a row group ends with its partition. A row group adds about 3 KiB to its file.
+pub const SEGMENT_SHARED_GROUP_BYTES: usize = 32 * 1024;
 /// Rows of a row group of a segment.
 pub const SEGMENT_GROUP_ROWS_MAX: usize = 65_536;
 /// Bytes written after which a segment ends; the last row group may reach above it.

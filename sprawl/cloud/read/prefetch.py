@@ -116,8 +116,6 @@ class Prefetcher:
             if not self._reader_count_by_row_group[group]:
                 if not self._reserve_prefetch_bytes(length, reader.read_at_s):
                     return
-                footer_at = manifest.footer_at
-                self._download((manifest.key, footer_at, manifest.size - footer_at))
                 self._download(group)
             self._reader_count_by_row_group[group] += 1
             reader.ahead.append((end, group))

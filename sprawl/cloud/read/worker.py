@@ -66,12 +66,9 @@ class SegmentReadHandlers:
         if at is None:
             raise _missing_offset_error(manifest, request)
         fetched: list[int] = []
-        footer_at = manifest.footer_at
-        footer = self._read_cached_range((key, footer_at, manifest.size - footer_at), call, fetched)
         # The range is empty if the segment has only hidden offsets of the partition.
         data = self._read_cached_range((key, *at), call, fetched) if at[1] else b""
         found = manifest.page(
-            footer,
             at[0],
             data,
             request.topic_id,

@@ -48,7 +48,7 @@ class Segment:
     def decoded(self, offset: int, bytes_max: int) -> tuple[bytes, int, int] | None:
         data, footer_at = self.file.read_bytes(), self.manifest.footer_at
         place = (*self.range.partition_id, offset, 0, 0, bytes_max)
-        return self.manifest.page(data[footer_at:], 0, data[:footer_at], *place)
+        return self.manifest.page(0, data[:footer_at], *place)
 
 
 def test_sequential_pages_share_one_download(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_sequential_pages_share_one_download(tmp_path: Path) -> None:
         assert (envelopes, found.end, found.records) == made.decoded(offset, 1_000)
         offset, pages, requests = found.end, pages + 1, requests + found.requests
     assert pages > 2
-    assert requests == 2, "the footer and one range"
+    assert requests == 1
 
 
 def test_page_honours_records_max(tmp_path: Path) -> None:
@@ -112,16 +112,16 @@ def test_corrupt_bytes_stay_cached_until_the_cache_is_bypassed(tmp_path: Path) -
     made.file.write_bytes(intact)
     with pytest.raises(LogDamaged):
         made.page(made.range[3])
-    assert made.page(made.range[3], bypass_cache=True)[0].requests == 2
+    assert made.page(made.range[3], bypass_cache=True)[0].requests == 1
 
 
 def test_read_ahead_fills_the_cache(tmp_path: Path) -> None:
     made = Segment(tmp_path)
     key = PREFIX + made.manifest.key
-    footer_at, size = made.manifest.footer_at, made.manifest.size
-    response = made.work.call("segments.ahead", {"place": (key, footer_at, size - footer_at)})
-    assert response.members == {"requests": 1, "fetched_bytes": size - footer_at}
-    assert made.page(made.range[3])[0].requests == 1
+    at, length, _ = made.manifest.row_groups(*made.range.partition_id, 0)[0]
+    response = made.work.call("segments.ahead", {"place": (key, at, length)})
+    assert response.members == {"requests": 1, "fetched_bytes": length}
+    assert made.page(made.range[3])[0].requests == 0
 
 
 def test_concurrent_readers_share_one_fetch() -> None:

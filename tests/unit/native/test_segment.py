@@ -42,10 +42,10 @@ def expected(log: bytes, topic_id: int) -> list[tuple[int, int, int, object]]:
 
 def read(manifest: SegmentManifest, data: bytes, topic_id: int) -> bytes:
     """Read a whole partition from a segment, range by range."""
-    out, offset, footer = b"", 0, data[manifest.footer_at :]
+    out, offset = b"", 0
     while found := manifest.locate(topic_id, 3, offset, 0, 1, 1):
         at, length = found
-        page = manifest.page(footer, at, data[at : at + length], topic_id, 3, offset, 0, 0, 1 << 20)
+        page = manifest.page(at, data[at : at + length], topic_id, 3, offset, 0, 0, 1 << 20)
         assert page is not None
         envelopes, end, _ = page
         assert (
@@ -112,9 +112,7 @@ def test_corruption_and_unknown_topics_are_rejected() -> None:
     damaged = bytearray(data[at : at + length])
     damaged[length // 2] ^= 1
     with pytest.raises(LogDamaged, match="fails its checksum"):
-        manifest.page(data[manifest.footer_at :], at, bytes(damaged), 7, 3, 0, 0, 0, 1)
-    with pytest.raises(LogDamaged, match="footer"):
-        manifest.page(data[manifest.footer_at + 1 :], at, data[at : at + length], 7, 3, 0, 0, 0, 1)
+        manifest.page(at, bytes(damaged), 7, 3, 0, 0, 0, 1)
 
 
 def test_spans_group_records_by_expiry() -> None:
@@ -311,10 +309,24 @@ def test_short_and_null_values_span_pages(tmp_path: Path, null_every: int) -> No
         )
     _, [(described, data)] = build([log], segment.topics())
     manifest = SegmentManifest(described)
-    page = manifest.page(data[manifest.footer_at :], 0, data, ORDERS, 3, 16_380, 0, 10, 1 << 20)
+    page = manifest.page(0, data, ORDERS, 3, 16_380, 0, 10, 1 << 20)
     assert page is not None
     assert [record.value for *_, record in segment.records_of(page[0])] == values[16_380:16_390]
     file = tmp_path / "a.parquet"
     file.write_bytes(data)
     with duckdb.connect() as connection:
         assert connection.execute(f"select value from '{file}'").fetchall() == list(zip(values))
+
+
+def test_only_small_partitions_share_a_row_group():
+    sizes_kib = [1, 1, 40, 40, 1, 20, 20, 1, 300]
+    _, [built] = build([segment.partitioned_window(sizes_kib)], segment.topics())
+    rewritten = SegmentManifest(built[0]).rewrite(built[1], segment.topics(), [], "key")
+    for encoded, data in (built, rewritten):
+        manifest, by_group = SegmentManifest(encoded), {}
+        for partition, count in enumerate(sizes_kib):
+            [(at, length, _)] = manifest.row_groups(7, partition, 0)
+            by_group.setdefault(at, []).append(partition)
+            page = manifest.page(at, data[at : at + length], 7, partition, 0, 0, 0, 1 << 20)
+            assert page[1:] == (count, count)
+        assert list(by_group.values()) == [[0, 1], [2], [3], [4, 5, 6], [7], [8]]

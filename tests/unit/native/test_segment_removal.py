@@ -41,7 +41,7 @@ def stored_offsets(manifest, data, partition):
     found, offset = [], 0
     for part in map(SegmentManifest, dict(manifest.slots(360))[partition]):
         assert part.partition(9, partition).first == offset
-        while page := part.page(data[part.footer_at :], 0, data, 9, partition, offset, 0, 0, 1000):
+        while page := part.page(0, data, 9, partition, offset, 0, 0, 1000):
             entries, offset, _ = page
             while entries:
                 length = int.from_bytes(entries[:4], "little")

@@ -10,6 +10,7 @@
 //! files.
 
 mod checksums;
+mod column_chunks;
 mod columns;
 mod expiry_runs;
 mod manifest;

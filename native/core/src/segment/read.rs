@@ -2,18 +2,17 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use parquet::column::reader::ColumnReaderImpl;
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Type};
-use parquet::errors::{ParquetError, Result as ParquetResult};
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData};
-use parquet::file::reader::{ChunkReader, Length};
+use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::serialized_reader::SerializedPageReader;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::column_chunks::column_chunks;
 use super::columns::sequence_at;
 use super::manifest::{Group, Manifest, PartitionRange, Seek};
-use super::schema::{Index, COLUMNS_COUNT, PACKED_NAME, RAW_NAME};
+use super::schema::{Index, PACKED_NAME, RAW_NAME};
 use super::SegmentError;
 use crate::batch::{Builder, Headers, Producer, Record};
 use crate::edge::read::hidden_ranges::write_placeholders;
@@ -22,7 +21,6 @@ use crate::limits::BATCH_RECORDS_MAX;
 
 /// Bytes after which a batch made from rows ends.
 const BATCH_BYTES: usize = 256 * 1024;
-const FOOTER_TAIL_LEN: usize = 8;
 
 /// One page of a partition's records, read from a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +37,7 @@ pub struct ColdPage {
 /// Reads a page of one partition from complete row groups. Returns `None` if the segment has
 /// nothing at or after `seek`.
 ///
-/// `footer` is the file from `footer_at`. `bytes` is the file from `at`, covering the range from
+/// `bytes` is the file from `at`, covering the range from
 /// [`Manifest::locate`]. The page ends with those row groups, or after `records_max` records (0 for
 /// no limit) or about `bytes_max` bytes, but has at least one record unless only hidden offsets follow.
 ///
@@ -47,7 +45,6 @@ pub struct ColdPage {
 /// The bytes are incomplete or do not match the manifest.
 pub fn page(
     manifest: &Manifest,
-    footer: &[u8],
     at: u64,
     bytes: impl AsRef<[u8]> + Send + 'static,
     seek: &Seek,
@@ -59,7 +56,6 @@ pub fn page(
     else {
         return Ok(None);
     };
-    let metadata = parse_footer(manifest, footer)?;
     let mut encoder = Encoder::new(range, records_max, bytes_max);
     encoder.hidden_spans = hidden_spans(manifest, range, seek.offset);
     encoder.next = (seek.since_ns == 0).then_some(seek.offset);
@@ -76,8 +72,7 @@ pub fn page(
             let (ordinal, key) = (group.ordinal, &manifest.key);
             return Err(SegmentError::new(format!("row group {ordinal} of {key} fails its checksum")));
         }
-        let stored = Stored { at: group.at, bytes: stored };
-        let full_at = read_group(&metadata, group, range, stored, seek, &mut encoder)?;
+        let full_at = read_group(group, range, stored, seek, &mut encoder)?;
         if full_at.is_some() {
             end = full_at;
             break;
@@ -106,40 +101,26 @@ fn hidden_spans(manifest: &Manifest, range: &PartitionRange, offset: u64) -> Vec
     spans.map(|span| (span.first..span.last + 1, span.count == 0 && span.log_bytes > 0)).collect()
 }
 
-fn parse_footer(manifest: &Manifest, footer: &[u8]) -> Result<ParquetMetaData, SegmentError> {
-    let is_whole = footer.len() as u64 == manifest.size - manifest.footer_at;
-    if !is_whole || xxh3_64(footer) != manifest.footer_sum {
-        let (length, key) = (footer.len(), &manifest.key);
-        return Err(SegmentError::new(format!(
-            "footer of {length} bytes does not match the manifest of {key}"
-        )));
-    }
-    let metadata = ParquetMetaDataReader::decode_metadata(&footer[..footer.len() - FOOTER_TAIL_LEN])?;
-    let columns = metadata.file_metadata().schema_descr().num_columns();
-    if columns != COLUMNS_COUNT {
-        return Err(SegmentError::new(format!("a file of {columns} columns, a segment has {COLUMNS_COUNT}")));
-    }
-    Ok(metadata)
-}
-
 /// Encodes the partition's rows in one group. Returns the first offset that did not fit the page,
 /// if any.
 fn read_group(
-    metadata: &ParquetMetaData,
     group: &Group,
     range: &PartitionRange,
-    stored: Stored,
+    stored: Bytes,
     seek: &Seek,
     encoder: &mut Encoder,
 ) -> Result<Option<u64>, SegmentError> {
-    let found = metadata.row_groups().get(group.ordinal as usize);
-    let found = found.filter(|found| found.num_rows() == i64::from(group.rows));
-    let found = found.ok_or_else(|| {
+    let chunks = column_chunks(&stored, group.rows).ok_or_else(|| {
         SegmentError::new(format!("row group {} does not match the manifest", group.ordinal))
     })?;
     let start = range.row.max(group.row) - group.row;
     let end = (range.row + u64::from(range.count)).min(group.row + u64::from(group.rows)) - group.row;
-    let mut source = Source { stored: Arc::new(stored), group: found, rows: start as usize..end as usize };
+    let mut source = Source {
+        stored: Arc::new(stored),
+        chunks: &chunks,
+        group_rows: group.rows as usize,
+        rows: start as usize..end as usize,
+    };
     let offsets = source.column::<Int64Type>(Index::Offset)?.values;
     let mut skip = offsets.partition_point(|&offset| (offset as u64) < seek.offset);
     if seek.since_ns != 0 {
@@ -150,7 +131,8 @@ fn read_group(
     }
     // Decoding dominates the cost, so use the mean row size to decode only what fits.
     let fitting = (encoder.room() as u64).saturating_mul(u64::from(group.rows));
-    let fitting = fitting / (found.total_byte_size() as u64).max(1) + 1;
+    let group_bytes: i64 = chunks.iter().map(ColumnChunkMetaData::uncompressed_size).sum();
+    let fitting = fitting / (group_bytes as u64).max(1) + 1;
     let offsets = &offsets[skip..];
     let below_end = offsets.partition_point(|&offset| (offset as u64) < seek.end);
     let wanted = below_end.min(fitting as usize).min(encoder.records_max - encoder.records);
@@ -169,40 +151,11 @@ fn read_group(
     Ok(later.first().map(|&offset| offset as u64))
 }
 
-/// A fetched byte range, addressed by file offset.
-struct Stored {
-    at: u64,
-    bytes: Bytes,
-}
-
-impl Length for Stored {
-    fn len(&self) -> u64 {
-        self.at + self.bytes.len() as u64
-    }
-}
-
-impl ChunkReader for Stored {
-    type T = bytes::buf::Reader<Bytes>;
-
-    fn get_read(&self, start: u64) -> ParquetResult<Self::T> {
-        let length = self.len().saturating_sub(start);
-        Ok(self.get_bytes(start, length as usize)?.reader())
-    }
-
-    fn get_bytes(&self, start: u64, length: usize) -> ParquetResult<Bytes> {
-        let from = start.checked_sub(self.at).map(|from| from as usize);
-        let inside = from.and_then(|from| Some(from..from.checked_add(length)?));
-        let inside = inside.filter(|inside| inside.end <= self.bytes.len());
-        inside.map(|inside| self.bytes.slice(inside)).ok_or_else(|| {
-            ParquetError::EOF(format!("{length} bytes from {start} on are outside of the row group"))
-        })
-    }
-}
-
 /// Some rows of one group.
 struct Source<'a> {
-    stored: Arc<Stored>,
-    group: &'a RowGroupMetaData,
+    stored: Arc<Bytes>,
+    chunks: &'a [ColumnChunkMetaData],
+    group_rows: usize,
     rows: Range<usize>,
 }
 
@@ -215,12 +168,8 @@ struct Column<T> {
 
 impl Source<'_> {
     fn column<T: DataType>(&self, index: Index) -> Result<Column<T::T>, SegmentError> {
-        let chunk = self.group.column(index as usize);
-        if chunk.column_type() != T::get_physical_type() {
-            return Err(SegmentError::new(format!("column {} is of another type", chunk.column_path())));
-        }
-        let total = self.group.num_rows() as usize;
-        let pages = SerializedPageReader::new(Arc::clone(&self.stored), chunk, total, None)?;
+        let chunk = &self.chunks[index as usize];
+        let pages = SerializedPageReader::new(Arc::clone(&self.stored), chunk, self.group_rows, None)?;
         let mut reader = ColumnReaderImpl::<T>::new(chunk.column_descr_ptr(), Box::new(pages));
         let mut column = Column { levels: Vec::new(), repeats: Vec::new(), values: Vec::new() };
         let skipped = reader.skip_records(self.rows.start)?;

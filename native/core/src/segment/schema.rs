@@ -2,7 +2,7 @@
 use std::sync::{Arc, OnceLock};
 
 use parquet::schema::parser::parse_message_type;
-use parquet::schema::types::TypePtr;
+use parquet::schema::types::{SchemaDescriptor, TypePtr};
 
 /// The schema; `Index` names its leaves in this order.
 const MESSAGE: &str = "message sprawl {
@@ -73,4 +73,10 @@ pub(super) fn schema() -> TypePtr {
     Arc::clone(
         SCHEMA.get_or_init(|| Arc::new(parse_message_type(MESSAGE).expect("the schema is well-formed"))),
     )
+}
+
+/// Returns the descriptions of the leaves.
+pub(super) fn descriptor() -> &'static SchemaDescriptor {
+    static DESCRIPTOR: OnceLock<SchemaDescriptor> = OnceLock::new();
+    DESCRIPTOR.get_or_init(|| SchemaDescriptor::new(schema()))
 }

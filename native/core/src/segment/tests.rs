@@ -267,13 +267,11 @@ fn read_all(segments: &Segments, place: (u64, u16), bytes_max: usize) -> Vec<u8>
     let mut out = Vec::new();
     for segment in &segments.segments {
         let (mut offset, manifest) = (0, Manifest::parse(&segment.manifest.encode()).unwrap());
-        let footer = &segment.data[manifest.footer_at as usize..];
         loop {
             let seek = Seek { topic_id: place.0, partition: place.1, offset, since_ns: 0, end: u64::MAX };
             let Some(found) = manifest.locate(&seek, 4, 600) else { break };
             let bytes = &segment.data[found.at as usize..(found.at + found.length) as usize];
-            let page =
-                page(&manifest, footer, found.at, bytes.to_vec(), &seek, 0, bytes_max).unwrap().unwrap();
+            let page = page(&manifest, found.at, bytes.to_vec(), &seek, 0, bytes_max).unwrap().unwrap();
             assert!(page.end > offset, "{} is not after {offset}", page.end);
             let want = Want {
                 topic_id: place.0,
@@ -427,8 +425,7 @@ fn a_read_takes_one_range_and_begins_at_its_offset() {
     assert_eq!(found.length, manifest.groups[1].length + manifest.groups[2].length);
     assert_eq!(manifest.locate(&seek, 50, u64::MAX).unwrap().length, manifest.groups[1].length);
     let bytes = &data[found.at as usize..(found.at + found.length) as usize];
-    let footer = &data[manifest.footer_at as usize..];
-    let page = page(manifest, footer, found.at, bytes.to_vec(), &seek, 0, usize::MAX).unwrap().unwrap();
+    let page = page(manifest, found.at, bytes.to_vec(), &seek, 0, usize::MAX).unwrap().unwrap();
     let records = &records_of(&page.envelopes)[&(id_of(0), 0)];
     assert_eq!((records[0].offset, page.end), (155, 305));
     assert_eq!(records.len(), 150);
@@ -443,10 +440,7 @@ fn a_read_by_time_begins_with_the_first_record_of_that_time() {
     let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns, end: u64::MAX };
     let found = manifest.locate(&seek, 1, 1).unwrap();
     let bytes = &data[found.at as usize..(found.at + found.length) as usize];
-    let page =
-        page(manifest, &data[manifest.footer_at as usize..], found.at, bytes.to_vec(), &seek, 0, usize::MAX)
-            .unwrap()
-            .unwrap();
+    let page = page(manifest, found.at, bytes.to_vec(), &seek, 0, usize::MAX).unwrap().unwrap();
     assert_eq!(records_of(&page.envelopes)[&(id_of(0), 0)][0].append_ns, since_ns);
     let later = Seek { since_ns: manifest.newest_ns + 1, ..seek };
     assert_eq!(manifest.locate(&later, 1, 1), None);
@@ -458,13 +452,10 @@ fn a_flipped_bit_is_never_read() {
     let segments = build(&[&log], &topics(), &Bounds::default()).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     let seek = Seek { topic_id: id_of(2), partition: 0, offset: 0, since_ns: 0, end: u64::MAX };
-    let footer_at = manifest.footer_at as usize;
     let groups_end = (manifest.groups[0].at + manifest.groups[0].length) as usize;
-    let read = |data: &[u8]| {
-        page(manifest, &data[footer_at..], 4, data[4..groups_end].to_vec(), &seek, 0, usize::MAX)
-    };
+    let read = |data: &[u8]| page(manifest, 4, data[4..groups_end].to_vec(), &seek, 0, usize::MAX);
     assert!(read(data).unwrap().is_some());
-    for byte in (4..groups_end).chain(footer_at..data.len()) {
+    for byte in 4..groups_end {
         let mut corrupt = data.clone();
         corrupt[byte] ^= 1 << (byte % 8);
         assert!(read(&corrupt).is_err(), "byte {byte}");
@@ -492,7 +483,7 @@ fn partition_with_many_ttls_splits_into_readable_parts() {
     assert_parts(manifest, 8_192);
     let slots = manifest.slots(8_192).unwrap();
     assert!(slots[0].1.len() > 2, "{} parts", slots[0].1.len());
-    let (mut found, footer) = (Vec::new(), &data[manifest.footer_at as usize..]);
+    let mut found = Vec::new();
     for part in &slots[0].1 {
         let own = Manifest::parse(part).unwrap();
         let seek = Seek {
@@ -504,7 +495,7 @@ fn partition_with_many_ttls_splits_into_readable_parts() {
         };
         let at = own.locate(&seek, 1, 1).unwrap();
         let bytes = &data[at.at as usize..(at.at + at.length) as usize];
-        let page = page(&own, footer, at.at, bytes.to_vec(), &seek, 0, usize::MAX).unwrap().unwrap();
+        let page = page(&own, at.at, bytes.to_vec(), &seek, 0, usize::MAX).unwrap().unwrap();
         assert_eq!(page.end, own.partitions[0].last + 1);
         found.extend(records_of(&page.envelopes).remove(&(id_of(0), 0)).unwrap());
     }
@@ -593,9 +584,7 @@ fn read_skips_a_gap_between_row_groups() {
     let seek = Seek { topic_id: id_of(0), partition: 0, offset: 15, since_ns: 0, end: u64::MAX };
     let found = manifest.locate(&seek, 1, 1).unwrap();
     let bytes = &data[found.at as usize..(found.at + found.length) as usize];
-    let page = page(manifest, &data[manifest.footer_at as usize..], found.at, bytes.to_vec(), &seek, 0, 1)
-        .unwrap()
-        .unwrap();
+    let page = page(manifest, found.at, bytes.to_vec(), &seek, 0, 1).unwrap().unwrap();
     assert_eq!(page, ColdPage { envelopes: Vec::new(), records: 0, end: 20 });
 }
 
@@ -663,15 +652,21 @@ fn headers_round_trip_and_a_row_group_lists_a_bounded_number() {
     let segments = build(&[&log], &topics(), &bounds).unwrap();
     let Segment { data, manifest } = &segments.segments[0];
     let file = SerializedFileReader::new(bytes::Bytes::from(data.clone())).unwrap();
-    for group in file.metadata().row_groups() {
+    for (group, listed) in file.metadata().row_groups().iter().zip(&manifest.groups) {
+        let bytes = &data[listed.at as usize..][..listed.length as usize];
+        let chunks = super::column_chunks::column_chunks(bytes, listed.rows).unwrap();
+        for (found, in_footer) in chunks.iter().zip(group.columns()) {
+            let (at, length) = found.byte_range();
+            assert_eq!((listed.at + at, length), in_footer.byte_range());
+        }
+        assert!(super::column_chunks::column_chunks(&bytes[..bytes.len() - 1], listed.rows).is_none());
         let listed = group.column(schema::Index::HeaderName as usize).num_values() as usize;
         assert!(listed <= 4_096 + schema::LISTED_HEADERS_MAX, "{listed} headers in one row group");
     }
     let seek = Seek { topic_id: id_of(0), partition: 0, offset: 0, since_ns: 0, end: u64::MAX };
     let at = manifest.locate(&seek, 100, u64::MAX).unwrap();
     let bytes = data[at.at as usize..(at.at + at.length) as usize].to_vec();
-    let footer = &data[manifest.footer_at as usize..];
-    let page = page(manifest, footer, at.at, bytes, &seek, 0, usize::MAX).unwrap().unwrap();
+    let page = page(manifest, at.at, bytes, &seek, 0, usize::MAX).unwrap().unwrap();
     assert!(records_of(&page.envelopes) == records_of(&log));
 }
 

@@ -26,7 +26,8 @@ use crate::envelope::{
 };
 use crate::ids;
 use crate::limits::{
-    SEGMENT_BYTES_MAX, SEGMENT_GROUP_BYTES, SEGMENT_GROUP_ROWS_MAX, SEGMENT_PARTITIONS_MAX, SEGMENT_PARTS_MAX,
+    SEGMENT_BYTES_MAX, SEGMENT_GROUP_BYTES, SEGMENT_GROUP_ROWS_MAX, SEGMENT_PARTITIONS_MAX,
+    SEGMENT_PARTS_MAX, SEGMENT_SHARED_GROUP_BYTES,
 };
 use crate::log::whole_second;
 use crate::log::{expiry_ns, given_ttl_s};
@@ -213,13 +214,22 @@ pub fn build_replicated(
     let mut scratch = Vec::new();
     let mut rows = Rows::default();
     let mut converted_bytes = 0;
-    for source in &sources {
-        converted_bytes += source.length;
-        if converted_bytes >= YIELD_BYTES {
-            converted_bytes = 0;
-            yield_point();
+    for batches in sources.chunk_by(|a, b| (a.file, a.topic, a.partition) == (b.file, b.topic, b.partition)) {
+        files.start_partition(batches.iter().map(|source| source.length as u64).sum(), &mut rows)?;
+        for source in batches {
+            converted_bytes += source.length;
+            if converted_bytes >= YIELD_BYTES {
+                converted_bytes = 0;
+                yield_point();
+            }
+            files.put(
+                source,
+                &log[source.at..source.at + source.length],
+                |_| true,
+                &mut rows,
+                &mut scratch,
+            )?;
         }
-        files.put(source, &log[source.at..source.at + source.length], |_| true, &mut rows, &mut scratch)?;
     }
     files.finish(&mut rows)?;
     let count = files.done.len();
@@ -389,6 +399,16 @@ struct Files<'a> {
 }
 
 impl Files<'_> {
+    /// Ends the row group before a partition of about `log_bytes`, unless both are small. A reader
+    /// downloads whole row groups.
+    fn start_partition(&mut self, log_bytes: u64, rows: &mut Rows) -> Result<(), SegmentError> {
+        let is_large = rows.bytes().max(log_bytes as usize) >= SEGMENT_SHARED_GROUP_BYTES;
+        match &mut self.open {
+            Some(open) if is_large && rows.len() > 0 => open.flush(rows, self.texts, self.yield_point),
+            _ => Ok(()),
+        }
+    }
+
     /// Adds a batch. The offsets that `includes` rejects are missing from the file.
     fn put(
         &mut self,

@@ -508,16 +508,13 @@ impl Node {
             }
             let manifest = Manifest::parse(state.as_deref().unwrap()).unwrap();
             let data = &self.disk.cloud[&manifest.key];
-            let footer = &data[manifest.footer_at as usize..];
             for range in &manifest.partitions {
                 let (topic_id, partition, mut offset) = (range.topic_id, range.partition, range.first);
                 while offset <= range.last {
                     let seek = Seek { topic_id, partition, offset, since_ns: 0, end: u64::MAX };
                     let at = manifest.locate(&seek, 1, 1).unwrap();
                     let bytes = &data[at.at as usize..(at.at + at.length) as usize];
-                    let page = segment::page(&manifest, footer, at.at, bytes.to_vec(), &seek, 0, 1)
-                        .unwrap()
-                        .unwrap();
+                    let page = segment::page(&manifest, at.at, bytes.to_vec(), &seek, 0, 1).unwrap().unwrap();
                     found.extend(records(&page.envelopes));
                     offset = page.end;
                 }

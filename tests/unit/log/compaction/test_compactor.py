@@ -121,7 +121,7 @@ def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory
     assert len(ranges) > 1
     for one in ranges:
         page, _, _ = SegmentManifest(one.manifest_part).page(
-            data[new.footer_at :], 0, data, 9, 0, one.first, 0, 0, 1 << 30
+            0, data, 9, 0, one.first, 0, 0, 1 << 30
         )
         at = 0
         while at < len(page):

@@ -143,8 +143,8 @@ class World:
             place = (topic_id, partition, offset, since_ns)
             if found := manifest.locate(*place, 1, 1):
                 at, length = found
-                footer, held = data[manifest.footer_at :], data[at : at + length]
-                page = manifest.page(footer, at, held, *place, 0, 1 << 20)
+                held = data[at : at + length]
+                page = manifest.page(at, held, *place, 0, 1 << 20)
                 assert page is not None
                 return Page(want, page[1], [page[0]] * self.copies, [], is_from_peer=True)
         parts = []

@@ -76,6 +76,7 @@ pub fn rewrite(
             live.get(live.partition_point(|it| it.end <= offset)).is_some_and(|it| it.start <= offset)
                 && offsets.binary_search(&offset).is_err()
         };
+        files.start_partition(if live.is_empty() { 0 } else { range.log_bytes }, &mut rows)?;
         let put = |entry: &[u8]| files.put(&source, entry, includes, &mut rows, &mut scratch);
         let hidden_tail = if live.is_empty() { None } else { for_each_entry(old, &data, range, put)? };
         let open = files.open.as_mut().expect("the file has no size limit");
@@ -109,7 +110,6 @@ fn for_each_entry(
     range: &PartitionRange,
     mut visit: impl FnMut(&[u8]) -> Result<(), SegmentError>,
 ) -> Result<Option<(Envelope, Range<u64>)>, SegmentError> {
-    let footer = &data[manifest.footer_at as usize..];
     let mut seek = Seek {
         topic_id: range.topic_id,
         partition: range.partition,
@@ -118,7 +118,7 @@ fn for_each_entry(
         end: u64::MAX,
     };
     let (mut count, mut hidden_tail) = (0, None);
-    while let Some(page) = page(manifest, footer, 0, data.clone(), &seek, 0, SEGMENT_GROUP_BYTES)? {
+    while let Some(page) = page(manifest, 0, data.clone(), &seek, 0, SEGMENT_GROUP_BYTES)? {
         let mut rest = &page.envelopes[..];
         while let Some((envelope, length)) =
             Envelope::parse(rest).map_err(|error| SegmentError::new(error.reason))?
