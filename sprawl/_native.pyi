@@ -2723,6 +2723,10 @@ class ReadPlan:
 class PageSet:
     """The verified pages of a ``ReadPlan``. They share one buffer."""
 
+    @property
+    def memory_bytes(self) -> int:
+        """The memory that it keeps allocated."""
+
     def pages(self) -> list[Page]:
         """Return the page of each partition that has batches."""
 
@@ -2781,9 +2785,11 @@ class Page:
         *,
         is_cold: bool = False,
         is_from_peer: bool = False,
+        cached_end: int = 0,
     ) -> Page:
         """Build a page from ordered envelopes, covering the requested offset up to ``end``.
 
+        Readers stay on the partition up to ``cached_end``, the end of what was downloaded.
         ``gaps`` lists corrupt offset ranges. Releases the GIL. Raises ValueError for corrupt bytes,
         another partition's data or offsets that do not ascend. A peer's page ends before repeated
         offsets instead, because versions up to 0.4.0 can send them.
@@ -2792,6 +2798,10 @@ class Page:
     @property
     def size_bytes(self) -> int:
         """The size of its log entries."""
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory that it keeps allocated."""
 
     @property
     def first_record(self) -> int:
@@ -3169,13 +3179,13 @@ class KafkaFetch:
     def confirm_leadership(self) -> None:
         """Report offsets beyond the log as out of range, instead of as a possible leader change."""
 
-    def read_plan(self, count_max: int) -> ReadPlan | None:
+    def read_plan(self, count_max: int, bytes_max: int | None = None) -> ReadPlan | None:
         """Return one disk read for up to ``count_max`` partitions, if ``wants`` would omit some."""
 
     def feed_all(self, pages: PageSet) -> bool:
         """Supply pages. Return False unless they serve the first partition that needs one."""
 
-    def wants(self) -> list[tuple[int, ReadRequest]]:
+    def wants(self, count_max: int | None = None) -> list[tuple[int, ReadRequest]]:
         """List the first few reads from lower tiers, each with an index for ``feed``."""
 
     def feed(self, index: int, page: Page | None) -> None:

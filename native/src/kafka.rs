@@ -209,16 +209,24 @@ impl KafkaFetch {
         self.inner.confirm_leadership();
     }
 
-    fn read_plan(&self, count_max: usize) -> Option<ReadPlan> {
-        self.inner.read_plan(&mut self.engine.get().lock().edge, count_max).map(|inner| ReadPlan { inner })
+    #[pyo3(signature = (count_max, bytes_max = None))]
+    fn read_plan(&self, count_max: usize, bytes_max: Option<usize>) -> Option<ReadPlan> {
+        self.inner
+            .read_plan(&mut self.engine.get().lock().edge, count_max, bytes_max.unwrap_or(usize::MAX))
+            .map(|inner| ReadPlan { inner })
     }
 
     fn feed_all(&mut self, pages: &PageSet) -> bool {
         self.inner.feed_all(&mut self.engine.get().lock().edge, &pages.inner)
     }
 
-    fn wants(&self) -> Vec<(usize, ReadRequest)> {
-        let wants = self.inner.wants(&mut self.engine.get().lock().edge);
+    #[pyo3(signature = (count_max = None))]
+    fn wants(&self, count_max: Option<usize>) -> Vec<(usize, ReadRequest)> {
+        let edge = &mut self.engine.get().lock().edge;
+        let wants = match count_max {
+            Some(count_max) => self.inner.first_wants(edge, count_max),
+            None => self.inner.wants(edge),
+        };
         wants.iter().map(|(index, want)| (*index, read_request(want))).collect()
     }
 

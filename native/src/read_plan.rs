@@ -56,6 +56,11 @@ pub struct PageSet {
 
 #[pymethods]
 impl PageSet {
+    #[getter]
+    fn memory_bytes(&self) -> usize {
+        page::Page::memory_bytes(&self.inner)
+    }
+
     fn pages(&self) -> Vec<Page> {
         self.inner.iter().cloned().map(Page::from_disk).collect()
     }

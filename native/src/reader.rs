@@ -326,7 +326,8 @@ impl Page {
 #[pymethods]
 impl Page {
     #[new]
-    #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false, is_from_peer = false))]
+    #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false, is_from_peer = false, cached_end = 0))]
+    #[allow(clippy::too_many_arguments, reason = "keyword arguments")]
     fn new(
         py: Python<'_>,
         want: ReadRequest,
@@ -335,6 +336,7 @@ impl Page {
         gaps: Vec<(u64, u64)>,
         is_cold: bool,
         is_from_peer: bool,
+        cached_end: u64,
     ) -> PyResult<Self> {
         let want = want_of(want);
         let made = py.detach(|| {
@@ -343,7 +345,7 @@ impl Page {
             let build = if is_from_peer { page::Page::from_peer } else { page::Page::new };
             build(&want, end, bytes, gaps)
         });
-        let inner = made.map_err(PyValueError::new_err)?;
+        let inner = made.map_err(PyValueError::new_err)?.with_cached_end(cached_end);
         Ok(Self { inner: Arc::new(inner), is_cold })
     }
 
@@ -364,6 +366,11 @@ impl Page {
     #[getter]
     fn size_bytes(&self) -> usize {
         self.inner.size()
+    }
+
+    #[getter]
+    fn memory_bytes(&self) -> usize {
+        page::Page::memory_bytes(std::slice::from_ref(&self.inner))
     }
 
     #[getter]

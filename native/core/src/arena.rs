@@ -138,6 +138,12 @@ impl Slice {
             .then(|| Self { chunk: Arc::clone(chunk), range })
     }
 
+    /// Returns the size of the buffer that the slice keeps allocated.
+    #[must_use]
+    pub fn buffer_bytes(&self) -> usize {
+        self.chunk.capacity()
+    }
+
     /// Returns a sub-slice. `range` is relative to this slice.
     ///
     /// # Panics

@@ -8,6 +8,7 @@ use crate::delivery::shard_scope::PartitionId;
 use crate::edge::read::page::{Page, Want};
 use crate::log::Log;
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A read that a subscription needs in order to continue.
@@ -42,6 +43,8 @@ pub(super) struct PageReader {
     /// Source indexes that are waiting for a read, in request order.
     queue: VecDeque<(u32, Purpose, Read)>,
     page: Option<Arc<Page>>,
+    /// The offsets after the last page that were downloaded with it.
+    downloaded: (PartitionId, Range<u64>),
     /// The read that the caller should perform next.
     want: Option<Read>,
 }
@@ -67,10 +70,19 @@ impl PageReader {
         self.queue.clear();
     }
 
-    /// Queues a read for a source, unless it already has one queued for that purpose.
+    /// Queues a read for a source, unless it already has one queued for that purpose. The rest
+    /// of a download goes first, before other partitions evict it.
     pub fn enqueue(&mut self, at: u32, source: &mut Source, purpose: Purpose, read: Read) {
         if !std::mem::replace(source.awaits(purpose), true) {
-            self.queue.push_back((at, purpose, read));
+            let (id, offsets) = &self.downloaded;
+            match &read {
+                Read::Page(want)
+                    if (want.topic_id, want.partition) == *id && offsets.contains(&want.offset) =>
+                {
+                    self.queue.push_front((at, purpose, read))
+                }
+                _ => self.queue.push_back((at, purpose, read)),
+            }
         }
     }
 
@@ -90,6 +102,7 @@ impl PageReader {
         if let Some(&(_, purpose, _)) = found {
             self.complete(at, source, purpose);
         }
+        self.downloaded = (page.partition_id(), page.end()..page.cached_end());
         self.page = Some(page);
     }
 

@@ -318,14 +318,14 @@ impl Fetch {
     }
 
     /// Returns one disk read for up to `count_max` partitions, if too many need one for [`Fetch::wants`].
-    pub fn read_plan(&self, edge: &mut Edge, count_max: usize) -> Option<ReadPlan> {
+    pub fn read_plan(&self, edge: &mut Edge, count_max: usize, bytes_max: usize) -> Option<ReadPlan> {
         let pages = self.partitions().filter_map(|partition| {
             let want = partition.want(edge, self.isolation)?;
             let readable_end = self.isolation.end(edge.log.partition(partition.position.ok()?.handle));
             Some(PlannedPage::new(Want { end: want.end.min(readable_end), ..want }, partition.bytes_max))
         });
         let pages: Vec<_> = pages.take(count_max).collect();
-        (pages.len() > PAGES_MAX).then(|| ReadPlan::new(pages, self.response_bytes_max(edge)))
+        (pages.len() > PAGES_MAX).then(|| ReadPlan::new(pages, self.response_bytes_max(edge).min(bytes_max)))
     }
 
     /// Supplies the pages of a plan, which may be that of the previous request. Returns false, and
@@ -349,9 +349,14 @@ impl Fetch {
 
     /// Lists the first few reads from lower tiers, each with an index for [`Fetch::feed`].
     pub fn wants(&self, edge: &mut Edge) -> Vec<(usize, Want)> {
+        self.first_wants(edge, PAGES_MAX)
+    }
+
+    /// Like [`Fetch::wants`], for up to `count_max` partitions.
+    pub fn first_wants(&self, edge: &mut Edge, count_max: usize) -> Vec<(usize, Want)> {
         let partitions = self.partitions().enumerate();
         let wants = partitions.filter_map(|(index, one)| Some((index, one.want(edge, self.isolation)?)));
-        wants.take(PAGES_MAX).collect()
+        wants.take(count_max).collect()
     }
 
     /// Supplies a page, or `None` if it could not be read.
@@ -488,8 +493,12 @@ impl PartitionWriter<'_> {
         partition.position = partition
             .locate(edge)
             .and_then(|position| self.write_records(edge, topic, partition, position, response));
+        let cached_end = partition.page.as_ref().map_or(0, |page| page.cached_end());
         // A partition that fails has had its turn too, or its reads would displace all others.
-        if !partition.position.is_ok_and(|position| Some(position.next) == before) {
+        if !partition
+            .position
+            .is_ok_and(|position| Some(position.next) == before || position.next < cached_end)
+        {
             self.positions.record_served(&topic.name, partition.number);
         }
         let (length, out) = (response.size() - start, &mut response.encoded);

@@ -134,7 +134,10 @@ impl Positions {
             return Priority(self.served_count.saturating_sub(age), edge.log.next_random());
         };
         let seed = *self.seed.get_or_insert_with(|| edge.log.next_random());
-        Priority(known.served, xxh3_64_with_seed(&at.number.to_le_bytes(), seed ^ key.0))
+        // From a random start, a topic's partitions are in the order of their rows in a segment.
+        let random = xxh3_64_with_seed(&key.0.to_le_bytes(), seed) >> u16::BITS;
+        let count = edge.log.topics().get(at.topic).handles.as_slice().len().max(1) as u64;
+        Priority(known.served, (random << u16::BITS) | ((random + u64::from(at.number)) % count))
     }
 
     pub fn clear(&mut self, edge: &mut Edge) {

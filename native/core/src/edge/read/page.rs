@@ -52,6 +52,7 @@ pub struct Page {
     first: u64,
     since_ns: i64,
     end: u64,
+    cached_end: u64,
     /// The log entries as they were read.
     stored: Slice,
     entries: Vec<Entry>,
@@ -175,6 +176,7 @@ impl Page {
             first,
             since_ns,
             end,
+            cached_end: 0,
             stored: bytes.sub(0..at),
             entries,
             expanded_bytes,
@@ -185,6 +187,31 @@ impl Page {
             is_filtered: false,
             lsns: Arc::default(),
         })
+    }
+
+    /// Sets [`Page::cached_end`].
+    #[must_use]
+    pub fn with_cached_end(self, cached_end: u64) -> Self {
+        Self { cached_end, ..self }
+    }
+
+    /// Returns the end of the offsets that were downloaded with this page, or 0. A reader of many
+    /// partitions reads up to it before it rotates, because the cache cannot hold a row group of each.
+    #[must_use]
+    pub fn cached_end(&self) -> u64 {
+        self.cached_end
+    }
+
+    /// Returns the memory of pages that share one buffer, including their expanded batches.
+    #[must_use]
+    pub fn memory_bytes(pages: &[Arc<Self>]) -> usize {
+        let outside_buffer = |page: &Arc<Self>| {
+            let stored = page.stored.as_ptr_range();
+            let expanded = page.entries.iter().filter(|entry| !stored.contains(&entry.bytes.as_ptr()));
+            size_of_val(&page.entries[..]) + expanded.map(|entry| entry.bytes.buffer_bytes()).sum::<usize>()
+        };
+        pages.first().map_or(0, |page| page.stored.buffer_bytes())
+            + pages.iter().map(outside_buffer).sum::<usize>()
     }
 
     /// Adds the base offset and the LSN of each entry in this node's log, in order.

@@ -550,8 +550,14 @@ impl Reader {
             }
             if pulled.more {
                 // Rotate so that a busy partition cannot starve the others, unless this one made no
-                // progress or still holds a page from another node.
-                let had_its_turn = usize::from(self.positions[at].next > before && !is_remote);
+                // progress or has loaded data left, which would have to be read again.
+                let position = &self.positions[at];
+                let has_loaded_data = is_remote
+                    || self.page.as_ref().is_some_and(|page| {
+                        page.partition_id() == (position.topic_id, position.number)
+                            && position.next < page.end().max(page.cached_end())
+                    });
+                let had_its_turn = usize::from(position.next > before && !has_loaded_data);
                 self.turn = (at + had_its_turn) % self.positions.len();
                 break;
             }
