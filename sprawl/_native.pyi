@@ -2320,6 +2320,9 @@ class Subscription:
     dropped: int
     """Number of unsettled records displaced by newer ones."""
 
+    filtered: int
+    """Number of records that a filter rejected."""
+
     blocked: int
     """Times a pull stopped at a partition's in-flight limit since this object was created."""
 
@@ -2674,11 +2677,14 @@ class Subscription:
         Returns their backlog, its earliest due time (2**63 - 1 if none), the next index and the cost.
         """
 
+    def filter_results(self, first: int, count: int) -> tuple[bool, int]:
+        """Return whether the current filter has matched in some partitions, and its rejections."""
+
     def take_counts(self) -> list[int]:
         """Return the counter increments since the last call.
 
         The order is delivered, acked, nacked, expired, dead, lost, dropped, blocked pulls,
-        redelivered.
+        filtered, redelivered.
         """
 
 @final

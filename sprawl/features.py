@@ -64,6 +64,7 @@ class Feature(IntEnum):
     TRANSACTION_WRITERS = 10  # A transaction's record names the credential that writes it.
 
     # Version 0.5.0.
+    FILTER_RESULTS = 11  # Progress records count filtered messages.
 
 
 class FeatureSupport(Protocol):

@@ -726,7 +726,7 @@ impl Subscription {
         self.lock().subscription.take_stalled()
     }
 
-    fn take_counts(&self) -> [u64; 9] {
+    fn take_counts(&self) -> [u64; 10] {
         let mut state = self.lock();
         let new = state.subscription.counts();
         let old = std::mem::replace(&mut state.reported, new);
@@ -739,6 +739,7 @@ impl Subscription {
             new.totals.lost - old.totals.lost,
             new.totals.dropped - old.totals.dropped,
             new.blocked - old.blocked,
+            new.totals.filtered - old.totals.filtered,
             new.redelivered - old.redelivered,
         ]
     }
@@ -746,6 +747,15 @@ impl Subscription {
     #[getter]
     fn dropped(&self) -> u64 {
         self.lock().subscription.totals().dropped
+    }
+
+    #[getter]
+    fn filtered(&self) -> u64 {
+        self.lock().subscription.totals().filtered
+    }
+
+    fn filter_results(&self, first: usize, count: usize) -> (bool, u64) {
+        self.lock().subscription.filter_results(first, count)
     }
 
     fn take_gaps(&self) -> Vec<DeliveryGap> {

@@ -47,7 +47,7 @@ class ReplyAddress:
 def reply_id_of(message: Message) -> str | None:
     """Return the id under which to reply to a message, or None if it is not a request."""
     for name, value in message.raw_headers:
-        if name == _RAW_HEADER:
+        if name.lower() == _RAW_HEADER:
             return parse_reply_id(value.decode(errors="replace"), message.topic)
     return None
 

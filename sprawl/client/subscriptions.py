@@ -116,6 +116,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
         partitions: Progress per partition. A large subscription lists only some with a backlog.
         states: Unsettled messages by state, or None from an older node.
         diagnosis: Why it makes no progress or loses messages, or None.
+        filtered: Messages that the subscription's filter rejected.
     """
 
     name: str
@@ -144,6 +145,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
     dead_letter_depth: int | None = None
     states: StateCounts | None = None
     diagnosis: Diagnosis | None = None
+    filtered: int = 0
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):

@@ -103,6 +103,7 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "malformed_requests": ("malformed HTTP requests that closed the connection", ""),
     "route_cache_hits": ("route cache hits", ""),
     "route_cache_misses": ("route cache misses", ""),
+    "subscription_filtered_messages": ("messages that a subscription's filter rejected", ""),
     "subscription_dropped_messages": ("messages dropped in favor of newer ones", ""),
     "subscription_blocked_pulls": ("pulls blocked by a subscription limit", ""),
     "subscription_disconnects": ("consumers disconnected because they stalled", ""),

@@ -36,7 +36,7 @@ export function newReplyAddress(topic: string): { secret: string; header: string
 
 /** Returns the id under which to reply to a message, or undefined if it is not a request. */
 export function replyIdOf(wire: WireMessage, topic: string): string | undefined {
-  const value = wire.headers?.[REPLY_HEADER];
+  const value = Object.entries(wire.headers ?? {}).find(([name]) => name.toLowerCase() === REPLY_HEADER)?.[1];
   const match = typeof value === "string" ? /^(.+)\/([0-9a-f]{64})$/.exec(value) : null;
   return match?.[1] === topic ? match[2] : undefined;
 }

@@ -5,6 +5,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+from sprawl.client._header_names import header_values
 from sprawl.client.message import Message
 
 Action = Literal["redrive", "purge"]
@@ -65,7 +66,7 @@ class Selection(Struct, frozen=True, omit_defaults=True):
             and self.topic in (None, headers.get("dead-letter-topic"))
             and self.cause in (None, headers.get("dead-letter-cause"))
             and (self.key is None or self.key.encode() == letter.key)
-            and self.headers.items() <= headers.items()
+            and all(value in header_values(headers.items(), name) for name, value in self.headers.items())
         )
 
 

@@ -22,6 +22,8 @@ _POLL_GAP_S: Final = 5
 # Consecutive failures from which a handler counts as broken, and one message as unlikely to recover.
 _FAILURES_MIN: Final = 20
 _ATTEMPTS_MIN: Final = 4
+# Rejections without a match from which a filter is more likely wrong than selective.
+_REJECTIONS_MIN: Final = 10
 # A handler may take this many times as long as the slowest one that has succeeded.
 _SLOW_HANDLER_FACTOR: Final = 3
 _ERROR_LENGTH_MAX: Final = 120
@@ -272,6 +274,20 @@ def _loss_imminent(seen: Observation) -> Diagnosis | None:
     )
 
 
+def _filter_rejects_all(seen: Observation) -> Diagnosis | None:
+    if not (count := seen.health.filter_rejections):
+        return None
+    conditions = ", ".join(map("=".join, seen.config.headers))
+    return _finding(
+        "filter_rejects_all",
+        f"The filter {conditions} has rejected {_messages(count)} and matched none.",
+        "Compare it with the headers that are published. To deliver the messages that are still "
+        f"retained, correct it and run: sprawlctl subscription seek {seen.name} FROM",
+        # A temporary subscription often waits for one reply among those for other clients.
+        warns=count >= _REJECTIONS_MIN and not seen.config.idle_expiry_s,
+    )
+
+
 def _messages_dropped(seen: Observation) -> Diagnosis | None:
     if seen.config.on_full != "drop_oldest" or not seen.is_recent(seen.health.outcomes.dropped_ns):
         return None
@@ -345,6 +361,7 @@ _RULES: Final[tuple[Callable[[Observation], Diagnosis | None], ...]] = (
     _retry_blocks_key,
     _messages_lost,
     _loss_imminent,
+    _filter_rejects_all,
     _messages_dropped,
     _open_transaction,
     _throughput_limit,

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from sprawl.client._header_names import header_values
 from sprawl._native import slot_of, topic_id_text
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.disk_waits import DiskWaits
@@ -101,7 +102,10 @@ async def state_of(
 def _missing_header(live: LiveSubscription, found: FoundMessage) -> str | None:
     """Return the first header of the subscription's filter that the message lacks."""
     wanted = () if is_redrive_topic(found.stored["topic"]) else live.config.headers
-    return next(("=".join(one) for one in wanted if one not in found.stored["headers"]), None)
+    for name, value in wanted:
+        if value not in header_values(found.stored["headers"], name):
+            return f"{name}={value}"
+    return None
 
 
 async def _has_key(engine: Engine, disk: DiskWaits, message_id: str, key: bytes | None) -> bool:

@@ -15,7 +15,8 @@ class DeliveryHealth:
 
     ``due_ns`` is when the oldest unsettled message became due: its append time, or the end of its
     publish delay. It is far in the future if there is none. Restored leases began before
-    ``loaded_ns``.
+    ``loaded_ns``. ``filter_rejections`` counts the messages that the current filter has rejected;
+    it is None once that filter has matched one, or if a leader is too old to report it.
     """
 
     due_ns: int = 2**63 - 1
@@ -23,6 +24,7 @@ class DeliveryHealth:
     outcomes: Outcomes = field(default_factory=Outcomes)
     imminent_loss: Loss | None = None
     has_invalid_progress: bool = False
+    filter_rejections: int | None = None
 
     async def measure(
         self, native: Subscription, first: int, partitions: list[PartitionStats], now_ns: int
@@ -33,6 +35,8 @@ class DeliveryHealth:
                 oldest = one.topic_id, one.partition, one.floor
                 if found := native.message_state(oldest, None, None, FailureReasons(), now_ns):
                     self.has_invalid_progress |= found[0].name == "invalid_progress"
+        has_matched, rejections = native.filter_results(first, PARTITION_STATS_AT_ONCE)
+        self._add_rejections(None if has_matched else rejections)
         end = first + PARTITION_STATS_AT_ONCE
         while True:
             _, due_ns, first, _ = native.measure_lag(first, end - first)
@@ -49,3 +53,8 @@ class DeliveryHealth:
         losses = filter(None, (self.imminent_loss, other.imminent_loss))
         self.imminent_loss = min(losses, default=None)
         self.has_invalid_progress |= other.has_invalid_progress
+        self._add_rejections(other.filter_rejections)
+
+    def _add_rejections(self, count: int | None) -> None:
+        known = self.filter_rejections
+        self.filter_rejections = None if known is None or count is None else known + count

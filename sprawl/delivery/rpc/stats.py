@@ -68,6 +68,7 @@ _SUMMED_FIELDS: Final = (
     "dead_letters",
     "lost",
     "dropped",
+    "filtered",
     "blocked",
     "partitions_count",
 )
@@ -98,6 +99,7 @@ class SubscriptionStats:
     dead_letters: int = 0
     lost: int = 0
     dropped: int = 0
+    filtered: int = 0
     blocked: int = 0
     partitions: list[PartitionSummary] = field(default_factory=list)
     states: StateSummary = field(default_factory=StateSummary)
@@ -168,7 +170,7 @@ class SubscriptionStats:
 async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionStats:
     """Collect statistics for the local partitions, yielding to the event loop between batches."""
     native = live.native
-    health = DeliveryHealth(loaded_ns=live.loaded_ns, outcomes=live.outcomes)
+    health = DeliveryHealth(loaded_ns=live.loaded_ns, outcomes=live.outcomes, filter_rejections=0)
     stats = SubscriptionStats(partitions_count=native.partitions_count, health=health)
     until = asyncio.get_running_loop().time() + SHARD_READ_WAIT_S
     for first in range(0, stats.partitions_count, PARTITION_STATS_AT_ONCE):
@@ -190,7 +192,7 @@ async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionS
         stats.until_ns = _earlier(stats.until_ns, live.loss.at_ns)
         health.imminent_loss = live.loss if live.loss.is_near(live.now_ns()) else None
     stats.dead_letters, stats.lost = native.dead_count, native.lost
-    stats.dropped, stats.blocked = native.dropped, native.blocked
+    stats.dropped, stats.filtered, stats.blocked = native.dropped, native.filtered, native.blocked
     return stats
 
 

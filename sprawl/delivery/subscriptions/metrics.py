@@ -22,6 +22,7 @@ _NATIVE_COUNTER_NAMES: Final = (
     "subscription_lost_messages",
     "subscription_dropped_messages",
     "subscription_blocked_pulls",
+    "subscription_filtered_messages",
 )
 TICKS_PER_S: Final = 10
 """How often subscription maintenance runs."""

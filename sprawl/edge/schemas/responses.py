@@ -202,6 +202,7 @@ class Subscription(TypedDict):
     dead_letter_depth: Count | None
     lost: Count
     dropped: Count
+    filtered: Count
     blocked: Count
     disconnected: Count
     consumers: Count

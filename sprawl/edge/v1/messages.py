@@ -9,6 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 from starlette.responses import Response
 
+from sprawl.client._header_names import header_values
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.message import expiry_of, subscribers_of
 from sprawl.broker.messages.lookup import FoundMessage, parse_message_id
@@ -142,7 +143,7 @@ async def explain_message(call: Call) -> Response:
 
 
 def _expects_reply(found: FoundMessage) -> bool:
-    value = next((value for name, value in found.stored["headers"] if name == REPLY_HEADER), None)
+    value = next(iter(header_values(found.stored["headers"], REPLY_HEADER)), None)
     return isinstance(value, str) and parse_reply_id(value, origin_of(found)[1]) is not None
 
 

@@ -343,6 +343,7 @@ def _details(
         "dead_letter_depth": dead_letter_depth,
         "lost": stats.lost,
         "dropped": stats.dropped,
+        "filtered": stats.filtered,
         "blocked": stats.blocked,
         "disconnected": live.disconnected,
         "consumers": count_consumers(call.broker.delivery.workers, live, stats),

@@ -466,6 +466,7 @@ async def test_counters_track_message_outcomes() -> None:
         "subscription_dead_letters": 3,
         "subscription_lost_messages": 0,
         "subscription_dropped_messages": 0,
+        "subscription_filtered_messages": 0,
         "subscription_blocked_pulls": 0,
         "subscription_disconnects": 0,
     }

@@ -10,6 +10,7 @@ mod bounded_map;
 pub mod dead_letters;
 mod delay_schedule;
 mod due_index;
+mod filter_history;
 mod lease_record;
 pub mod progress;
 mod ready_queue;

@@ -58,6 +58,7 @@ pub use policy::Policy;
 
 use super::delay_schedule::Schedule;
 use super::due_index::DueIndex;
+use super::filter_history::FilterHistory;
 use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
@@ -115,6 +116,7 @@ pub struct Progress {
     pages: Pages,
     /// Whether the subscription has a filter.
     has_filter: bool,
+    pub(super) filter_history: FilterHistory,
     dead_count: usize,
     fenced_count: usize,
     leased_count: usize,
@@ -168,6 +170,8 @@ pub struct Totals {
     pub lost: u64,
     /// Unsettled records displaced by newer ones under `drop_oldest`.
     pub dropped: u64,
+    /// Records that the subscription's filter rejected.
+    pub filtered: u64,
 }
 
 impl AddAssign for Totals {
@@ -175,6 +179,7 @@ impl AddAssign for Totals {
         self.dead += more.dead;
         self.lost += more.lost;
         self.dropped += more.dropped;
+        self.filtered += more.filtered;
     }
 }
 
@@ -196,6 +201,7 @@ impl Progress {
             turns_count: 0,
             pages: Pages::default(),
             has_filter: false,
+            filter_history: FilterHistory::default(),
             dead_count: 0,
             fenced_count: 0,
             leased_count: 0,
@@ -228,7 +234,8 @@ impl Progress {
         self.release_leases();
         let (released, pages) = (std::mem::take(&mut self.released), self.pages.cleared());
         let seeks = (self.seeks + 1) & SEEKS_MAX;
-        *self = Self { pages, released, since_ns, seeks, totals: self.totals, ..Self::new(next) };
+        let Self { totals, filter_history, .. } = *self;
+        *self = Self { pages, released, since_ns, seeks, totals, filter_history, ..Self::new(next) };
     }
 
     /// Releases all leases and forgets the open records, before the state is replaced or discarded.
@@ -523,9 +530,9 @@ impl Progress {
         self.advance(offset + 1);
     }
 
-    /// Skips the next scanned record, which has expired. Returns 1 if it is known to be unsettled.
-    /// A replay cannot tell a held record from an expired one that was already counted.
-    pub(crate) fn skip_expired(&mut self, offset: u64, key: u64) -> u64 {
+    /// Skips the next scanned record, and returns 1 if it is known to be unsettled.
+    /// A replay cannot tell a held record from a skipped one that was already counted.
+    pub(crate) fn skip_and_count(&mut self, offset: u64, key: u64) -> u64 {
         let listed = self.resumed.listed.get(&offset);
         let is_unsettled = listed.map_or(offset >= self.resumed.end, |known| *known != Saved::Settled);
         self.skip(offset, key);

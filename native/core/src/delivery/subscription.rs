@@ -47,6 +47,7 @@ use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;
 use super::shard_scope::Scope;
 use crate::credit::Allowance;
+use super::filter_history::filter_id;
 use crate::edge::read::reader::Filter;
 use crate::log::Feature;
 use crate::log::Log;
@@ -69,6 +70,7 @@ pub struct Subscription {
     redrive_topic: Option<String>,
     policy: Policy,
     filter: Filter,
+    filter_id: u32,
     sources: Vec<Source>,
     by_partition_id: HashMap<(u64, u16), u32>,
     /// Restored progress for partitions whose topic has not been replicated to this node yet.
@@ -124,6 +126,7 @@ impl Subscription {
             dead_letter,
             redrive_topic: None,
             policy,
+            filter_id: filter_id(&filter),
             filter,
             sources: Vec::new(),
             by_partition_id: HashMap::new(),
@@ -191,7 +194,7 @@ impl Subscription {
         self.schedule(at, unwritten);
     }
 
-    /// Adds dead, lost and dropped records to the partition's and the subscription's totals.
+    /// Adds to the partition's and the subscription's totals.
     fn tally(&mut self, at: u32, more: Totals) {
         self.sources[at as usize].progress.totals += more;
         self.counts.totals += more;
@@ -245,9 +248,10 @@ impl Subscription {
         }
     }
 
-    /// Allows progress pages once every member of the cluster can read them.
+    /// Allows newer progress formats once every member of the cluster can read them.
     fn apply_features(&mut self, log: &Log) {
         self.policy.allows_pages = log.replication.features.supports(Feature::QUEUES);
+        self.policy.allows_level_11 = log.replication.features.supports(Feature::FILTER_RESULTS);
     }
 
     /// Returns the source index for a log partition handle, if it is served here.
@@ -288,13 +292,23 @@ impl Subscription {
         known.map(|source| source.backlog(log)).sum()
     }
 
+    /// Returns whether the current filter has matched a record, and how many it has rejected, in
+    /// `count` partitions starting at index `first`.
+    #[must_use]
+    pub fn filter_results(&self, first: usize, count: usize) -> (bool, u64) {
+        self.sources.iter().skip(first).take(count).fold((false, 0), |(has_matched, rejected), source| {
+            let history = source.progress.filter_history.of(self.filter_id);
+            (has_matched || history.has_matched, rejected + history.rejected)
+        })
+    }
+
     /// Returns the delivery counters since the subscription was created or loaded.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// Returns the dead, lost and dropped totals, including those from before a restart.
+    /// Returns the totals, including those from before a restart.
     #[must_use]
     pub fn totals(&self) -> Totals {
         if self.scope.is_some() {

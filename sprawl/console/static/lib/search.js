@@ -191,9 +191,9 @@ export class MessageSearch {
     const page = await read(this.#topic, query, signal);
     const matches = page.messages.filter((message) =>
       message.offset < range.end
-      && (!headerName || Object.hasOwn(message.headers ?? {}, headerName))
+      && (!headerName || valuesOf(message, headerName).length > 0)
       // An empty value is not sent to the node.
-      && headerValues.every(([name, value]) => value || message.headers?.[name] === "")
+      && headerValues.every(([name, value]) => value || valuesOf(message, name).includes(""))
       && (!text || containsText(message, text)));
     const firstSurplus = matches[matchesMax];
     let next = page.up_to_date ? range.end : min(range.end, nextOffsetOf(page.cursor));
@@ -204,4 +204,14 @@ export class MessageSearch {
     range.next = next;
     return page.messages;
   }
+}
+
+/**
+ * Returns the values of a header. Its name matches in any case, as in the node's filters.
+ * @param {Message} message
+ * @param {string} name
+ */
+function valuesOf(message, name) {
+  const headers = Object.entries(message.headers ?? {});
+  return headers.filter(([other]) => other.toLowerCase() === name.toLowerCase()).map(([, value]) => value);
 }

@@ -3,6 +3,7 @@
 use super::paged_record::unbundle;
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
+use crate::delivery::filter_history::FilterHistory;
 use crate::delivery::lease_record;
 use crate::leb128;
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
@@ -15,6 +16,8 @@ const VERSION: u32 = 2;
 const VERSION_WITH_DELAYS: u32 = 3;
 /// Adds cancelled offsets, and is also written only when needed. Version 4 is a compressed record.
 const VERSION_WITH_CANCELLATIONS: u32 = 5;
+/// Precedes a record of version 2 to 5 with the results of the subscription's filter.
+const VERSION_WITH_FILTER: u8 = 16;
 /// Above this many listed records, retry times are rounded up to seconds and the record is compressed.
 const PRECISE_COUNT_MAX: usize = 4_000;
 const MS_NS: u64 = 1_000_000;
@@ -81,10 +84,22 @@ impl Progress {
     pub fn encode_record(&self, policy: &Policy, with_leases: bool) -> (Vec<u8>, Option<Vec<u8>>) {
         let listed = self.listed();
         let (replay_from, origins) = self.replay_from(&listed);
-        let record = self.add_paged_state(self.write(policy, &listed, replay_from), &origins);
+        let record = self.add_filter_results(policy, self.write(policy, &listed, replay_from));
+        let record = self.add_paged_state(record, &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
         let leases = with_leases.then(|| lease_record::encode(&record, self.last_lease_ns(&listed), ends));
         (record, leases.flatten())
+    }
+
+    fn add_filter_results(&self, policy: &Policy, record: Vec<u8>) -> Vec<u8> {
+        if !policy.allows_level_11 || self.totals.filtered == 0 && !self.filter_history.has_matched {
+            return record;
+        }
+        let mut out = vec![VERSION_WITH_FILTER];
+        leb128::write(&mut out, self.totals.filtered);
+        self.filter_history.encode(&mut out);
+        out.extend_from_slice(&record);
+        out
     }
 
     /// Returns the latest lease expiry.
@@ -159,8 +174,14 @@ impl Progress {
         Self::decode_with_pages(record, pages)
     }
 
-    /// Parses a record of version 2 to 5.
-    pub(super) fn decode_unpaged(bytes: &[u8]) -> Option<Self> {
+    /// Parses a record of version 2 to 5, with or without filter results.
+    pub(super) fn decode_unpaged(mut bytes: &[u8]) -> Option<Self> {
+        let (mut totals, mut filter_history) = (Totals::default(), FilterHistory::default());
+        if let [VERSION_WITH_FILTER, rest @ ..] = bytes {
+            bytes = rest;
+            totals.filtered = leb128::read(&mut bytes)?;
+            filter_history = FilterHistory::decode(&mut bytes)?;
+        }
         let bytes = compression::decompress(bytes)?;
         let (head, rest) = bytes.split_first_chunk()?;
         let (count, rest) = rest.split_first_chunk()?;
@@ -173,7 +194,6 @@ impl Progress {
         if count as usize > 4 * SUBSCRIPTION_OPEN_MAX {
             return None;
         }
-        let mut totals = Totals::default();
         for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
             *total = leb128::read(&mut rest)?;
         }
@@ -210,6 +230,7 @@ impl Progress {
             release_ns,
             keyed_from,
             cancelled,
+            filter_history,
             resumed,
             since_ns,
             seeks,

@@ -155,6 +155,7 @@ impl Subscription {
         }
         let (partition_id, is_redrive, next) = (source.id(), source.is_redrive(log), source.progress.next());
         self.index.remove_below(partition_id, || source.progress.floor());
+        source.progress.filter_history = source.progress.filter_history.of(self.filter_id);
         let before = pass.out.len();
         let mut scan = Scan {
             subscription: self.id,
@@ -182,6 +183,7 @@ impl Subscription {
             is_behind: false,
             lost: 0,
             dropped: 0,
+            filtered: 0,
             redelivered: 0,
             gaps: &mut self.gaps,
             unwritten: Unwritten::Nothing,
@@ -195,7 +197,7 @@ impl Subscription {
             ScanKind::LookAhead => scan.look_ahead(),
             ScanKind::DryRun => scan.dry_run(),
         };
-        let Scan { want, want_records, unwritten, lost, dropped, redelivered, is_behind, .. } = scan;
+        let Scan { want, want_records, unwritten, lost, dropped, filtered, redelivered, is_behind, .. } = scan;
         let added = scan.sequence - self.counts.delivered;
         pass.scanned_bytes = scan.scanned_bytes;
         pass.delivered.messages += added;
@@ -205,7 +207,7 @@ impl Subscription {
         self.counts.delivered += added;
         self.counts.redelivered += redelivered;
         self.sources[at as usize].in_flight += added;
-        self.tally(at, Totals { dead: 0, lost, dropped });
+        self.tally(at, Totals { dead: 0, lost, dropped, filtered });
         self.schedule(at, unwritten);
         let source = &mut self.sources[at as usize];
         if let Some(read) = want_records {

@@ -105,7 +105,7 @@ pub struct Counts {
     pub nacked: u64,
     /// Leases that timed out.
     pub expired: u64,
-    /// Records that were dead-lettered, lost or dropped.
+    /// Records that were dead-lettered, lost, dropped or filtered out.
     pub totals: Totals,
     /// Times a pull stopped at a partition's in-flight limit while more records were available.
     pub blocked: u64,

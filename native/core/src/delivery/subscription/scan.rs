@@ -94,6 +94,7 @@ pub(super) struct Scan<'a> {
     pub is_behind: bool,
     pub lost: u64,
     pub dropped: u64,
+    pub filtered: u64,
     pub redelivered: u64,
     pub gaps: &'a mut Gaps,
     pub unwritten: Unwritten,
@@ -233,6 +234,20 @@ impl Scan<'_> {
         self.unwritten = self.unwritten.max(Unwritten::Delivered);
     }
 
+    fn matches_filter(&mut self, record: &RecordRef<'_>) -> bool {
+        if self.filter.is_empty() {
+            return true;
+        }
+        let is_match = self.filter.takes(record);
+        self.source.progress.filter_history.has_matched |= is_match;
+        is_match
+    }
+
+    fn count_filtered(&mut self, count: u64) {
+        self.filtered += count;
+        self.source.progress.filter_history.rejected += count;
+    }
+
     fn is_full(&self) -> bool {
         let is_full = self.delivered.messages >= self.request.messages_max;
         is_full || self.out.len() - self.start >= self.request.bytes_max
@@ -301,9 +316,10 @@ impl Scan<'_> {
             self.lose(offset);
             return false;
         };
-        if !self.filter.takes(record) {
+        if !self.matches_filter(record) {
             // The filter has changed since the record was scanned.
             self.source.progress.settle(offset);
+            self.count_filtered(1);
             self.unwritten = Unwritten::Settled;
             false
         } else if self.postpone_if_early(offset, self.wall_due_ns(batch, record)) {
@@ -413,13 +429,15 @@ impl Scan<'_> {
             let key = if is_ordered { key_hash(&record) } else { 0 };
             let is_expired = self.is_expired(batch, &record);
             // A new filter does not apply to a record that is leased or dead.
-            let is_unwanted = !self.filter.takes(&record) || self.source.progress.is_cancelled(offset);
+            let is_match = self.matches_filter(&record);
+            let is_unwanted = !is_match || self.source.progress.is_cancelled(offset);
             if is_unwanted && !self.source.progress.outlives_ttl(offset) {
-                self.source.progress.skip(offset, key);
+                let count = self.source.progress.skip_and_count(offset, key);
+                self.count_filtered(if is_match { 0 } else { count });
                 continue;
             }
             if is_expired && !self.source.progress.outlives_ttl(offset) {
-                self.count_expired(|progress| progress.skip_expired(offset, key));
+                self.count_expired(|progress| progress.skip_and_count(offset, key));
                 continue;
             }
             if self.is_dry_run && offset >= self.source.progress.unread_from() {

@@ -33,7 +33,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub struct Filter {
     /// Only this key.
     pub key: Option<Vec<u8>>,
-    /// Only messages with all of these headers.
+    /// Only messages with all of these headers. Names match in any case, because HTTP libraries and
+    /// proxies change it.
     pub headers: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -50,7 +51,7 @@ impl Filter {
         }
         self.headers
             .iter()
-            .all(|(name, value)| record.headers.into_iter().any(|(n, v)| n == name && v == value))
+            .all(|(name, value)| record.headers.into_iter().any(|(n, v)| v == value && n.eq_ignore_ascii_case(name)))
     }
 }
 

@@ -1,0 +1,18 @@
+"""Look up message headers by name.
+
+Names are stored as they were sent, but HTTP libraries and proxies change their case. A lookup
+therefore ignores the case of ASCII letters, as the node's filters do.
+"""
+
+import string
+from collections.abc import Iterable
+from typing import Final, TypeVar
+
+_Value = TypeVar("_Value")
+_LOWER_CASE: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+def header_values(headers: Iterable[tuple[str, _Value]], name: str) -> list[_Value]:
+    """Return the values of all headers with this name."""
+    wanted = name.translate(_LOWER_CASE)
+    return [value for other, value in headers if other.translate(_LOWER_CASE) == wanted]
