@@ -16,11 +16,17 @@ from sprawl.broker.atomic_publish.request import TransactionRequest
 from sprawl.broker.atomic_publish.writer import (
     AppendFailure,
     TransactionWriter,
+    gather_outcomes,
     not_committed,
     retry_error,
 )
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import BeginResult, BeginTransaction, EndTransaction
+from sprawl.broker.operations.requests import (
+    AwaitStableOffsets,
+    BeginResult,
+    BeginTransaction,
+    EndTransaction,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.receipts import RequestReceipts, base_offsets
 from sprawl.broker.transactions.service import Transactions
@@ -60,7 +66,8 @@ class UnsharedTransactions:
             )
         except Conflict as error:
             raise retry_error(error) from error
-        await self._writer.wait_until_readable(appended)
+        if blocked := [result.blocked for result in appended.results if result.blocked]:
+            await gather_outcomes(lambda one: self._router.run(AwaitStableOffsets(one)), blocked)
         await asyncio.sleep(max(result.pause_s for result in appended.results))
         request.succeed(appended.receipts, batch_numbers, base_offsets(appended.receipts))
 

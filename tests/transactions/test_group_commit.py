@@ -1,6 +1,9 @@
 """Concurrent requests to ``POST /v1/transactions`` share a transaction, but not their outcomes."""
 
 import hashlib
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import httpx
 import pytest
@@ -11,7 +14,15 @@ from sprawl.log.store.log_store import LogStore
 from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.tiers import metric, to_disk
-from tests.support.api.transactions import commit, send, send_together
+from tests.support.api.transactions import (
+    commit,
+    open_transaction,
+    send,
+    send_together,
+    sent_together,
+)
+from tests.support.kafka.nodes import KafkaNodes
+from tests.support.polling import until
 
 COUNT = 32
 
@@ -146,3 +157,32 @@ def test_the_limit_on_keys_shows_in_metrics_and_affects_one_credential(nodes, tm
     assert (limited.status_code, "http_transaction_keys_max" in limited.text) == (429, True)
     allowed = [("7", "busy"), (None, "busy"), ("new", "quiet")]
     assert statuses(send(node, messages, *one) for one in allowed) == [200, 201, 201]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_briefly_blocked", [False, True])
+def test_a_request_does_not_wait_for_an_open_transaction_in_another_topic(
+    tmp_path, is_briefly_blocked
+):
+    with closing(KafkaNodes(tmp_path)) as nodes, ThreadPoolExecutor() as pool:
+        node = nodes.make("n0", SPRAWL_ENABLE_AI="false")
+        node.program = "patient-transactions"
+        node.start()
+        create(node, ["held", "free"])
+        held = open_transaction([node], "held", [{"topic": "held", "value": "kafka"}])
+        if is_briefly_blocked:
+            brief = open_transaction([node], "brief", [{"topic": "free", "value": "kafka"}])
+        transactions = [(pair(["held", "free"], "first"), None), (pair(["free"], "second"), None)]
+        with sent_together(node, transactions) as (blocked, other):
+            waiting = pool.submit(blocked.getresponse)
+            if is_briefly_blocked:
+                until(lambda: end_offset(node, "free") == 4, "the shared marker is written")
+                brief.commit_transaction(60)
+            (second,) = json.load(other.getresponse())["results"]
+            assert "second" in payloads(node, "free")
+            assert not waiting.done()
+            held.commit_transaction(60)
+            _, first = json.load(waiting.result())["results"]
+        assert payloads(node, "held") == ["kafka", "first"]
+        for receipt, payload in ((first, "first"), (second, "second")):
+            assert ask(node, f"/v1/messages/{receipt['id']}")["payload"] == payload

@@ -86,14 +86,14 @@ class TransactionAppender:
     async def await_stable_offsets(self, request: AwaitStableOffsets) -> None:
         """Wait briefly until the last stable offset of each partition has passed its offset."""
         last_stable_offset = self._engine.transactions.last_stable_offset
-        deadline_s = time.monotonic() + HTTP_TRANSACTION_READABLE_WAIT_S
+        start_s = time.monotonic()
         for target, offset in request.offsets:
             with suppress(NotFound):
                 while (  # noqa: ASYNC110 # the engine has no event
                     last_stable_offset(target.topic_id, target.partition) <= offset
-                    and time.monotonic() < deadline_s
+                    and (waited_s := time.monotonic() - start_s) < HTTP_TRANSACTION_READABLE_WAIT_S
                 ):
-                    await asyncio.sleep(_POLL_S)
+                    await asyncio.sleep(max(_POLL_S, waited_s / 8))
 
     async def _await_throttle(self, batches: Sequence[TransactionBatch]) -> None:
         ticket, size = None, sum(len(text) for batch in batches for _, text in batch.messages)

@@ -6,7 +6,8 @@ next one. A request that arrives at an idle queue starts at the end of the event
 
 import asyncio
 import time
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from sprawl.broker.atomic_publish.request import TransactionRequest, failing_on_error
@@ -126,11 +127,11 @@ class GroupCommit:
     def _start_next(self, key: _QueueKey) -> None:
         """Start a transaction for a queue's requests, and repeat that when it ends or is slow."""
         requests = self._queues[key].take()
-        if not requests or (task := self._start(requests)) is None:
+        if not requests:
             del self._queues[key]
             return
 
-        def proceed(_: object = None) -> None:
+        def proceed() -> None:
             timer.cancel()
             if not released.done():
                 released.set_result(None)
@@ -141,21 +142,23 @@ class GroupCommit:
         released: asyncio.Future[None] = loop.create_future()
         released.add_done_callback(lambda _: self._start_next(key))
         timer = loop.call_later(_QUEUE_WAIT_S_MAX, proceed)
-        task.add_done_callback(proceed)
+        self._start(requests, proceed)
 
-    def _start(self, requests: Sequence[TransactionRequest]) -> "asyncio.Task[None] | None":
+    def _start(
+        self, requests: Sequence[TransactionRequest], on_ended: Callable[[], None] = lambda: None
+    ) -> None:
+        loop = asyncio.get_running_loop()
         shared = SharedTransaction(requests, self, self._transactions, self._router, self._writer)
-        return self._run_task(requests, shared.run())
+        self._run_task(requests, shared.run(partial(loop.call_soon, on_ended)))
 
     def _run_task(
         self, requests: Sequence[TransactionRequest], work: Coroutine[Any, Any, None]
-    ) -> "asyncio.Task[None] | None":
+    ) -> None:
         try:
-            return self._spawn("broker.transaction", work)
+            self._spawn("broker.transaction", work)
         except TaskFailed:
             for request in requests:
                 request.fail(Unavailable("the node is stopping", code="draining", retry_after_s=1))
-            return None
 
     async def _look_up(self, request: TransactionRequest, error: SprawlError | None) -> None:
         with failing_on_error(request):

@@ -97,7 +97,7 @@ class TransactionRequest:
         self,
         batches: Sequence[BatchReceipt],
         batch_numbers: Sequence[int],
-        next_offsets: list[int],
+        next_offsets: list[int] | dict[int, int],
         *,
         is_duplicate: bool = False,
     ) -> None:

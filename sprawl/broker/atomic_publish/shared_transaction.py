@@ -1,7 +1,7 @@
 """Run one transaction for a group of requests: begin, claim the keys, append, and commit."""
 
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from typing import Final, Protocol
 
@@ -9,6 +9,7 @@ from msgspec import msgpack
 
 from sprawl.broker.atomic_publish.batches import Layout, group_by_partition, located
 from sprawl.broker.atomic_publish.request import TransactionRequest
+from sprawl.broker.atomic_publish.responses import Responses
 from sprawl.broker.atomic_publish.writer import (
     Appended,
     AppendFailure,
@@ -24,7 +25,7 @@ from sprawl.broker.operations.requests import (
     KeyClaim,
 )
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.transactions.receipts import KeyedRequest, SharedReceipts, base_offsets
+from sprawl.broker.transactions.receipts import KeyedRequest, SharedReceipts
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.transactions.key_index import hash_key
 from sprawl.delivery.transactions.records import (
@@ -71,12 +72,13 @@ class SharedTransaction:
         self._transactions: Final = transactions
         self._router: Final = router
         self._writer: Final = writer
+        self._responses: Final = Responses(router)
         self._owner: Final = requests[0].owner
         self._window_s: Final = requests[0].window_s
         self._id: Final = _new_id(transactions)
 
-    async def run(self) -> None:
-        """Finish every request, or hand it back."""
+    async def run(self, on_ended: Callable[[], object]) -> None:
+        """Finish every request, or hand it back. ``on_ended`` precedes the wait for readability."""
         try:
             await self._run()
         except BaseException as error:
@@ -85,6 +87,9 @@ class SharedTransaction:
             # An error fails the requests, not the node.
             if not isinstance(error, Exception):
                 raise
+        finally:
+            on_ended()
+        await self._responses.send_when_readable()
 
     async def _run(self) -> None:
         unkeyed: dict[str, int] = {}
@@ -163,11 +168,8 @@ class SharedTransaction:
         except Conflict as error:
             self._hand_back(producer, layout, AppendFailure(retry_error(error), []))
             return
-        await self._writer.wait_until_readable(appended)
         self._take_requests()
-        next_offsets = base_offsets(appended.receipts)
-        for request, batch_numbers in pairs:
-            request.succeed(appended.receipts, batch_numbers, next_offsets)
+        self._responses.send_or_defer(pairs, appended)
 
     def _hand_back(self, producer: Producer, layout: Layout, failure: AppendFailure) -> None:
         """After an abort, fail the requests that the error is about, and retry the others."""

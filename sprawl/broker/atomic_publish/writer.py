@@ -9,7 +9,6 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import (
     AppendResult,
     AppendTransaction,
-    AwaitStableOffsets,
     BatchReceipt,
     TransactionBatch,
 )
@@ -77,12 +76,6 @@ class TransactionWriter:
         if failures:
             return min(failures, key=lambda failure: failure.error.retryable)
         return Appended([receipts[number] for number in range(len(batches))], results)
-
-    async def wait_until_readable(self, appended: Appended) -> None:
-        """After the commit, wait briefly until readers get the batches."""
-        # Readers stop at an earlier open transaction, which usually ends within milliseconds.
-        if blocked := [result.blocked for result in appended.results if result.blocked]:
-            await gather_outcomes(lambda one: self._router.run(AwaitStableOffsets(one)), blocked)
 
 
 _Item = TypeVar("_Item")

@@ -2,8 +2,8 @@
 
 import json
 import signal
-from collections.abc import Iterable, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 from typing import Any
 
@@ -33,6 +33,18 @@ def send_together(
     token: str | None = None,
 ) -> list[httpx.Response]:
     """Send (messages, key) pairs so that the node reads them all in one event loop iteration."""
+    with sent_together(node, transactions, token) as connections:
+        responses = [connection.getresponse() for connection in connections]
+        return [httpx.Response(one.status, content=one.read()) for one in responses]
+
+
+@contextmanager
+def sent_together(
+    node: NodeProcess,
+    transactions: Sequence[tuple[Sequence[Any], str | None]],
+    token: str | None = None,
+) -> Iterator[list[HTTPConnection]]:
+    """Like ``send_together``, but yield the connections without reading their responses."""
     with ExitStack() as stack:
         address = httpx.URL(node.url)
         connections = [
@@ -51,8 +63,7 @@ def send_together(
                 connection.request("POST", "/v1/transactions", body, _headers(key, token))
         finally:
             node.signal(signal.SIGCONT)
-        responses = [connection.getresponse() for connection in connections]
-        return [httpx.Response(one.status, content=one.read()) for one in responses]
+        yield connections
 
 
 def _headers(key: str | None, token: str | None) -> dict[str, str]:

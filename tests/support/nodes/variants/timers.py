@@ -57,6 +57,8 @@ PROFILES: Final = {
     "few-transaction-keys": {
         "limits.HTTP_TRANSACTION_KEYS_MAX": 100,
     },
+    # An HTTP transaction waits for an earlier open one for longer than any test.
+    "patient-transactions": {"limits.HTTP_TRANSACTION_READABLE_WAIT_S": 600},
     # Reads one page per request when it searches the bucket for an idempotency key.
     "short-key-scan": {"limits.KEY_SCAN_S_MAX": 0},
     # Warns about a stuck subscription after two seconds, and lists the warnings in short pages.
