@@ -30,8 +30,8 @@ BODY_INFLATED_BYTES_MAX: Final = 128 * MIB
 LINES_COUNT_MAX: Final = 100_000
 # Bytes of a request head (request line and headers); more is 431 `head_too_large`.
 HEAD_BYTES_MAX: Final = 32 * KIB
-# Bytes of a request line.
-REQUEST_LINE_BYTES_MAX: Final = 8 * KIB
+# Bytes of a request line. It holds the cursor of the widest read.
+REQUEST_LINE_BYTES_MAX: Final = 30 * KIB
 # Header fields of a request.
 HEADERS_COUNT_MAX: Final = 100
 # Bytes of a topic name.

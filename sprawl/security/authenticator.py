@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sprawl.security.jwt_verifier import JwtVerifier
 
 TICKET_CHARS_MAX: Final = 4096
-"""Half of the request line limit, which leaves space for the path and a cursor."""
+"""Half of a proxy's usual request line limit, which leaves space for the path and a cursor."""
 
 _CERTIFICATE_PREFIX: Final = "cert:"
 

@@ -44,7 +44,7 @@ const WAIT_S = 15;
 const TOPIC_POLL_MS = 1_000;
 const SOCKET_BACKOFF_MS = 1_000;
 const SOCKET_BACKOFF_MS_MAX = 60_000;
-// A longer cursor is sent in a header, because the request line is limited to 8 KiB.
+// A longer cursor is sent in a header, because older nodes limit the request line to 8 KiB.
 const QUERY_CURSOR_LENGTH_MAX = 4_000;
 
 /** Iterates over a topic or pattern, and reconnects automatically. */

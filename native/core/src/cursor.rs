@@ -283,19 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn the_cursor_of_the_widest_topic_fits_a_request() {
-        let length = |epoch: u32, next: u64| {
-            let entry = |partition: u16| {
-                let (epoch, next) = if partition & 1 == 0 { (epoch, next) } else { (0, 0) };
-                Entry { topic_id: 1, partition, epoch, next }
-            };
-            encode(&(0..crate::limits::PARTITIONS_MAX as u16).map(entry).collect::<Vec<_>>()).len()
+    fn the_cursor_of_the_widest_read_fits_a_request_line() {
+        // Every block mixes stamps that are years apart, and offsets that are a trillion apart.
+        let entry = |at: usize| {
+            let (epoch, next) = if at & 1 == 0 { (u32::MAX, 1_000_000_000_000) } else { (0, 0) };
+            let partitions = READ_PARTITIONS_MAX / READ_TOPICS_MAX;
+            Entry { topic_id: (at / partitions) as u64, partition: (at % partitions) as u16, epoch, next }
         };
-        assert!(length(100, 10_000_000_000) < crate::limits::REQUEST_LINE_BYTES_MAX - 512);
-        assert!(
-            length(u32::MAX, u64::MAX)
-                < crate::limits::HEAD_BYTES_MAX - crate::limits::REQUEST_LINE_BYTES_MAX
-        );
+        let cursor = encode(&(0..READ_PARTITIONS_MAX).map(entry).collect::<Vec<_>>());
+        assert!(cursor.len() < crate::limits::REQUEST_LINE_BYTES_MAX - 1024);
     }
 
     #[test]

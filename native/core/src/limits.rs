@@ -19,8 +19,8 @@ pub const BODY_INFLATED_BYTES_MAX: usize = 128 * 1024 * 1024;
 pub const LINES_COUNT_MAX: usize = 100_000;
 /// Bytes of a request head (request line and headers).
 pub const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// Bytes of a request line.
-pub const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
+/// Bytes of a request line. It holds the cursor of the widest read.
+pub const REQUEST_LINE_BYTES_MAX: usize = 30 * 1024;
 /// Header fields of a request.
 pub const HEADERS_COUNT_MAX: usize = 100;
 /// Bytes of a topic name.

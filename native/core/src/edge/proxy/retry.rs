@@ -9,7 +9,7 @@ use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::Reader;
 use crate::edge::request::route::{is_pull, route, wanted_form, FastRoute};
 use crate::http::head;
-use crate::http::response;
+use crate::http::{query, response};
 use crate::http::{Head, Known, Method};
 use crate::json::strip_bom;
 use crate::limits::LEADER_PAUSE_NS;
@@ -107,7 +107,8 @@ fn with_json_body(head: &Head<'_>, document: &Value) -> Vec<u8> {
 /// time is pinned to its value at `requested_ns`.
 pub fn resume_request(head: &Head<'_>, requested_ns: i64, parameter: &str, cursor: &str) -> Vec<u8> {
     // The last occurrence of a parameter wins, and a cursor overrides `from`.
-    let mut query = format!("{}&{parameter}", head.query);
+    let kept = head.query.split('&').filter(|pair| cursor.is_empty() || !is_cursor(pair));
+    let mut query = kept.chain([parameter]).collect::<Vec<_>>().join("&");
     if let Some(ns) = Fetch::parse(head.query, head.get_str(Known::LastEventId), requested_ns)
         .ok()
         .and_then(|fetch| fetch.relative_start_ns())
@@ -127,6 +128,13 @@ pub fn resume_request(head: &Head<'_>, requested_ns: i64, parameter: &str, curso
     }
     response::end_head(&mut out);
     out
+}
+
+/// Returns true for a query parameter with a cursor. Two long cursors would exceed the head limit.
+fn is_cursor(pair: &str) -> bool {
+    query::pairs(pair)
+        .map_while(Result::ok)
+        .any(|(name, value)| name == "last_event_id" || name == "from" && value.starts_with("cursor:"))
 }
 
 /// Preserves `Connection: close`, because such a client reads until EOF.
