@@ -2128,8 +2128,12 @@ class Reader:
     def live_size(self) -> tuple[int, int]:
         """Return the number of topics and of partitions that it reads, without deleted ones."""
 
-    def label(self) -> int:
-        """Label binary frames with their partition for a proxy, and return the added bytes each."""
+    def label(self) -> None:
+        """Add the labels with which a proxy tracks the position of a forwarded stream."""
+
+    @property
+    def label_bytes(self) -> int:
+        """The size of the labels in the last pull."""
 
     def adopt(self, topics: list[int]) -> list[int]:
         """Add new topics that match, and return all partition handles if any were added.

@@ -65,6 +65,8 @@ class Feature(IntEnum):
 
     # Version 0.5.0.
     FILTER_RESULTS = 11  # Progress records count filtered messages.
+    STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
+    TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
 
 
 class FeatureSupport(Protocol):

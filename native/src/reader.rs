@@ -173,8 +173,14 @@ impl Reader {
         inner.take_out(py)
     }
 
-    fn label(&self) -> usize {
-        self.lock().waiting.reader.label()
+    fn label(&self) {
+        let inner = self.engine.lock();
+        self.lock().waiting.reader.label(&inner.edge.log);
+    }
+
+    #[getter]
+    fn label_bytes(&self) -> usize {
+        self.lock().pulled.label_bytes
     }
 
     fn adopt(&self, topics: Vec<u32>) -> Vec<u32> {

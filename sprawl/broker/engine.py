@@ -141,11 +141,12 @@ class Reader(Protocol):
         cannot block the reader.
         """
 
-    def label(self) -> int:
-        """Tag binary frames with their partition for a proxy.
+    def label(self) -> None:
+        """Add the labels with which a proxy tracks the position of a forwarded stream."""
 
-        Return the extra bytes per message.
-        """
+    @property
+    def label_bytes(self) -> int:
+        """The size of the labels in the last pull."""
 
 
 class Engine(Protocol):

@@ -99,11 +99,13 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         key: Partitioning key, if any.
         data: The payload, exactly as published.
         raw_headers: Headers as ordered pairs of bytes. Names can repeat; a null value is empty.
-        ttl_s: The message's own TTL. Set only when reading a single partition.
+        ttl_s: The message's own TTL. Not set by a subscription.
         idempotency_key: Its deduplication key. Set only when reading a single partition.
         content_type: Media type of the payload, if any.
         is_tombstone: The value is null, which deletes the key. ``data`` is then empty.
         null_headers: Indexes of the ``raw_headers`` whose value is null. See ``header_list``.
+        due_ms: When a delayed message is due. See ``Reader.include_times``.
+        expires_ms: When its own TTL ends. See ``Reader.include_times``.
     """
 
     topic: str
@@ -119,6 +121,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     content_type: str | None = None
     is_tombstone: bool = False
     null_headers: tuple[int, ...] = ()
+    due_ms: int | None = None
+    expires_ms: int | None = None
 
     @property
     def id(self) -> str:
@@ -180,6 +184,9 @@ class Wire(msgspec.Struct, frozen=True):
     base64: str | None = None
     tombstone: bool = False
     header_list: list[tuple[str, str | _Binary | None]] | None = None
+    ttl_s: int | None = None
+    at: str | None = None
+    expires: str | None = None
 
 
 class Gap(msgspec.Struct, frozen=True, rename={"from_": "from"}):
@@ -237,6 +244,9 @@ def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
         "content_type": wire.content_type,
         "is_tombstone": wire.tombstone,
         "null_headers": _null_indexes(wire.header_list) if wire.header_list else (),
+        "ttl_s": wire.ttl_s or None,
+        "due_ms": milliseconds(wire.at) if wire.at else None,
+        "expires_ms": milliseconds(wire.expires) if wire.expires else None,
     }
 
 

@@ -39,7 +39,7 @@ OnGap = Literal["raise", "skip"]
 
 _log: Final = logging.getLogger(__name__)
 
-# Longer cursors are sent in a header, because the request line is limited to 8 KiB.
+# Longer cursors are sent in a header, because older nodes limit the request line to 8 KiB.
 _QUERY_CURSOR_LENGTH_MAX: Final = 4_000
 _BATCH_MEDIA_TYPE: Final = "application/x-sprawl-batch"
 _CURSOR_IN_DETAIL: Final = re.compile(r"cursor:([A-Za-z0-9_-]+)")
@@ -108,6 +108,7 @@ class Reader:
             )
         self._is_binary: bool | None = None
         self._has_position = False
+        self._includes_times = False
         self._is_ended = limit == 0
         self._is_deleted = False
         self._is_awaiting_topic = wait_for_topic
@@ -131,6 +132,17 @@ class Reader:
         if not left:
             return self._cursor
         return moved(self._cursor, first_offsets(left))
+
+    def include_times(self) -> Self:
+        """Set ``due_ms`` and ``expires_ms`` in the messages. Call it before the read starts.
+
+        Otherwise a read of one partition uses the faster binary format, which lacks them.
+
+        Returns:
+            This reader.
+        """
+        self._includes_times = True
+        return self
 
     def __aiter__(self) -> Self:
         return self
@@ -249,7 +261,7 @@ class Reader:
 
     async def _fetch(self) -> _Page:
         if self._is_binary is None:
-            self._is_binary = await self._has_one_partition()
+            self._is_binary = not self._includes_times and await self._has_one_partition()
         try:
             page = await self._request_page(
                 f"cursor:{self._cursor}" if self._cursor else self._from

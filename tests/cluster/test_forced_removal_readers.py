@@ -6,6 +6,7 @@ from itertools import count
 
 import httpx
 import pytest
+from websockets.sync.client import connect
 
 from sprawl._native import cursor_decode, slot_of
 from tests.cluster.lost_nodes import force, lose, until_replicated
@@ -104,20 +105,26 @@ def read_events(lines, messages_count):
     return events
 
 
-def test_an_open_stream_reports_a_gap_and_delivers_the_new_messages(nodes):
-    cluster = start_sharded(nodes, 7)
+def split_keeping_raft_majority(cluster):
+    """Return the replicas of some slots, the other nodes, and the slot table."""
 
     def five_voters():
         members = ask(cluster[0], "/v1/cluster")["members"]
         names = {member["node_id"] for member in members if member["voter"]}
         return len(names) == 5 and names
 
-    # The stream stays open, because Raft and the slot of partition 0 keep their majorities.
     voters, rows = until(five_voters), slot_rows(cluster[0])
     counts = Counter(frozenset(row["replicas"]) for row in rows)
     lost_names = max((names for names in counts if not names <= voters), key=counts.get)
     lost = [one for one in cluster if one.name in lost_names]
-    survivors = [one for one in cluster if one not in lost]
+    return lost, [one for one in cluster if one not in lost], rows
+
+
+def test_an_open_stream_reports_a_gap_and_delivers_the_new_messages(nodes):
+    cluster = start_sharded(nodes, 7)
+    # The stream stays open, because Raft and the slot of partition 0 keep their majorities.
+    lost, survivors, rows = split_keeping_raft_majority(cluster)
+    lost_names = {one.name for one in lost}
     names = (f"t{number}" for number in count())
     topic = next(one for one in names if lost_names.isdisjoint(rows[slot_of(one, 0)]["replicas"]))
     node = survivors[0]
@@ -135,3 +142,28 @@ def test_an_open_stream_reports_a_gap_and_delivers_the_new_messages(nodes):
         publish_to(node, topic, written, "newer")
         expected = {0: ["new", "newer"]} | {at: ["restored", "new", "newer"] for at in emptied}
         assert read_events(lines, 2 * len(written)) == expected
+
+
+def test_forwarded_streams_that_resume_after_the_removal_report_a_gap(nodes):
+    cluster = start_sharded(nodes, 7)
+    lost, survivors, rows = split_keeping_raft_majority(cluster)
+    names, lost_names = (f"t{number}" for number in count()), {one.name for one in lost}
+    topic = next(one for one in names if lost_names == set(rows[slot_of(one, 0)]["replicas"]))
+    node = survivors[0]
+    call(node, "PUT", f"topics/{topic}")
+    url = f"{node.url}/v1/topics/{topic}/messages"
+    with (
+        httpx.stream(
+            "GET", url, headers={"Accept": "application/x-ndjson"}, timeout=60
+        ) as response,
+        connect(url.replace("http", "ws", 1), ping_interval=None) as socket,
+    ):
+        socket.send('{"credit":{"messages":9}}')
+        streams = response.iter_lines(), iter(lambda: socket.recv(60), None)
+        publish_to(node, topic, [0], "old")
+        for stream in streams:
+            assert read_events(stream, 1) == {0: ["old"]}
+        remove_all(lost, survivors)
+        publish_to(node, topic, [0], "new")
+        for stream in streams:
+            assert read_events(stream, 1) == {0: ["restored", "new"]}

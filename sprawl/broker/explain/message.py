@@ -1,16 +1,12 @@
-"""Find when a message expires and which subscriptions read it."""
+"""Find when a message expires, and a subscription by name."""
 
-import asyncio
 from typing import Literal
 
 from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
-from sprawl.broker.topics.names import reads_topic, subscribed_names
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
-from sprawl.delivery.state.redrive_topics import is_redrive_topic, subscription_id_of
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.limits import SUBSCRIPTIONS_PAGE_MAX
 
 ExpiryCause = Literal["ttl", "retention", "acknowledgement"]
 
@@ -40,19 +36,3 @@ def expiry_of(
 def find_subscription(delivery: Subscriptions, name: str) -> SubscriptionInfo | None:
     """Return the subscription with this name, whichever node owns it."""
     return next((one for one in delivery.page(name, 1, "")[0] if one.name == name), None)
-
-
-async def subscribers_of(delivery: Subscriptions, topic: str) -> list[SubscriptionInfo]:
-    """Return all subscriptions that read a topic, in name order."""
-    if is_redrive_topic(topic):
-        number = subscription_id_of(topic)
-        owner = delivery.table.find(number) or delivery.registry.get(number)
-        return [] if owner is None else [SubscriptionInfo(owner.name, owner.config, owner.slot)]
-    aliases = subscribed_names(topic)
-    found: list[SubscriptionInfo] = []
-    token: str | None = ""
-    while token is not None:
-        page, token = delivery.page("", SUBSCRIPTIONS_PAGE_MAX, token)
-        found += [one for one in page if reads_topic(one.config, aliases)]
-        await asyncio.sleep(0)
-    return found

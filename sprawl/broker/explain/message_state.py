@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from sprawl.client._header_names import header_values
 from sprawl._native import slot_of, topic_id_text
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import FoundMessage, find_message
+from sprawl.client._header_names import header_values
 from sprawl.delivery.rpc.messages import Inspect, MessageState
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription

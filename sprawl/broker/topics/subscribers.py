@@ -1,12 +1,16 @@
-"""An index of the subscriptions by the topics that they read."""
+"""Find the subscriptions that read a topic."""
 
+import asyncio
 from collections import defaultdict
 from typing import Final
 
 from sprawl._native import pattern_matches
 from sprawl.broker.topics.names import reads_topic, subscribed_names
+from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.redrive_topics import is_redrive_topic, subscription_id_of
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.limits import SUBSCRIPTIONS_PAGE_MAX
 
 
 class SubscriberIndex:
@@ -36,3 +40,19 @@ class SubscriberIndex:
             for number, config in self._by_pattern.get(pattern, ())
             if pattern in names or reads_topic(config, names)
         }
+
+
+async def subscribers_of(delivery: Subscriptions, topic: str) -> list[SubscriptionInfo]:
+    """Return all subscriptions that read a topic, in name order."""
+    if is_redrive_topic(topic):
+        number = subscription_id_of(topic)
+        owner = delivery.table.find(number) or delivery.registry.get(number)
+        return [] if owner is None else [SubscriptionInfo(owner.name, owner.config, owner.slot)]
+    aliases = subscribed_names(topic)
+    found: list[SubscriptionInfo] = []
+    token: str | None = ""
+    while token is not None:
+        page, token = delivery.page("", SUBSCRIPTIONS_PAGE_MAX, token)
+        found += [one for one in page if reads_topic(one.config, aliases)]
+        await asyncio.sleep(0)
+    return found

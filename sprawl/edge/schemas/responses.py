@@ -55,7 +55,7 @@ class Partition(TypedDict):
 
 
 class Topic(TypedDict):
-    """A topic with its configuration and partitions."""
+    """A topic with its configuration and partitions. An update that loses jobs has `warnings`."""
 
     name: str
     topic_id: str
@@ -64,6 +64,7 @@ class Topic(TypedDict):
     messages: Count
     bytes: Count
     partitions: list[Partition]
+    warnings: NotRequired[list[str]]
 
 
 class TopicSummary(TypedDict):
@@ -99,6 +100,8 @@ class Message(TypedDict):
     key_base64: NotRequired[str]
     headers: NotRequired[JsonObject]
     content_type: NotRequired[str | None]
+    at: NotRequired[Time]
+    expires: NotRequired[Time]
     ttl_s: NotRequired[Count]
     payload: NotRequired[str]
     base64: NotRequired[str]

@@ -71,7 +71,6 @@ class TopicSocket:
         self._now_ns = now_ns
         self._credit = Credit()
         # Bytes per message that the proxy strips, and that therefore cost no credit.
-        self._proxy_prefix_bytes = 0
         self._is_delivery_scheduled = False
         self._is_reading_disk = False
         # Responses that wait for durability, each with its commit sequence, and the sequences that
@@ -103,7 +102,7 @@ class TopicSocket:
         """Start watching the topic. Delivery begins when the client grants flow-control credit."""
         self._socket = socket
         if socket.is_forwarded:
-            self._proxy_prefix_bytes = self._reader.label()
+            self._reader.label()
         self._watcher.watch(self._reader, self._deliver_batch)
 
     def text(self, message: bytes) -> None:
@@ -287,8 +286,7 @@ class TopicSocket:
         bytes_max = min(_PULL_BYTES_MAX, size)
         frames = reader.pull(bytes_max, messages_max, self._now_ns())
         if frames is not None:
-            count = reader.messages
-            self._credit.spend(count, len(frames) - count * self._proxy_prefix_bytes)
+            self._credit.spend(reader.messages, len(frames) - reader.label_bytes)
             socket.send_frames(frames)
         if reader.ended:
             socket.close(_NORMAL_CLOSURE, "end of stream")

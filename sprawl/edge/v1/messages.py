@@ -9,15 +9,17 @@ from msgspec import UNSET
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from sprawl.client._header_names import header_values
 from sprawl.broker.dead_letters.headers import origin_of
-from sprawl.broker.explain.message import expiry_of, subscribers_of
+from sprawl.broker.explain.message import expiry_of
 from sprawl.broker.messages.lookup import FoundMessage, parse_message_id
 from sprawl.broker.operations.requests import DeliveryStatus, ExplainDelivery
 from sprawl.broker.schedules.message import NAME_HEADER
 from sprawl.broker.topics.lookup import find_topic
+from sprawl.broker.topics.subscribers import subscribers_of
+from sprawl.client._header_names import header_values
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
@@ -64,6 +66,11 @@ def _describe(found: FoundMessage, form: str) -> dict[str, object]:
     key, headers = stored["key"], _headers(stored["headers"])
     nulls = set(stored.get("null_headers", ()))
     pairs = [(name, None if at in nulls else value) for at, (name, value) in enumerate(headers)]
+    ttl_s = stored["ttl_s"] or 0
+    times = {
+        "at": stored.get("due_ns"),
+        "expires": ttl_s and stored["append_ns"] + ttl_s * SECOND_NS,
+    }
     return {
         "id": found.message_id,
         "topic": stored["topic"],
@@ -75,7 +82,8 @@ def _describe(found: FoundMessage, form: str) -> dict[str, object]:
         "headers": dict(reversed(headers)),
         **({"header_list": pairs} if nulls or len(dict(headers)) < len(headers) else {}),
         "content_type": stored["content_type"],
-        "ttl_s": stored["ttl_s"] or 0,
+        "ttl_s": ttl_s,
+        **{name: rfc3339_or_none(ns) for name, ns in times.items() if ns},
         **_value(stored["payload"], form),
         **({"tombstone": True} if stored.get("tombstone") else {}),
     }

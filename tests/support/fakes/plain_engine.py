@@ -49,7 +49,7 @@ class PlainTopic:
 class PlainReader:
     def __init__(self, topic: PlainTopic, form: str, offset: int) -> None:
         self.topic, self.form, self.offset = topic, form, offset
-        self.messages = 0
+        self.messages = self.label_bytes = 0
         self.is_cold = False
         self.limit: int | None = None
 
@@ -65,8 +65,8 @@ class PlainReader:
     def cursor(self) -> str:
         return f"at-{self.offset}"
 
-    def label(self) -> int:
-        return 0
+    def label(self) -> None:
+        pass
 
     def pull(self, bytes_max: int, messages_max: int, now_ns: int) -> bytes | None:
         given: list[bytes] = []

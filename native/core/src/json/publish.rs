@@ -227,7 +227,7 @@ struct Message<'a> {
     strict: bool,
     seen: u16,
     /// One bit for each of `ASSIGNED_MEMBERS` that was present.
-    assigned: u8,
+    assigned: u16,
     has_empty_payload: bool,
     fault: Option<Problem>,
     /// One bit for each of `payload`, `json`, `base64` and `tombstone` that was present.
@@ -314,10 +314,10 @@ pub(super) const MESSAGE_MEMBERS: [&str; 11] = [
 ];
 
 /// The fields that a node adds to a message that it returns.
-const ASSIGNED_MEMBERS: [&str; 8] =
-    ["id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id"];
+const ASSIGNED_MEMBERS: [&str; 9] =
+    ["id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id", "expires"];
 /// The bits of the first four, which every returned message has.
-const ALWAYS_ASSIGNED: u8 = 0b1111;
+const ALWAYS_ASSIGNED: u16 = 0b1111;
 
 fn unknown_member(name: &str) -> Problem {
     invalid(name, format!("unknown member {}", Scalar::Text(Cow::Borrowed(name)).describe()))

@@ -94,7 +94,9 @@ async def read_batch(client: Client, batch: list[Position], key: bytes | None) -
     async def read_partitions() -> None:
         for (topic, partition), offsets in remaining:
             search = _PartitionSearch(client, topic, partition, key)
-            found = await search.read(offsets[0], offsets[-1] + 1, len(offsets), lambda one: one)
+            found = await search.read(
+                offsets[0], offsets[-1] + 1, len(offsets), lambda one: one, with_times=True
+            )
             messages.update((_position_of(one), one) for one in found)
 
     async with asyncio.TaskGroup() as group:
@@ -158,7 +160,13 @@ class _PartitionSearch:
         return found[-count:]
 
     async def read(
-        self, start: int, end: int, limit: int, convert: Callable[[Message], _T]
+        self,
+        start: int,
+        end: int,
+        limit: int,
+        convert: Callable[[Message], _T],
+        *,
+        with_times: bool = False,
     ) -> list[_T]:
         """Convert and return the first ``limit`` messages of the offsets ``[start, end)``."""
         found: list[_T] = []
@@ -171,6 +179,8 @@ class _PartitionSearch:
                 limit=min(limit - len(found), end - start),
                 key=self._key,
             )
+            if with_times:
+                reader.include_times()
             try:
                 async with aclosing(reader):
                     async for message in reader:

@@ -99,7 +99,7 @@ class _JsonLineParser(LineParser):
         self._has_valid_object = True
         return message
 
-    def _parse_object(self, line: bytes) -> Outgoing:
+    def _parse_object(self, line: bytes) -> Outgoing | None:
         raise NotImplementedError
 
     def _describe_wrong_format(self, reason: str) -> str:
@@ -110,9 +110,20 @@ class MessageObjectParser(_JsonLineParser):
     """Parses each line as a message object, whose fields override the template."""
 
     line_bytes_max = BODY_BYTES_MAX  # Escapes make an object larger than its payload.
+    _expired_count = 0
 
-    def _parse_object(self, line: bytes) -> Outgoing:
-        return parse_message(line, self.template)
+    def finish(self) -> None:
+        """Report the messages whose TTL had ended."""
+        if self._expired_count:
+            output.print_stderr(
+                f"warning: {self._expired_count} expired message(s) were not published; "
+                'remove their "expires" field to restart their TTL'
+            )
+
+    def _parse_object(self, line: bytes) -> Outgoing | None:
+        message = parse_message(line, self.template)
+        self._expired_count += message is None
+        return message
 
     def _describe_wrong_format(self, reason: str) -> str:
         return (

@@ -1,7 +1,10 @@
 """Convert between messages and the JSON objects that ``sub`` prints and ``pub --ndjson`` reads."""
 
 import base64
+import math
 import re
+import time
+from datetime import datetime
 from typing import Annotated, Final
 
 import msgspec
@@ -43,6 +46,12 @@ def message_row(message: Message) -> dict[str, object]:
         ]
     if message.content_type is not None:
         fields["content_type"] = message.content_type
+    if message.due_ms is not None:
+        fields["at"] = format_timestamp(message.due_ms)
+    if message.ttl_s:
+        fields["ttl_s"] = message.ttl_s
+    if message.expires_ms is not None:
+        fields["expires"] = format_timestamp(message.expires_ms)
     if isinstance(message, LeasedMessage):
         fields["attempt"] = message.attempt
     if message.is_tombstone:
@@ -91,17 +100,20 @@ class _MessageObject(msgspec.Struct, forbid_unknown_fields=True):
     attempt: object = UNSET
     lease_until: object = UNSET
     ack_id: object = UNSET
+    expires: Annotated[datetime, msgspec.Meta(tz=True)] | UnsetType = UNSET
 
 
 _DECODER: Final = msgspec.json.Decoder(_MessageObject)
 # The fields that a node adds to a message that it returns. The first four are always present.
 _ASSIGNED_FIELDS: Final = (
-    "id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id",
+    "id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id", "expires",
 )  # fmt: skip
 
 
-def parse_message(line: bytes, defaults: Outgoing) -> Outgoing:
+def parse_message(line: bytes, defaults: Outgoing) -> Outgoing | None:
     """Parse a message object. ``defaults`` supplies the metadata that it lacks.
+
+    A copy gets the rest of its original's TTL. Returns None if that has ended.
 
     Raises:
         InvalidRequest: The line is not a valid message object.
@@ -118,6 +130,11 @@ def parse_message(line: bytes, defaults: Outgoing) -> Outgoing:
         raise _invalid(f"Object contains unknown field `{assigned[0]}`")
     if fields.ttl_s is not None and not fields.ttl_s.is_integer():
         raise _invalid(f"ttl_s must be a whole number of seconds, not {fields.ttl_s}")
+    ttl_s = defaults.ttl_s if fields.ttl_s is None else int(fields.ttl_s)
+    if fields.ttl_s and isinstance(fields.expires, datetime):
+        ttl_s = min(int(fields.ttl_s), math.ceil(fields.expires.timestamp() - time.time()))
+        if ttl_s <= 0:
+            return None
     keys = (fields.key, fields.key_base64, defaults.key)
     json_type = "application/json" if fields.json else None
     return Outgoing(
@@ -126,7 +143,7 @@ def parse_message(line: bytes, defaults: Outgoing) -> Outgoing:
         key=next((key for key in keys if key is not None), None),
         headers=_headers_of(fields, defaults),
         content_type=fields.content_type or defaults.content_type or json_type,
-        ttl_s=defaults.ttl_s if fields.ttl_s is None else int(fields.ttl_s),
+        ttl_s=ttl_s,
         idempotency_key=fields.idempotency_key,
     )
 

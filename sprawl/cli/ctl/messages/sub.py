@@ -91,7 +91,7 @@ def sub(
         async with Client(nodes) as client:
 
             def read(start: str) -> Reader:
-                return client.read(
+                reader = client.read(
                     topic,
                     from_=start,
                     partition=partition,
@@ -100,6 +100,7 @@ def sub(
                     key=raw_key,
                     on_gap="skip" if skip_gaps else "raise",
                 )
+                return reader.include_times() if output in {"json", "ndjson"} else reader
 
             def print_message(message: Message) -> None:
                 if isinstance(decoded := decoder.decode(message), Message):

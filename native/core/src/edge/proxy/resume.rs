@@ -58,7 +58,7 @@ impl ResumableStream {
         let protocol = match received.status {
             101 => Protocol::WebSocket(Box::new(WebSocketProxy::new(is_relayed))),
             200 if received.is_chunked => {
-                Protocol::Events(EventProxy::of(&header_value(response, "content-type")?)?)
+                Protocol::Events(EventProxy::of(&header_value(response, "content-type")?, is_relayed)?)
             }
             _ => return None,
         };
@@ -140,6 +140,7 @@ impl ResumableStream {
             self.lost_ns = Some(now_ns);
         }
         self.stage = Stage::Lost;
+        self.position.labelled = None;
         let is_complete = self.position.left == Some(0);
         match &mut self.protocol {
             Protocol::Events(events) => {

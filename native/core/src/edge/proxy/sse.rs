@@ -11,6 +11,8 @@ use memchr::memmem;
 #[derive(Debug)]
 pub struct EventProxy {
     is_sse: bool,
+    /// Whether the client is another proxy, which also needs the labels.
+    is_relayed: bool,
     decoder: Decoder,
     /// The incomplete last event.
     buffer: Vec<u8>,
@@ -18,10 +20,10 @@ pub struct EventProxy {
 
 impl EventProxy {
     /// Creates a proxy for SSE or NDJSON. Returns `None` for other content types.
-    pub fn of(content_type: &str) -> Option<Self> {
+    pub fn of(content_type: &str, is_relayed: bool) -> Option<Self> {
         let is_sse = content_type.starts_with("text/event-stream");
         let is_known = is_sse || content_type.starts_with("application/x-ndjson");
-        let begun = || Self { is_sse, decoder: Decoder::new(), buffer: Vec::new() };
+        let begun = || Self { is_sse, is_relayed, decoder: Decoder::new(), buffer: Vec::new() };
         is_known.then(begun)
     }
 
@@ -64,23 +66,32 @@ impl EventProxy {
 
     fn flush(&mut self, length: usize, position: &mut StreamPosition, out: &mut Vec<u8>) {
         if length > 0 {
-            self.follow(&self.buffer[..length], position);
-            response::chunk(out, &self.buffer[..length]);
+            self.pass_events(&self.buffer[..length], position, out);
             self.buffer.drain(..length);
             self.buffer.shrink_to(WRITE_BUFFER_BYTES_MAX);
         }
     }
 
-    fn follow(&self, mut events: &[u8], position: &mut StreamPosition) {
-        while !events.is_empty() {
-            let length =
-                memmem::find(events, self.delimiter()).map_or(events.len(), |at| at + self.delimiter().len());
-            let (event, rest) = events.split_at(length);
-            events = rest;
-            if self.follow_one(event, position) {
-                position.count(1);
+    /// Advances the position past complete events, and appends them to `out` without the labels.
+    fn pass_events(&self, events: &[u8], position: &mut StreamPosition, out: &mut Vec<u8>) {
+        let mut write = |bytes: &[u8]| {
+            if !bytes.is_empty() {
+                response::chunk(out, bytes);
             }
+        };
+        let (mut unwritten, mut start) = (0, 0);
+        while start < events.len() {
+            let end = memmem::find(&events[start..], self.delimiter())
+                .map_or(events.len(), |at| start + at + self.delimiter().len());
+            if self.follow_one(&events[start..end], position) {
+                position.count(1);
+            } else if position.follow_label(&events[start..end]) && !self.is_relayed {
+                write(&events[unwritten..start]);
+                unwritten = end;
+            }
+            start = end;
         }
+        write(&events[unwritten..]);
     }
 
     /// Advances the position past one event. Returns true if it is a message.

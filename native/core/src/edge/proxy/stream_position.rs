@@ -1,6 +1,7 @@
 //! Tracks how far the client of a proxied stream has read.
 
 use crate::cursor::{self, Entry};
+use crate::edge::read::encode::read_position;
 use crate::ids::{MessageId, Position};
 use crate::limits::{PAYLOAD_BYTES_MAX, READ_PARTITIONS_MAX};
 use crate::log::Log;
@@ -22,6 +23,8 @@ pub struct StreamPosition {
     pub entries: Vec<Entry>,
     /// Whether entries were added since they last fitted a cursor.
     has_grown: bool,
+    /// The upstream's last position label.
+    pub labelled: Option<Entry>,
     /// The last SSE event id, which is a cursor for all partitions.
     pub id: String,
     /// Messages remaining under the client's `limit`.
@@ -80,15 +83,28 @@ impl StreamPosition {
         true
     }
 
+    /// Moves to the position in a line or pong. Returns false if it is not a position label.
+    pub fn follow_label(&mut self, payload: &[u8]) -> bool {
+        let Some(entry) = read_position(payload) else { return false };
+        self.labelled = Some(entry);
+        self.set(entry);
+        true
+    }
+
     fn advance_past(&mut self, topic_id: u64, partition: u16, offset: u64) {
-        let next = offset.saturating_add(1);
-        let is_its = |entry: &&mut Entry| (entry.topic_id, entry.partition) == (topic_id, partition);
+        // Without a label, as during an upgrade, no known stamp covers the message.
+        let label = self.labelled.filter(|entry| (entry.topic_id, entry.partition) == (topic_id, partition));
+        let epoch = label.map_or(0, |entry| entry.epoch);
+        self.set(Entry { topic_id, partition, epoch, next: offset.saturating_add(1) });
+    }
+
+    fn set(&mut self, new: Entry) {
+        let is_its = |entry: &&mut Entry| (entry.topic_id, entry.partition) == (new.topic_id, new.partition);
         if let Some(entry) = self.entries.iter_mut().find(is_its) {
-            // The stamp does not cover messages that were appended after it was issued.
-            (entry.next, entry.epoch) = (next, 0);
+            *entry = new;
         } else if self.entries.len() < ENTRIES_MAX {
             self.has_grown = true;
-            self.entries.push(Entry { topic_id, partition, epoch: 0, next });
+            self.entries.push(new);
         }
     }
 

@@ -178,6 +178,7 @@ impl WebSocketProxy {
                     self.is_closed = true;
                     false
                 }
+                PONG if position.follow_label(frame.payload) => return self.is_relayed,
                 PONG => {
                     if let Some(label) = read_label(frame.payload) {
                         self.label = Some(label);

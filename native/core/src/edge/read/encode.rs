@@ -1,11 +1,13 @@
 //! Messages as clients see them: JSON objects, SSE events, NDJSON lines, WebSocket frames.
 
 use crate::batch::RecordRef;
-use crate::delay::is_delay_header;
+use crate::cursor::{self, Entry};
+use crate::delay::{self, is_delay_header};
 use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};
 use crate::limits::RECORD_HEADERS_COUNT_MAX;
+use crate::log::expiry_ns;
 use crate::time_format::Clock;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -49,9 +51,27 @@ pub fn write_id(out: &mut Vec<u8>, topic_id: u64, partition: u32, offset: u64) {
     write_number(out, offset);
 }
 
-/// Appends a message as a JSON object.
-pub fn write_message(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, record: &RecordRef<'_>) {
+/// Appends a message as a JSON object, with the due time and the own TTL that a copy of it needs.
+pub fn write_message(
+    out: &mut Vec<u8>,
+    clock: &mut Clock,
+    origin: &Origin<'_>,
+    record: &RecordRef<'_>,
+    append_ns: i64,
+) {
     write_members(out, clock, origin, record);
+    if let Some(due_ns) = delay::due_ns(record.headers, append_ns) {
+        out.extend_from_slice(b",\"at\":\"");
+        out.extend_from_slice(clock.timestamp(due_ns / 1_000_000));
+        out.push(b'"');
+    }
+    if let Some(ttl_s @ 1..) = record.ttl_s {
+        out.extend_from_slice(b",\"ttl_s\":");
+        write_number(out, ttl_s.into());
+        out.extend_from_slice(b",\"expires\":\"");
+        out.extend_from_slice(clock.timestamp(expiry_ns(record.ttl_s, 0, append_ns) / 1_000_000));
+        out.push(b'"');
+    }
     out.extend_from_slice(b",\"attempt\":1}");
 }
 
@@ -236,8 +256,8 @@ pub fn write_frame(out: &mut Vec<u8>, opcode: u8, write: impl FnOnce(&mut Vec<u8
 
 /// The payload prefix that identifies a pong as a partition label.
 const LABEL_TAG: &[u8; 4] = b"\xffSP1";
-/// The size of a label frame. Labels do not consume credit.
-pub const LABEL_LEN: usize = 2 + LABEL_TAG.len() + 8 + 2;
+/// The size of a label frame.
+const LABEL_LEN: usize = 2 + LABEL_TAG.len() + 8 + 2;
 
 /// Appends a label that tells a proxy the partition of the next binary frame.
 ///
@@ -256,6 +276,31 @@ pub fn write_label(out: &mut Vec<u8>, topic_id: u64, partition: u16) {
 pub fn read_label(payload: &[u8]) -> Option<(u64, u16)> {
     let (topic_id, partition) = payload.strip_prefix(LABEL_TAG)?.split_first_chunk()?;
     Some((u64::from_le_bytes(*topic_id), u16::from_le_bytes(partition.try_into().ok()?)))
+}
+
+/// Starts a position label. No line of JSON starts with it.
+const POSITION_TAG: &[u8; 4] = b"\xffSP2";
+
+/// Appends a label that tells a proxy the reader's position in one partition, with the stamp that
+/// covers the messages that follow. It is a line or a pong, and the proxy strips it.
+pub fn write_position(out: &mut Vec<u8>, form: Form, entry: Entry) {
+    let write = |out: &mut Vec<u8>| {
+        out.extend_from_slice(POSITION_TAG);
+        out.extend_from_slice(cursor::encode(&[entry]).as_bytes());
+    };
+    if form == Form::Ndjson {
+        write(out);
+        out.push(b'\n');
+    } else {
+        write_frame(out, 10, write);
+    }
+}
+
+/// Parses a line or a pong payload. Returns `None` if it is not a position label.
+#[must_use]
+pub fn read_position(payload: &[u8]) -> Option<Entry> {
+    let text = std::str::from_utf8(payload.strip_prefix(POSITION_TAG)?).ok()?;
+    cursor::decode(text.trim_end()).ok()?.pop()
 }
 
 #[cfg(test)]

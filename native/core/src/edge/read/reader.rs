@@ -4,6 +4,7 @@
 //! advances. Readers with equal [`Reader::share_key`] values produce the same bytes, so the driver
 //! encodes once for all of them.
 
+mod labels;
 mod recheck;
 mod remote;
 
@@ -49,9 +50,9 @@ impl Filter {
         if self.key.is_some() && self.key.as_deref() != record.key {
             return false;
         }
-        self.headers
-            .iter()
-            .all(|(name, value)| record.headers.into_iter().any(|(n, v)| v == value && n.eq_ignore_ascii_case(name)))
+        self.headers.iter().all(|(name, value)| {
+            record.headers.into_iter().any(|(n, v)| v == value && n.eq_ignore_ascii_case(name))
+        })
     }
 }
 
@@ -106,6 +107,8 @@ pub struct Pulled {
     pub ended: bool,
     /// Batch bytes scanned, including decompressed bytes.
     pub scanned: usize,
+    /// Output bytes that the proxy strips. They consume no credit.
+    pub label_bytes: usize,
 }
 
 /// Whether a stream reports its cursor between messages (`cursors=true`).
@@ -125,8 +128,7 @@ pub struct Reader {
     form: Form,
     json_values: bool,
     show_topic: bool,
-    /// Whether a label goes before each binary frame.
-    is_labelled: bool,
+    labels: labels::Labels,
     filter: Filter,
     /// Topics that may join: a pattern, or the name of a topic that does not exist yet.
     awaited: Option<String>,
@@ -175,7 +177,7 @@ impl Reader {
             form,
             json_values,
             show_topic,
-            is_labelled: false,
+            labels: labels::Labels::default(),
             filter,
             awaited,
             ended: false,
@@ -199,13 +201,6 @@ impl Reader {
     #[must_use]
     pub fn form(&self) -> Form {
         self.form
-    }
-
-    /// Enables partition labels on binary WebSocket frames for a proxy. Returns the bytes added per
-    /// message.
-    pub fn label(&mut self) -> usize {
-        self.is_labelled = self.form == Form::WsBinary;
-        usize::from(self.is_labelled) * encode::LABEL_LEN
     }
 
     /// Returns the position in each partition.
@@ -277,7 +272,7 @@ impl Reader {
             partition.start_offset(),
             self.isolation.end(partition),
             is_deleted,
-            self.is_labelled,
+            self.labels.kinds(),
             now_ns.div_euclid(1_000_000_000),
         )
             .hash(&mut hash);
@@ -575,6 +570,7 @@ impl Reader {
             self.write_checkpoint(out);
         }
         pulled.scanned = scanned;
+        pulled.label_bytes = self.labels.finish_pull();
         pulled.ended = (self.ended && !pulled.more) || self.left == Some(0);
         pulled
     }
@@ -653,6 +649,7 @@ impl Reader {
                 }
             }
         }
+        self.label_position(at, to, out);
     }
 }
 
@@ -814,7 +811,8 @@ impl Pull<'_, '_> {
             out.extend_from_slice(batch.bytes);
             pulled.messages += count;
         } else if whole && count == 1 && self.reader.form == Form::WsBinary {
-            self.batch_frame(out, |out| out.extend_from_slice(batch.bytes));
+            self.reader.label_message(self.at, batch.base, out);
+            encode::write_frame(out, 2, |out| out.extend_from_slice(batch.bytes));
             pulled.messages += 1;
         } else {
             let topic = self.reader.positions[self.at].topic;
@@ -893,7 +891,8 @@ impl Pull<'_, '_> {
                     builder.push_copy(&record).expect("one record of a verified batch fits a batch");
                 }
             } else {
-                self.message(origin, &record, epoch, out);
+                self.reader.label_message(self.at, offset, out);
+                self.message(origin, &record, epoch, batch.envelope.append_ns, out);
             }
         }
         self.scanned += scratch.len();
@@ -903,42 +902,43 @@ impl Pull<'_, '_> {
         finished
     }
 
-    fn message(&mut self, origin: &Origin<'_>, record: &RecordRef<'_>, epoch: i32, out: &mut Vec<u8>) {
+    fn message(
+        &mut self,
+        origin: &Origin<'_>,
+        record: &RecordRef<'_>,
+        epoch: i32,
+        append_ns: i64,
+        out: &mut Vec<u8>,
+    ) {
         match self.reader.form {
             Form::Json => {
                 if out.last() == Some(&b'}') {
                     out.push(b',');
                 }
-                encode::write_message(out, self.clock, origin, record);
+                encode::write_message(out, self.clock, origin, record, append_ns);
             }
             Form::Ndjson => {
-                encode::write_message(out, self.clock, origin, record);
+                encode::write_message(out, self.clock, origin, record, append_ns);
                 out.push(b'\n');
             }
             Form::Sse => {
                 let id = self.reader.cursor();
                 encode::write_event(out, &id, "message", |out| {
-                    encode::write_message(out, self.clock, origin, record);
+                    encode::write_message(out, self.clock, origin, record, append_ns);
                 });
             }
             Form::WsJson => {
-                encode::write_frame(out, 1, |out| encode::write_message(out, self.clock, origin, record));
+                encode::write_frame(out, 1, |out| {
+                    encode::write_message(out, self.clock, origin, record, append_ns)
+                });
             }
             Form::WsBinary => {
                 let mut builder = Builder::default();
                 builder.push_copy(record).expect("one record of a verified batch fits a batch");
-                self.batch_frame(out, |out| builder.finish_into(out, record.offset, epoch, None));
+                encode::write_frame(out, 2, |out| builder.finish_into(out, record.offset, epoch, None));
             }
             Form::Binary => unreachable!("binary reads write whole batches"),
         }
-    }
-
-    fn batch_frame(&self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        if self.reader.is_labelled {
-            let position = &self.reader.positions[self.at];
-            encode::write_label(out, position.topic_id, position.number);
-        }
-        encode::write_frame(out, 2, write);
     }
 }
 

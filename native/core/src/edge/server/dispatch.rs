@@ -154,7 +154,7 @@ impl Edge {
         if self.request_awaits_keys(&exchange, fast_route.as_ref(), body) {
             return connection.await_retry();
         }
-        let step = match fast_route {
+        let mut step = match fast_route {
             // The driver decides which paths accept a WebSocket.
             Some(FastRoute::Fetch(_)) | None if head.upgrade_websocket => {
                 Step::Upgrade(Box::new(Request::new(head, body)))
@@ -200,7 +200,11 @@ impl Edge {
                 response::early_cursor(out, &waiting.reader.cursor());
             }
         }
-        if let Step::Stream(waiting) = &step {
+        if let Step::Stream(waiting) = &mut step {
+            // The proxy passes an HTTP/1.0 response through unchanged.
+            if connection.hops > 0 && waiting.is_chunked {
+                waiting.reader.label(&self.log);
+            }
             if retry::needs_initial_id(head, &waiting.reader) {
                 write_event_id(out, &waiting.reader.cursor(), waiting.is_chunked);
             }
