@@ -267,6 +267,7 @@ class DeliverySummary(NamedTuple):
     """The delayed messages that no pull has scanned."""
     is_exact: bool
     next_due_ns: int | None
+    last_due: list[tuple[int, tuple[int, bool]]]
     blocker: tuple[RecordState, int] | None
     """The message that blocks the most others, and their number."""
     consumers: list[tuple[int, int, list[RecordState]]]

@@ -244,6 +244,7 @@ named_tuples! {
         unread_delayed: u64,
         is_exact: bool,
         next_due_ns: Option<i64>,
+        last_due: Vec<(u64, (i64, bool))>,
         blocker: Option<(RecordState, u64)>,
         consumers: Vec<(u32, u64, Vec<RecordState>)>,
     }

@@ -9,5 +9,6 @@ which holds the services that the handlers use. ``operations`` runs an operation
 Publishing to and reading from a topic are implemented in Rust, behind ``engine.Engine``. HTTP
 requests for these two operations never enter Python; see ``messages.publish``.
 
-``diagnosis`` explains stuck subscriptions, and ``activity`` has recent rates.
+``diagnosis`` explains stuck subscriptions, ``loss_warnings`` checks changes of settings, and
+``activity`` has recent rates.
 """

@@ -23,6 +23,7 @@ from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
+from sprawl.broker.loss_warnings.service import LossWarnings, log_topic_warnings
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
 from sprawl.broker.node_view import NodeView
@@ -171,6 +172,9 @@ class LocalBroker:
         self.diagnoses: Final = Diagnoses(
             engine, view, router, self.delivery, self.push, partitions
         )
+        self.loss_warnings: Final = LossWarnings(
+            engine, view, router, self.delivery, partitions, self.disk_waits
+        )
         self.group_lag: Final = GroupLag(engine, self.groups, partitions)
         self.group_listing: Final = GroupListing(
             engine, view, router, self.delivery, self.groups, partitions
@@ -317,6 +321,8 @@ class LocalBroker:
             case requests.ExplainDelivery(subscription, message_id):
                 self.delivery.require_local_slot(subscription)
                 result = await self.explain_delivery(subscription, message_id)
+            case requests.DescribeBacklog():
+                result = await self.loss_warnings.describe_backlog(operation)
             case requests.CancelDelivery():
                 result = await self.cancellation.cancel_as_owner(operation)
             case requests.PromoteDelivery():
@@ -349,7 +355,13 @@ class LocalBroker:
         """Apply a change. Return its result, and the status for its audit record."""
         match change:
             case requests.PutTopic(name, config, mode):
+                warnings = (
+                    []
+                    if mode == "create"
+                    else await self.loss_warnings.check_topic(name, config, None)
+                )
                 topic, is_created = await self.topics.put(name, config, mode)
+                log_topic_warnings(name, warnings)
                 return describe_topic(topic, self.view.cluster), 201 if is_created else 200
             case requests.DeleteTopic(name, topic_id):
                 return await self.topics.delete(name, topic_id), 204

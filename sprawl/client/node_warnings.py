@@ -1,4 +1,4 @@
-"""Log the warnings that a node returns for input that it ignored.
+"""Log the warnings that a node returns for ignored input and for risky settings.
 
 They are logged instead of issued with ``warnings.warn``, because under ``-W error`` that would turn
 a request that succeeded into an exception.

@@ -137,7 +137,9 @@ def _may_inject(headers: _Headers, idempotency_key: TextLike | None) -> bool:
     A node compares the headers of messages with the same idempotency key. A repeated publish has a
     different context, so it would fail as a conflict instead of being deduplicated.
     """
-    return idempotency_key is None and all(str(name).lower() != "traceparent" for name in headers or ())
+    return idempotency_key is None and all(
+        str(name).lower() != "traceparent" for name in headers or ()
+    )
 
 
 def _inject(headers: _Headers) -> _Headers:
@@ -165,7 +167,9 @@ def _links(messages: Sequence[_Headers]) -> list[Link]:
     links = []
     for headers in filter(None, messages):
         carrier = {
-            str(name).lower(): value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+            str(name).lower(): value.decode(errors="replace")
+            if isinstance(value, bytes)
+            else str(value)
             for name, value in headers.items()
         }
         created = trace.get_current_span(propagate.extract(carrier, context.Context()))

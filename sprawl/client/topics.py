@@ -31,7 +31,11 @@ class PartitionDetails(msgspec.Struct, frozen=True):
 
 
 class TopicDetails(msgspec.Struct, frozen=True):
-    """A topic with its configuration and partitions."""
+    """A topic with its configuration and partitions.
+
+    Attributes:
+        warnings: After ``put``, how the new settings can delete unacknowledged messages.
+    """
 
     name: str
     partitions: list[PartitionDetails]
@@ -40,6 +44,7 @@ class TopicDetails(msgspec.Struct, frozen=True):
     created: str | None = None
     messages: int = 0
     bytes: int = 0
+    warnings: list[str] = []
 
 
 class TopicSummary(msgspec.Struct, frozen=True):
@@ -91,6 +96,7 @@ class Topics:
         tombstone_retention_s: WholeSeconds | None = None,
         min_compaction_lag_s: WholeSeconds | None = None,
         partitioner: Literal["xxh3", "murmur2"] | None = None,
+        dry_run: bool = False,
     ) -> TopicDetails:
         """Create a topic, or update the given settings of an existing one.
 
@@ -111,6 +117,7 @@ class Topics:
             tombstone_retention_s: Time for which a tombstone outlives its key's older messages.
             min_compaction_lag_s: Minimum age at which a message is compacted.
             partitioner: Key hash. ``murmur2`` matches Kafka's Java client.
+            dry_run: Only return the unchanged topic with the ``warnings`` of this update.
 
         Returns:
             The topic's name, configuration and partitions.
@@ -140,8 +147,9 @@ class Topics:
         }
         body = encode_json({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)
+        target = _path(name) + ("?dry_run=true" if dry_run else "")
         return _decode_details(
-            await self._call_and_invalidate_cache(name, Request("PUT", _path(name), headers, body))
+            await self._call_and_invalidate_cache(name, Request("PUT", target, headers, body))
         )
 
     async def get(self, name: str) -> TopicDetails:

@@ -219,3 +219,20 @@ def test_cancel_a_job(page, node, api):
     page.click("Cancel job")
     page.expect("Too late for scan: a consumer is processing it", "dialog")
     assert api.ok("POST", "subscriptions/tag:pull")["messages"] == []
+
+
+def test_retention_that_deletes_waiting_jobs_needs_a_confirmation(page, node, api):
+    api.ok("PUT", "topics/reminders")
+    api.ok("PUT", "subscriptions/reminders", topics=["reminders"])
+    api.publish("reminders", [{"payload": "job", "delay_s": 14 * 86_400}])
+    page.open(node, "topics/reminders")
+    page.click("Edit")
+    for days in (2, 1):
+        page.fill(retention_age_s=f"{days}d" + ENTER)
+        page.expect(f"{days * 86_400} s can delete delayed messages", "dialog .notice")
+        assert not api.ok("GET", "topics/reminders")["config"]["retention"]["age_s"]
+    page.expect("Save anyway", "dialog button")
+    page.submit()
+    assert api.ok("GET", "topics/reminders")["config"]["retention"]["age_s"] == 86_400
+    page.open(node, "subscriptions/reminders")
+    page.expect("before they are due")

@@ -115,6 +115,7 @@ impl Subscription {
             unread_delayed: summary.unread_delayed,
             is_exact: !summary.is_estimate,
             next_due_ns: summary.counts.next_due_ns,
+            last_due: summary.last_due.iter().map(|(topic_id, last)| (*topic_id, *last)).collect(),
             blocker: summary
                 .blocker
                 .map(|it| (record_state(it.position, it.state, reasons), it.blocked_count)),

@@ -66,7 +66,10 @@ class Selection(Struct, frozen=True, omit_defaults=True):
             and self.topic in (None, headers.get("dead-letter-topic"))
             and self.cause in (None, headers.get("dead-letter-cause"))
             and (self.key is None or self.key.encode() == letter.key)
-            and all(value in header_values(headers.items(), name) for name, value in self.headers.items())
+            and all(
+                value in header_values(headers.items(), name)
+                for name, value in self.headers.items()
+            )
         )
 
 

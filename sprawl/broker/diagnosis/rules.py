@@ -45,6 +45,7 @@ class Observation:
     - ``worker_names``: the known workers by consumer id.
     - ``may_consume``: whether the caller may see worker names and handler errors.
     - ``transaction_topic``: a topic whose next messages are behind an open transaction.
+    - ``short_retention_topic``: a topic whose retention age ends before a delayed message is due.
     """
 
     name: str
@@ -61,6 +62,7 @@ class Observation:
     webhook_failures: int = 0
     unused_topic: UnusedTopic | None = None
     transaction_topic: str | None = None
+    short_retention_topic: str | None = None
 
     def seconds_since(self, at_ns: int) -> float:
         """Return the age of a time, which is negative for one in the future."""
@@ -93,7 +95,7 @@ def diagnose(seen: Observation) -> Diagnosis | None:
     if seen.config.idle_expiry_s and not seen.has_consumer:
         # Such a subscription is meant to be abandoned.
         return replace(first, severity="info")
-    loss = _messages_lost(seen) or _loss_imminent(seen)
+    loss = _messages_lost(seen) or _delay_exceeds_retention(seen) or _loss_imminent(seen)
     if loss is not None and loss != first:
         return replace(
             first, detail=f"{first.detail.removesuffix('.')}; {_uncapitalize(loss.detail)}"
@@ -260,6 +262,17 @@ def _messages_lost(seen: Observation) -> Diagnosis | None:
     )
 
 
+def _delay_exceeds_retention(seen: Observation) -> Diagnosis | None:
+    if (topic := seen.short_retention_topic) is None:
+        return None
+    return _finding(
+        "delay_exceeds_retention",
+        f"The retention age of topic {topic} removes delayed messages before they are due.",
+        f"Set hold_retention, or raise it with: sprawlctl topic edit {topic} --retention-age AGE",
+        warns=True,
+    )
+
+
 def _loss_imminent(seen: Observation) -> Diagnosis | None:
     if (loss := seen.health.imminent_loss) is None:
         return None
@@ -360,6 +373,7 @@ _RULES: Final[tuple[Callable[[Observation], Diagnosis | None], ...]] = (
     _deliveries_failing,
     _retry_blocks_key,
     _messages_lost,
+    _delay_exceeds_retention,
     _loss_imminent,
     _filter_rejects_all,
     _messages_dropped,

@@ -13,10 +13,12 @@ from typing import Final
 from sprawl.broker.diagnosis.rules import Observation, UnusedTopic, diagnose
 from sprawl.broker.diagnosis.spelling import differs_by_substitution, similar_names
 from sprawl.broker.engine import Engine, PartitionInfo
+from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import Caller, Diagnosis, DiagnosisPage, ListDiagnoses
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.stats import current_topic
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.rpc.stats import SubscriptionStats
@@ -79,6 +81,7 @@ class Diagnoses:
             webhook_failures=self._push.consecutive_failures(live.name),
             unused_topic=await self._find_unused_topic(live, stats, principal),
             transaction_topic=await self._find_open_transaction(stats),
+            short_retention_topic=self._find_short_retention(live, stats),
         )
         return diagnose(observation)
 
@@ -165,6 +168,29 @@ class Diagnoses:
                 continue
             if any(one["high_offset"] for one in await self._partitions_of(name)):
                 return name
+        return None
+
+    def _find_short_retention(self, live: LiveSubscription, stats: SubscriptionStats) -> str | None:
+        """Return a topic whose retention age is certain to end before a delay or a retry does."""
+        states = stats.states
+        if live.config.hold_retention or not states.last_due:
+            return None
+        # If nothing else is unsettled, the oldest message waits at least until this time.
+        is_all_delayed = stats.is_dated and states.delayed == stats.backlog
+        first_due_ns = (states.next_due_ns or 0) if is_all_delayed else 0
+        ages_ns: dict[str, int] = {}
+        for one in stats.partitions:
+            if (last := states.last_due.get(one.topic_id)) is None or one.oldest_ns is None:
+                continue
+            if one.topic not in ages_ns:
+                topic = self._engine.topic_get(one.topic)
+                ages_ns[one.topic] = Retention.of(topic["config"]).age_s * SECOND_NS if topic else 0
+            if (
+                0
+                < ages_ns[one.topic]
+                < max(last.due_ns - live.now_ns(), first_due_ns - one.oldest_ns)
+            ):
+                return one.topic
         return None
 
     async def _find_open_transaction(self, stats: SubscriptionStats) -> str | None:

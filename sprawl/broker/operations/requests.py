@@ -253,6 +253,19 @@ class BatchReceipt(Struct, array_like=True, frozen=True):
     durability: dict[str, str | int]
 
 
+class TopicBacklog(Struct, array_like=True, frozen=True):
+    """A subscription's unsettled messages in one topic. A time is 0 if there is none.
+
+    ``spans`` has, by partition, the number of offsets from the first unsettled message on.
+    """
+
+    messages: int
+    spans: dict[int, int]
+    oldest_ns: int
+    last_due_ns: int
+    has_all_due_times: bool
+
+
 class AppendResult(Struct, array_like=True, frozen=True):
     """A receipt per batch, and the time for which a 0.3.0 leader throttles the publisher.
 
@@ -383,6 +396,15 @@ class ExplainDelivery(Operation[DeliveryStatus], tag=8, frozen=True):
     is_delivery: ClassVar[bool] = True
     subscription: str
     message_id: str
+
+
+class DescribeBacklog(Operation[TopicBacklog], tag=42, frozen=True):
+    """Describe a subscription's backlog in one topic."""
+
+    feature: ClassVar[Feature] = Feature.TOPIC_BACKLOGS
+    is_delivery: ClassVar[bool] = True
+    subscription: str
+    topic_id: int
 
 
 class ListGroups(Operation[GroupList], tag=9, frozen=True):
@@ -664,6 +686,7 @@ AnyOperation = (
     | PublishRecords
     | ReadPartition
     | ExplainDelivery
+    | DescribeBacklog
     | ListDiagnoses
     | ListGroups
     | ReportActivity
@@ -699,6 +722,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slot_of(topic, operation.partition(engine) or 0)
         case (
             ExplainDelivery(name)
+            | DescribeBacklog(name)
             | CancelDelivery(name)
             | PromoteDelivery(name)
             | PutSchedule(name)

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple, Self
 
 from sprawl._native import topic_id_text
-from sprawl.limits import STATS_CONSUMERS_MAX
+from sprawl.limits import PARTITION_STATS_LISTED_MAX, STATS_CONSUMERS_MAX
 from sprawl.native_types import DeliverySummary, RecordState
 
 UnsettledState = Literal["waiting", "delayed", "blocked", "leased", "dead_lettered"]
@@ -47,12 +47,20 @@ class Blocker(NamedTuple):
     blocked_count: int
 
 
+class LastDue(NamedTuple):
+    """The latest due time of some delayed messages. After a restore, it may be a lower bound."""
+
+    due_ns: int = 0
+    is_lower_bound: bool = False
+
+
 @dataclass(slots=True, kw_only=True)
 class StateSummary:
     """The numbers of unsettled messages in the states of ``explain``.
 
     - ``retrying``: the ``delayed`` messages that were nacked.
     - ``is_exact``: False if some messages were not examined. They count as ``waiting``.
+    - ``last_due``: by topic id, for a bounded number of topics with delayed messages.
     - ``blocker``: the message that blocks the most others. A retry takes precedence.
     - ``consumers``: leases by consumer id, oldest first. Restored leases have id 0.
     """
@@ -65,6 +73,7 @@ class StateSummary:
     dead_lettered: int = 0
     is_exact: bool = True
     next_due_ns: int | None = None
+    last_due: dict[int, LastDue] = field(default_factory=dict)
     blocker: Blocker | None = None
     consumers: dict[int, ConsumerLeases] = field(default_factory=dict)
 
@@ -75,6 +84,7 @@ class StateSummary:
             **{name: getattr(summary, name) for name in COUNT_FIELDS},
             is_exact=summary.is_exact,
             next_due_ns=summary.next_due_ns,
+            last_due={topic_id: LastDue(*last) for topic_id, last in summary.last_due},
             blocker=None if summary.blocker is None else _blocker(*summary.blocker),
             consumers={
                 consumer: ConsumerLeases(count, list(map(_lease, oldest)))
@@ -88,6 +98,12 @@ class StateSummary:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.is_exact &= other.is_exact
         self.next_due_ns = min(filter(None, (self.next_due_ns, other.next_due_ns)), default=None)
+        for topic_id, last in other.last_due.items():
+            if topic_id in self.last_due or len(self.last_due) < PARTITION_STATS_LISTED_MAX:
+                own = self.last_due.get(topic_id, last)
+                self.last_due[topic_id] = LastDue(
+                    max(own.due_ns, last.due_ns), own.is_lower_bound or last.is_lower_bound
+                )
         blockers = [one for one in (self.blocker, other.blocker) if one is not None]
         if blockers:
             self.blocker = max(

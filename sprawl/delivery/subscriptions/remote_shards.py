@@ -440,7 +440,7 @@ class RemoteShards:
 
     async def stats(self, leases_max: int = 1) -> SubscriptionStats:
         """Sum the subscription's statistics over the partition leaders that respond in time."""
-        found = SubscriptionStats(partitions_count=0, health=DeliveryHealth())
+        found = SubscriptionStats(partitions_count=0, health=DeliveryHealth(filter_rejections=0))
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
         has_states = self._live.native.supports(Feature.QUEUES)

@@ -194,6 +194,11 @@ def endpoints() -> Iterator[Endpoint]:
                 Literal["any", "create", "update"],
                 "`create` fails if the topic exists, and `update` fails if it does not.",
             ),
+            Parameter(
+                "dry_run",
+                bool,
+                "Only return the unchanged topic with the `warnings` of this update.",
+            ),
         ),
         request=requests.TopicConfig,
         responses={200: responses.Topic, 201: responses.Topic},

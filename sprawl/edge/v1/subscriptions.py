@@ -90,6 +90,8 @@ async def put(call: Call) -> Response:
     elif "from" in fields and config.start != call.broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         call.warnings.append(ignored("field", "from", reason))
+    if replaces:
+        call.warnings.extend(await call.broker.loss_warnings.check_subscription(name, config))
     is_new = await put_subscription(
         call.broker.delivery,
         call.broker.push,

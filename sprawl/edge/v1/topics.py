@@ -6,6 +6,7 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
+from sprawl.broker.loss_warnings.service import log_topic_warnings
 from sprawl.broker.operations.requests import PutMode
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
@@ -34,7 +35,18 @@ async def put(call: Call) -> Response:
     """Create (201) or update (200) a topic."""
     config = decode_fields(call.body, TopicConfig)
     mode = cast("PutMode", choice(call.query, "mode", "any", get_args(PutMode)))
-    found, is_created = await call.broker.topics.put(call.path["topic"], config, mode)
+    name, is_dry_run = call.path["topic"], flag(call.query, "dry_run")
+    losses = (
+        []
+        if mode == "create"
+        else await call.broker.loss_warnings.check_topic(name, config, call.principal)
+    )
+    call.warnings.extend(losses)
+    if is_dry_run:
+        found, is_created = find_topic(call.engine, name), False
+    else:
+        found, is_created = await call.broker.topics.put(name, config, mode)
+        log_topic_warnings(name, losses)
     if requests_compaction(config) and tuple(call.engine.levels) == ("memory",):
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
@@ -42,7 +54,8 @@ async def put(call: Call) -> Response:
         call.warnings.append(ignored("field", "replicas", reason))
     if is_created:
         return json_response(_details(found, call.view.cluster), 201)
-    return json_response(await _current_details(call, found))
+    details = await _current_details(call, found)
+    return json_response(details | {"warnings": losses} if losses else details)
 
 
 async def get(call: Call) -> Response:

@@ -47,6 +47,11 @@ impl Schedule {
         (u64::from(loaded.total) + self.unloaded_count, loaded.next_ns.min(self.unloaded_due_ns()))
     }
 
+    /// Returns the latest due time after `now_ns` of the loaded records, or 0.
+    pub fn last_due_ns(&self, now_ns: i64) -> i64 {
+        self.index.count_after(now_ns, |()| false).last_ns
+    }
+
     /// Iterates over the loaded records at or above offset `from`, in offset order.
     pub fn loaded_from(&self, from: u64) -> impl Iterator<Item = Due> + '_ {
         self.index.iter_from(from).map(|(due, ())| due)

@@ -23,16 +23,19 @@ pub(super) struct DelayedCounts {
     pub retries: u32,
     /// Their earliest due time; [`i64::MAX`] if there are none.
     pub next_ns: i64,
+    /// Their latest due time; 0 if there are none.
+    pub last_ns: i64,
 }
 
 impl DelayedCounts {
-    const EMPTY: Self = Self { total: 0, retries: 0, next_ns: i64::MAX };
+    const EMPTY: Self = Self { total: 0, retries: 0, next_ns: i64::MAX, last_ns: 0 };
 
     fn merge(self, other: Self) -> Self {
         Self {
             total: self.total + other.total,
             retries: self.retries + other.retries,
             next_ns: self.next_ns.min(other.next_ns),
+            last_ns: self.last_ns.max(other.last_ns),
         }
     }
 }
@@ -54,7 +57,12 @@ impl<T: Copy> Block<T> {
                 for &(due, value) in &self.entries {
                     if due.ns > now_ns && due.ns != i64::MAX {
                         let retries = u32::from(is_retry(value));
-                        counts = counts.merge(DelayedCounts { total: 1, retries, next_ns: due.ns });
+                        counts = counts.merge(DelayedCounts {
+                            total: 1,
+                            retries,
+                            next_ns: due.ns,
+                            last_ns: due.ns,
+                        });
                     }
                 }
                 self.cached_counts.set(Some((now_ns, counts)));

@@ -43,11 +43,11 @@ pub use requests_and_stats::{
 };
 pub use summary::{Blocker, ConsumerLeases, Summary};
 
+use super::filter_history::filter_id;
 use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;
 use super::shard_scope::Scope;
 use crate::credit::Allowance;
-use super::filter_history::filter_id;
 use crate::edge::read::reader::Filter;
 use crate::log::Feature;
 use crate::log::Log;

@@ -1,5 +1,6 @@
 """``sprawlctl topic``: manage topics."""
 
+import sys
 from contextlib import suppress
 from typing import Any
 
@@ -20,8 +21,8 @@ from sprawl.cli.ctl.common.options import (
 )
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.client import Client
-from sprawl.client.topics import Topics
-from sprawl.errors import NotFound
+from sprawl.client.topics import TopicDetails, Topics
+from sprawl.errors import InvalidRequest, NotFound
 
 
 @click.group()
@@ -56,7 +57,7 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     """Show configuration and partitions of a topic."""
 
     async def work(client: Client) -> None:
-        out.record(msgspec.to_builtins(await client.topics().get(name)), output)
+        _print_topic(await client.topics().get(name), output)
 
     run_with(nodes, work)
 
@@ -141,13 +142,14 @@ _config_options = option_set(
 @topic.command("create")
 @click.argument("name")
 @_config_options
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @nodes_option
 @output_option
-def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
+def create(name: str, nodes: tuple[str, ...], output: str, yes: bool, **config: Any) -> None:
     """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
 
     async def work(client: Client) -> None:
-        out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
+        _print_topic(await _put(client.topics(), name, config, yes=yes), output)
 
     run_with(nodes, work)
 
@@ -155,18 +157,45 @@ def create(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> Non
 @topic.command("edit")
 @click.argument("name")
 @_config_options
+@yes_options
 @nodes_option
 @output_option
-def edit(name: str, nodes: tuple[str, ...], output: str, **config: Any) -> None:
-    """Change the given options of an existing topic and keep the others."""
+def edit(
+    name: str, nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool, **config: Any
+) -> None:
+    """Change the given options of an existing topic and keep the others.
+
+    It warns if the change can delete unacknowledged messages, and asks first on a terminal.
+    """
     if all(value is None for value in config.values()):
         raise click.UsageError("nothing to change; give at least one option")
 
     async def work(client: Client) -> None:
+        if dry_run:
+            preview = await client.topics().put(name, dry_run=True, **config)
+            out.record({"topic": name, "warnings": preview.warnings}, output)
+            return
         await client.topics().get(name)  # A misspelled name must not create a topic.
-        out.record(msgspec.to_builtins(await client.topics().put(name, **config)), output)
+        _print_topic(await _put(client.topics(), name, config, yes=yes), output)
 
     run_with(nodes, work)
+
+
+async def _put(topics: Topics, name: str, config: dict[str, Any], *, yes: bool) -> TopicDetails:
+    """Apply settings. On a terminal, confirm those that cause a warning, which the client prints."""
+    if not yes and sys.stdin.isatty():
+        # The topic may be new, and a node before 0.5.0 rejects a dry run.
+        with suppress(NotFound, InvalidRequest):
+            preview = await topics.put(name, dry_run=True, **config)
+            if preview.warnings and not confirm(f"Change {name} anyway?"):
+                raise click.Abort
+    return await topics.put(name, **config)
+
+
+def _print_topic(details: TopicDetails, output: str) -> None:
+    fields = msgspec.to_builtins(details)
+    del fields["warnings"]
+    out.record(fields, output)
 
 
 @topic.command("delete")
@@ -209,7 +238,7 @@ def undelete(
 
     async def work(client: Client) -> None:
         restored = await client.topics().undelete(name, topic_id=topic_id, rename=rename)
-        out.record(msgspec.to_builtins(restored), output)
+        _print_topic(restored, output)
 
     run_with(nodes, work)
 

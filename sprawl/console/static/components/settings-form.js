@@ -4,7 +4,7 @@ import { NONE, sentence } from "../lib/format.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { formatSetting, readChanges } from "../lib/settings.js";
 import { Dialog, closeDialog } from "./dialog.js";
-import { Failure } from "./feedback.js";
+import { Failure, Notice } from "./feedback.js";
 import { Facts } from "./page.js";
 
 /**
@@ -15,6 +15,7 @@ import { Facts } from "./page.js";
  * @property {Setting[]} settings
  * @property {JsonObject} [config] The current values. Without it, the form creates an object.
  * @property {(changes: Changes) => Promise<unknown>} save
+ * @property {(changes: Changes) => Promise<string[]>} [check] Returns warnings that the user must confirm.
  */
 
 /** @type {(setting: Setting) => string} */
@@ -73,7 +74,7 @@ function SettingField({ setting, text, error, onInput }) {
 }
 
 /** @param {FormProps & {submitLabel: string}} props */
-function SettingsForm({ settings, config = {}, save, submitLabel }) {
+function SettingsForm({ settings, config = {}, save, check, submitLabel }) {
   /** @type {{current: HTMLFormElement | undefined}} */
   const form = useRef();
   // Polling replaces `config`, so compare with the values that the form opened with.
@@ -81,13 +82,15 @@ function SettingsForm({ settings, config = {}, save, submitLabel }) {
   const [texts, setTexts] = useState(initial);
   const [errors, setErrors] = useState({});
   const [request, setRequest] = useState({});
+  // A confirmation applies only to the values that were checked.
+  const isWarned = request.checked === texts;
   const shown = settings.filter((one) => one.appliesTo?.(texts) ?? true);
 
   useLayoutEffect(() => {
     const invalid = form.current?.querySelector("[aria-invalid=true]");
     invalid?.closest("details")?.setAttribute("open", "");
     if (invalid instanceof HTMLElement) invalid.focus();
-    else if (request.error) form.current?.querySelector(".notice")?.scrollIntoView({ block: "center" });
+    else if (request.error || isWarned) form.current?.querySelector(".notice")?.scrollIntoView({ block: "center" });
   }, [request]);
 
   /** @param {Event} event */
@@ -100,6 +103,11 @@ function SettingsForm({ settings, config = {}, save, submitLabel }) {
     setRequest({ isBusy: isValid });
     if (!isValid) return;
     try {
+      const warnings = check && changes.size && !isWarned ? await check(changes) : [];
+      if (warnings.length) {
+        setRequest({ warnings, checked: texts });
+        return;
+      }
       if (changes.size) await save(changes);
       form.current?.closest("dialog")?.close();
     } catch (error) {
@@ -126,10 +134,13 @@ function SettingsForm({ settings, config = {}, save, submitLabel }) {
       <div class="fields">${shown.filter((one) => !one.isAdvanced).map(field)}</div>
       ${advanced.length > 0 && html`
         <details><summary>More settings</summary><div class="fields">${advanced.map(field)}</div></details>`}
+      ${isWarned && request.warnings.map((/** @type {string} */ text) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
       <${Failure} error=${request.error} />
       <div class="actions">
         <button type="button" onClick=${closeDialog}>Cancel</button>
-        <button class="primary" aria-disabled=${Boolean(request.isBusy)}>${submitLabel}</button>
+        <button class="primary ${isWarned ? "danger" : ""}" aria-disabled=${Boolean(request.isBusy)}>
+          ${isWarned ? `${submitLabel} anyway` : submitLabel}
+        </button>
       </div>
     </form>`;
 }

@@ -72,6 +72,7 @@ function Summary({ subscription: one }) {
       ["Blocked", count(one.states?.blocked)],
       ["Leased", count(one.in_flight), plural(one.consumers, "consumer")],
       ["Dead letters", count(one.dead_letter_depth), one.dead_letters > one.dead_letter_depth && `${count(one.dead_letters)} so far`],
+      ...(one.filtered > 0 ? [["Filtered", count(one.filtered)]] : []),
     ]} />`;
 }
 

@@ -91,7 +91,14 @@ export function EditTopic({ topic: { name, config }, reload }) {
   // The node keeps the settings that a request omits.
   const save = (/** @type {Changes} */ changes) =>
     request("PUT", topicPath(name), { query: { mode: "update" }, body: applyChanges({}, changes) }).then(reload);
-  return html`<${SettingsButton} label="Edit" title="Edit topic" settings=${SETTINGS} config=${config} save=${save} />`;
+  const check = (/** @type {Changes} */ changes) =>
+    request("PUT", topicPath(name), { query: { dry_run: true }, body: applyChanges({}, changes) })
+      .then((topic) => topic.warnings ?? [], (/** @type {RequestError} */ error) => {
+        // During an upgrade, the topic's leader may not know the parameter.
+        if (error.problem?.code === "invalid_parameter") return [];
+        throw error;
+      });
+  return html`<${SettingsButton} label="Edit" title="Edit topic" settings=${SETTINGS} config=${config} save=${save} check=${check} />`;
 }
 
 /** @param {{topic: Topic}} props */

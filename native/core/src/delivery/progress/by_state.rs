@@ -23,12 +23,17 @@ pub struct StateCounts {
     pub dead: u64,
     /// The earliest due time of the delayed records.
     pub next_due_ns: Option<i64>,
+    /// Their latest known due time, or 0.
+    pub last_due_ns: i64,
+    /// Whether some of them were restored, and their due times are not loaded yet.
+    pub has_unloaded: bool,
 }
 
 impl StateCounts {
     pub(crate) fn add_delayed(&mut self, count: u64, due_ns: i64) {
         if count > 0 {
             self.delayed += count;
+            self.last_due_ns = self.last_due_ns.max(due_ns);
             self.next_due_ns = Some(self.next_due_ns.map_or(due_ns, |ns| ns.min(due_ns)));
         }
     }
@@ -62,6 +67,7 @@ impl Progress {
         let parked = self.parked.count_after(now_ns, |record| record.attempts.delivered > 0);
         counts.add_delayed(u64::from(parked.total), parked.next_ns);
         counts.retrying += u64::from(parked.retries);
+        counts.last_due_ns = counts.last_due_ns.max(parked.last_ns);
         for (_, status, attempts) in self.listed_statuses(0..u64::MAX) {
             match status.delivery_state(now_ns) {
                 DeliveryState::Delayed => {
@@ -79,6 +85,8 @@ impl Progress {
         if let Some(schedule) = &self.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
             counts.add_delayed(count, due_ns);
+            counts.last_due_ns = counts.last_due_ns.max(schedule.last_due_ns(now_ns));
+            counts.has_unloaded |= !schedule.unloaded().is_empty();
             is_exact &= due_ns > now_ns;
         }
         is_exact

@@ -197,7 +197,8 @@ impl Subscription {
             ScanKind::LookAhead => scan.look_ahead(),
             ScanKind::DryRun => scan.dry_run(),
         };
-        let Scan { want, want_records, unwritten, lost, dropped, filtered, redelivered, is_behind, .. } = scan;
+        let Scan { want, want_records, unwritten, lost, dropped, filtered, redelivered, is_behind, .. } =
+            scan;
         let added = scan.sequence - self.counts.delivered;
         pass.scanned_bytes = scan.scanned_bytes;
         pass.delivered.messages += added;

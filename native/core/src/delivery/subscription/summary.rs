@@ -49,6 +49,8 @@ pub struct Summary {
     pub blocker: Option<Blocker>,
     /// The leases by consumer id. Restored leases have id 0.
     pub consumers: BTreeMap<u32, ConsumerLeases>,
+    /// By topic id, the latest known due time, and whether a restored record may be due later.
+    pub last_due: BTreeMap<u64, (i64, bool)>,
     scanned_bytes: usize,
 }
 
@@ -68,6 +70,11 @@ impl Subscription {
                 continue;
             }
             self.count_partition(log, source, now_ns, &mut summary);
+            let has_unloaded = std::mem::take(&mut summary.counts.has_unloaded);
+            if let due_ns @ 1.. = std::mem::take(&mut summary.counts.last_due_ns) {
+                let last = summary.last_due.entry(source.topic_id).or_default();
+                *last = (last.0.max(due_ns), last.1 || has_unloaded);
+            }
             for (consumer, leased_ns, offset) in source.progress.leases() {
                 let leases = summary.consumers.entry(consumer).or_default();
                 leases.count += 1;

@@ -1,0 +1,120 @@
+"""Decide which unsettled messages new settings would remove. Does no I/O and reads no clock.
+
+A warning has no comma, because ``Sprawl-Warning`` is a comma-separated list.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, Self
+
+from sprawl.broker.engine import PartitionInfo
+from sprawl.broker.operations.requests import TopicBacklog
+from sprawl.client.timestamps import format_timestamp
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.limits import LOSS_WARNING_S
+
+
+class Retention(NamedTuple):
+    """The settings that remove a topic's stored messages; 0 is unlimited.
+
+    A topic's TTL is not among them, because it applies only to later messages.
+    """
+
+    age_s: int
+    bytes_max: int
+    count_max: int
+    is_acknowledged: bool
+    compacts: bool
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> Self:
+        """Return what is in effect after ``changes`` to a topic's configuration."""
+        changes = changes or {}
+        policy = changes.get("cleanup_policy", config.get("cleanup_policy", "delete"))
+        if changes.get("compaction") == (policy == "delete"):
+            policy = "compact" if changes["compaction"] else "delete"
+        limits = {**config.get("retention", {}), **(changes.get("retention") or {})}
+        if policy == "compact":
+            limits = {}
+        age_s, bytes_max, count_max = (limits.get(one) or 0 for one in ("age_s", "bytes", "count"))
+        return cls(
+            age_s, bytes_max, count_max, bool(limits.get("acknowledged")), policy != "delete"
+        )
+
+    def stricter_than(self, old: "Retention") -> "Retention":
+        """Return only the settings that remove more than ``old`` does."""
+
+        def lowered(new: int, before: int) -> int:
+            return 0 if 0 < before <= new else new
+
+        return Retention(
+            lowered(self.age_s, old.age_s),
+            lowered(self.bytes_max, old.bytes_max),
+            lowered(self.count_max, old.count_max),
+            self.is_acknowledged and not old.is_acknowledged,
+            self.compacts and not old.compacts,
+        )
+
+
+def retention_losses(
+    limits: Retention,
+    partitions: Sequence[PartitionInfo],
+    backlog: TopicBacklog,
+    subscription: str,
+    now_ns: int,
+) -> Iterator[str]:
+    """Yield a warning for each limit that threatens the backlog of ``subscription``, a noun phrase."""
+    if not backlog.messages:
+        return
+    whose = f"of {subscription} (backlog {backlog.messages})"
+    if limits.age_s:
+        limit = f"the retention age of {limits.age_s} s"
+        start_ns = (backlog.oldest_ns or now_ns) + limits.age_s * SECOND_NS
+        start = "now" if start_ns <= now_ns else f"at {format_timestamp(start_ns // 1_000_000)}"
+        if backlog.last_due_ns >= start_ns:
+            yield f"{limit} can delete delayed messages {whose} before they are due: it starts {start}"
+        elif start_ns <= now_ns + LOSS_WARNING_S * SECOND_NS:
+            yield f"{limit} starts to delete unacknowledged messages {whose} {start}"
+        elif not backlog.has_all_due_times:
+            yield f"{limit} starts to delete messages {whose} {start} even if they are not due"
+    count, size_bytes = _largest_span(partitions, backlog)
+    for name, used, allowed in (
+        ("count", count, limits.count_max),
+        ("size", size_bytes, limits.bytes_max),
+    ):
+        limit = f"the retention {name} of {allowed}{' bytes' if name == 'size' else ''}"
+        if 0 < allowed < used:
+            yield f"{limit} deletes unacknowledged messages {whose} now"
+        elif allowed and backlog.last_due_ns:
+            yield f"{limit} can delete delayed messages {whose} as newer ones arrive"
+    if limits.compacts:
+        yield f"compaction deletes unacknowledged messages {whose} if a later one has the same key"
+
+
+def _largest_span(partitions: Sequence[PartitionInfo], backlog: TopicBacklog) -> tuple[int, int]:
+    """Estimate the most messages and bytes of a partition from its first unsettled message on."""
+    count_max = bytes_max = 0
+    for one in partitions:
+        if count := min(backlog.spans.get(one["partition"], 0), one["records"]):
+            count_max = max(count_max, count)
+            bytes_max = max(bytes_max, one["bytes"] * count // one["records"])
+    return count_max, bytes_max
+
+
+def edit_losses(
+    old: SubscriptionConfig, new: SubscriptionConfig, stats: SubscriptionStats
+) -> Iterator[str]:
+    """Yield a warning for each change of a subscription that discards part of its backlog."""
+    if stats.backlog and not set(new.headers) <= set(old.headers):
+        yield f"the new filter skips the messages in the backlog of {stats.backlog} that do not match"
+    kept = _backlog_max(new)
+    is_stricter = kept and not 0 < _backlog_max(old) <= kept
+    if is_stricter and (excess := sum(max(one.backlog - kept, 0) for one in stats.partitions)):
+        yield f"drop_oldest drops up to {excess} unacknowledged messages at the next pull"
+    if stats.states.delayed and new.idle_expiry_s and not old.idle_expiry_s:
+        yield "idle_expiry_s deletes an idle subscription even while its delayed messages are pending"
+
+
+def _backlog_max(config: SubscriptionConfig) -> int:
+    return config.max_in_flight if config.on_full == "drop_oldest" else 0

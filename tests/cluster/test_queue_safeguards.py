@@ -1,0 +1,248 @@
+"""No job is skipped, deleted or run early without a sign, on one node and on four."""
+
+import json
+import re
+import urllib.request
+from contextlib import closing
+from pathlib import Path
+
+import httpx
+import pytest
+from websockets.sync.client import connect
+
+from sprawl._native import cursor_decode, cursor_encode
+from sprawl.client.timestamps import milliseconds
+from tests.support.api.calls import ask, call, payloads, store
+from tests.support.api.queues import Queue, fail
+from tests.support.api.tiers import publish_lines
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import start_sharded
+from tests.support.nodes.sprawlctl import ctl, ctl_at
+from tests.support.polling import until
+from tests.support.programs.terminal import sprawlctl_on_terminal
+
+DAY_S = 86_400
+TENANT = {"headers": {"tenant": "7"}}
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.long)])
+def cluster(request, tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("safeguards"), no_failover=True)) as nodes:
+        started = start_sharded(nodes, request.param, SPRAWL_ENABLE_AI="false")
+        yield started
+        for one in started:
+            assert "Traceback" not in one.log.read_text()
+
+
+@pytest.fixture
+def node(cluster):
+    return cluster[-1]
+
+
+def make_queue(node, name, topic=None, **config):
+    call(node, "PUT", f"topics/{name}", **{"partitions": 8, **(topic or {})})
+    return Queue(node, f"{name}-workers", topics=[name], **config)
+
+
+def add(node, topic, count, **fields):
+    publish_lines(node, topic, [{"payload": "job", "key": str(n), **fields} for n in range(count)])
+
+
+def diagnosis_of(queue):
+    found = queue.stat("diagnosis")
+    return found["code"] if found and found["severity"] == "warning" else None
+
+
+def preview(node, topic, **changes):
+    response = call(node, "PUT", f"topics/{topic}?dry_run=true", **changes)
+    warnings = response.json().get("warnings", [])
+    assert response.headers.get_list("sprawl-warning", split_commas=True) == warnings
+    return " ".join(warnings)
+
+
+def test_header_names_match_in_any_case_and_values_exactly(node):
+    queue = make_queue(node, "cased", filter={"headers": {"tenant": "a"}})
+    url, ids = f"{node.url}/v1/topics/cased/messages", {}
+    for value in "aA":
+        request = urllib.request.Request(url, b"job", {"Sprawl-Header-tenant": value})
+        with urllib.request.urlopen(request) as response:
+            ids[value] = json.load(response)["id"]
+    (read,) = ask(node, "/v1/topics/cased/messages?header.TENANT=a")["messages"]
+    assert (read["id"], read["headers"]) == (ids["a"], {"Tenant": "a"})
+    for value, state in (("a", "waiting"), ("A", "filtered")):
+        explained = json.loads(ctl(node, "message", "explain", ids[value], "-o", "json").stdout)
+        assert explained["subscriptions"][0]["state"] == state
+    fail(queue, queue.take(1))
+    queue.call("redrive", filter={"headers": {"tenant": "a"}})
+    assert queue.take(1)[0]["headers"]["Tenant"] == "a"
+
+
+def test_a_filter_is_diagnosed_until_it_matches_and_again_after_an_edit(node):
+    queue = make_queue(node, "picky", filter=TENANT)
+    add(node, "picky", 30, headers={"tenant_id": "7"})
+    until(lambda: not queue.pull() and queue.stat("filtered") == 30)
+    assert diagnosis_of(queue) == "filter_rejects_all"
+    assert "filter_rejects_all" in ctl(node, "doctor").stdout
+    add(node, "picky", 1, **TENANT)
+    queue.respond("ack", queue.take(1))
+    assert diagnosis_of(queue) is None
+    queue.edit(filter={"headers": {"tenant": "8"}})
+    assert (diagnosis_of(queue), queue.stat("filtered")) == (None, 30)
+    add(node, "picky", 12, **TENANT)
+    until(lambda: not queue.pull() and queue.stat("filtered") == 42)
+    assert "tenant=8 has rejected 12 messages" in queue.stat("diagnosis")["detail"]
+
+
+def test_filter_results_survive_a_crash_and_count_once(nodes):
+    node = nodes.start("alone", SPRAWL_ENABLE_AI="false")
+    wrong = make_queue(node, "wrong", {"retention": {"acknowledged": True}}, filter=TENANT)
+    rare = make_queue(node, "rare", {"partitions": 1}, filter=TENANT)
+    add(node, "rare", 2, **TENANT)
+    for topic in ("wrong", "rare"):
+        add(node, topic, 30)
+    # The first job stays open, so the restart reads the rejected ones again.
+    rare.respond("ack", rare.pull()[1:])
+    until(lambda: not wrong.pull() and not payloads(node, "wrong"))
+    node.kill()
+    node.start()
+    for queue, code in ((wrong, "filter_rejects_all"), (rare, None)):
+        queue.pull()
+        assert (queue.stat("filtered"), diagnosis_of(queue)) == (30, code)
+
+
+@pytest.mark.parametrize("is_pulled", [False, True])
+def test_retention_below_a_pending_delay_warns(node, is_pulled):
+    topic = f"later-{is_pulled}"
+    queue = make_queue(node, topic)
+    add(node, topic, 10, delay_s=3_600)
+    add(node, topic, 1, delay_s=14 * DAY_S)
+    if is_pulled:
+        assert queue.pull(wait_s=0.2) == []
+    assert not preview(node, topic, retention={"age_s": 15 * DAY_S})
+    assert not preview(node, topic, ttl_s=60)
+    assert f"{queue.name} (backlog 11) before" in preview(node, topic, retention={"age_s": DAY_S})
+    assert "as newer ones arrive" in preview(node, topic, retention={"count": 100})
+    assert diagnosis_of(queue) is None
+    done = ctl_at(node.url, "topic", "edit", topic, "--retention-age", "1d")
+    assert (done.returncode, done.stderr.count("before they are due")) == (0, 1)
+    assert diagnosis_of(queue) == "delay_exceeds_retention"
+    queue.edit(hold_retention=True)
+    assert diagnosis_of(queue) is None
+    assert not preview(node, topic, retention={"age_s": 60})
+
+
+def test_sprawlctl_asks_on_a_terminal_even_without_a_subscription(node):
+    call(node, "PUT", "topics/unread", partitions=8)
+    for partition in range(8):
+        call(node, "POST", "topics/unread:purge")
+        store(
+            node, "unread", "job", params={"partition": partition}, headers={"Sprawl-Delay": "2d"}
+        )
+        assert "before they are due" in preview(node, "unread", retention={"age_s": DAY_S})
+    command = "topic", "edit", "unread", "--retention-age", "1d"
+    assert "before they are due" in ctl(node, *command, "--dry-run", "-o", "json").stdout
+    for answer, age_s in (("n", 0), ("y", DAY_S)):
+        with sprawlctl_on_terminal(*command, "-n", node.url) as terminal:
+            terminal.read_until("anyway?")
+            assert "before they are due" in terminal.text
+            terminal.type_line(answer)
+            terminal.wait()
+        assert ask(node, "/v1/topics/unread")["config"]["retention"]["age_s"] == age_s
+
+
+def test_every_limit_warns_only_while_it_threatens_a_backlog(node):
+    queue = make_queue(node, "limits", {"partitions": 1}, **{"from": "latest"})
+    add(node, "limits", 20)
+    limits = [{"retention": {name: 5}} for name in ("age_s", "count", "bytes")]
+    changes = [*limits, {"cleanup_policy": "compact"}, {"compaction": True}]
+    for change in changes:
+        assert "(backlog 20)" in preview(node, "limits", **change)
+    assert not preview(node, "limits", retention={"age_s": DAY_S, "count": 20, "bytes": 10**6})
+    assert "start position" in preview(node, "limits", retention={"acknowledged": True})
+    queue.respond("ack", queue.take(20))
+    assert not any(preview(node, "limits", **change) for change in changes)
+
+
+def test_a_retry_beyond_the_retention_is_diagnosed(node):
+    queue = make_queue(node, "retried", {"retention": {"age_s": DAY_S}})
+    add(node, "retried", 1)
+    queue.respond("nack", queue.take(1), delay_s=2 * DAY_S)
+    assert diagnosis_of(queue) == "delay_exceeds_retention"
+
+
+@pytest.mark.parametrize(
+    ("change", "warning"),
+    [
+        ({"hold_retention": False}, "retention count of 5 deletes"),
+        ({"filter": TENANT}, "backlog of 20"),
+        ({"on_full": "drop_oldest", "max_in_flight": 3, "order": "none"}, "drops up to 17"),
+        ({"idle_expiry_s": 600}, "idle_expiry_s"),
+    ],
+)
+def test_a_subscription_edit_that_discards_jobs_warns(node, change, warning):
+    topic = next(iter(change))
+    queue = make_queue(
+        node, topic, {"partitions": 1, "retention": {"count": 5}}, hold_retention=True
+    )
+    add(node, topic, 20, delay_s=DAY_S)
+    path = f"subscriptions/{queue.name}?replace=true"
+    response = call(node, "PUT", path, **queue.stat("config") | change)
+    assert warning in response.headers["sprawl-warning"]
+    response = call(node, "PUT", path, **queue.stat("config") | {"lease_s": 99})
+    assert "sprawl-warning" not in response.headers
+
+
+@pytest.mark.parametrize("partitions", [1, 8])
+def test_the_manuals_copy_keeps_due_times_and_ttls(node, partitions):
+    topic = f"orders{partitions}"
+    manual = (Path(__file__).parents[2] / "docs/reference/import.md").read_text()
+    recipe = re.search(r"sprawlctl (sub .*) \| sprawlctl (pub .*)", manual.replace("orders", topic))
+    call(node, "PUT", f"topics/{topic}", partitions=partitions)
+    queue = make_queue(node, f"{topic}-copy")
+    jobs = {
+        "later": {"delay_s": 14 * DAY_S, "ttl_s": 15 * DAY_S},
+        "brief": {"ttl_s": 600},
+        "plain": {},
+    }
+    publish_lines(node, topic, [{"payload": name, **fields} for name, fields in jobs.items()])
+
+    def read(name):
+        return {one["payload"]: one for one in ask(node, f"/v1/topics/{name}/messages")["messages"]}
+
+    original, exported = read(topic), ctl(node, *recipe[1].split()).stdout
+    last = ctl(node, "sub", topic, "--last", "3", "-e", "-o", "ndjson").stdout
+    assert sorted(last.splitlines()) == sorted(exported.splitlines())
+    older = original["brief"] | {"payload": "older", "ttl_s": DAY_S}
+    expired = original["brief"] | {"payload": "expired", "expires": "2020-01-01T00:00:00Z"}
+    lines = f"{exported}{json.dumps(older)}\n{json.dumps(expired)}\n"
+    done = ctl_at(node.url, *recipe[2].split(), stdin=lines)
+    assert done.returncode == 0 and "1 expired" in done.stderr
+    publish_lines(node, f"{topic}-copy", [original["later"] | {"payload": "http"}])
+    copy = read(f"{topic}-copy")
+    by_id = ask(node, f"/v1/messages/{original['later']['id']}")
+    assert copy["later"]["at"] == copy["http"]["at"] == original["later"]["at"] == by_id["at"]
+    for name, source in (("later", by_id), ("brief", original["brief"]), ("older", older)):
+        assert 0 <= milliseconds(copy[name]["expires"]) - milliseconds(source["expires"]) < 60_000
+    assert not copy["plain"].keys() & {"at", "ttl_s", "expires"}
+    delivered = queue.take(3) + queue.pull()
+    assert sorted(one["payload"] for one in delivered) == ["brief", "older", "plain"]
+
+
+def test_a_long_cursor_fits_the_url_of_every_format(cluster, node):
+    store(node, "wide.live", "seen")
+    entries = cursor_decode(ask(node, "/v1/topics/wide.live/messages")["cursor"])
+    store(node, "wide.live", "new")
+    # A pattern's cursor can include topics that were purged since.
+    entries += [(1 + n // 8, n % 8, n % 2 << 31, n % 2 * 10**12) for n in range(2_040)]
+    cursor = cursor_encode(entries)
+    assert len(cursor) > 28_000
+    path = f"/v1/topics/wide.*/messages?limit=1&from=cursor:{cursor}"
+    for member in cluster:
+        assert ask(member, path)["messages"][0]["payload"] == "new"
+        line = httpx.get(member.url + path, headers={"Accept": "application/x-ndjson"}, timeout=60)
+        assert line.json()["payload"] == "new"
+        with connect(member.url.replace("http", "ws") + path) as socket:
+            socket.send('{"credit":{"bytes":1}}')
+            assert json.loads(socket.recv(60))["payload"] == "new"
