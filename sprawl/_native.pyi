@@ -2964,6 +2964,32 @@ def build_segments(
     """
 
 @final
+class SegmentMerge:
+    """The plan for merging consecutive builds into the build ``name``. Raises LogDamaged.
+
+    ``classes`` has the retention class of each topic id, and ``file_bytes`` is the size of an output.
+    """
+
+    def __new__(
+        cls,
+        inputs: Sequence[SegmentManifest],
+        topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
+        classes: dict[int, int],
+        name: str,
+        first_part: int,
+        covers: Sequence[tuple[int, int, int, int]],
+        file_bytes: int,
+    ) -> SegmentMerge: ...
+    @property
+    def outputs_count(self) -> int: ...
+    def downloads(self, output: int) -> list[tuple[int, int, int]]:
+        """Return the (input index, position, length) of each byte range that an output needs."""
+    def write(
+        self, output: int, data: Sequence[bytes], yield_point: Callable[[], None] | None = None
+    ) -> tuple[bytes, Slice]:
+        """Return an output's manifest and file, given the bytes of its ``downloads``."""
+
+@final
 class SegmentManifest:
     """A parsed segment manifest, from ``build_segments`` or ``slots``.
 
@@ -2986,6 +3012,11 @@ class SegmentManifest:
     def partition(self, topic_id: int, partition: int) -> CloudSpan | None:
         """Return a partition's range in this segment, or None."""
 
+    @property
+    def shared_group_bytes(self) -> int:
+        """The size of the largest row group that has several partitions."""
+    def encode(self) -> bytes:
+        """Return the bytes that the manifest was parsed from."""
     def empty_part(self, slot: int) -> bytes:
         """Encode a part of this manifest that has no partitions."""
 

@@ -67,6 +67,7 @@ class Feature(IntEnum):
     FILTER_RESULTS = 11  # Progress records count filtered messages.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
+    SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
 
 
 class FeatureSupport(Protocol):

@@ -34,6 +34,7 @@ mod replicas;
 mod routing;
 mod scheduling;
 mod segment;
+mod segment_merge;
 mod slice;
 mod snapshots;
 mod socket_io;
@@ -92,6 +93,8 @@ mod _native {
     use super::replicas::Replicas;
     #[pymodule_export]
     use super::segment::SegmentManifest;
+    #[pymodule_export]
+    use super::segment_merge::SegmentMerge;
     #[pymodule_export]
     use super::slice::Slice;
     #[pymodule_export]

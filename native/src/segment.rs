@@ -15,11 +15,11 @@ use crate::named_tuples::CloudSpan;
 use crate::scheduling::call_yield_point;
 use crate::slice::{Slice, View};
 
-fn to_py_error(error: SegmentError) -> PyErr {
+pub fn to_py_error(error: SegmentError) -> PyErr {
     to_py(error.into())
 }
 
-type PyCover = (u16, u32, u64, u64);
+pub type PyCover = (u16, u32, u64, u64);
 
 fn to_covers(covers: &[Cover]) -> Vec<PyCover> {
     covers.iter().map(|cover| (cover.slot, cover.epoch, cover.first, cover.last)).collect()
@@ -59,7 +59,7 @@ pub fn from_range(range: CloudSpan) -> PartitionRange {
 }
 
 type PyParts<'py> = Vec<Bound<'py, PyBytes>>;
-type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
+pub type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
 type PySegments<'py> = (Vec<PyCover>, Vec<(Bound<'py, PyBytes>, Slice)>);
 type PyRemoval = (u64, u16, u64, i64);
 type PyUsage = (Vec<(u32, u64, u64, u64)>, Vec<PyRemoval>);
@@ -73,7 +73,7 @@ fn to_removals(removals: &[PyRemoval]) -> Removals {
         .collect()
 }
 
-fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
+pub fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
     topics
         .iter()
         .map(|(id, name, ttl_history)| Topic { id: *id, name: name.as_deref(), ttl_history })
@@ -131,7 +131,7 @@ fn are_buffers_equal(py: Python<'_>, left: View, right: View) -> bool {
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct SegmentManifest {
-    inner: Arc<Manifest>,
+    pub inner: Arc<Manifest>,
 }
 
 #[pymethods]
@@ -213,6 +213,15 @@ impl SegmentManifest {
         let slots = py.detach(|| self.inner.slots(bytes_max)).map_err(to_py_error)?;
         let to_py = |parts: Vec<Vec<u8>>| parts.iter().map(|part| PyBytes::new(py, part)).collect();
         Ok(slots.into_iter().map(|(slot, parts)| (slot, to_py(parts))).collect())
+    }
+
+    #[getter]
+    fn shared_group_bytes(&self) -> u64 {
+        self.inner.shared_group_bytes()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        self.inner.encode()
     }
 
     fn empty_part(&self, slot: u16) -> Vec<u8> {

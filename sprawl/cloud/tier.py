@@ -13,8 +13,8 @@ See docs/design/cloud.md.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -83,7 +83,7 @@ class CloudTier:
             is_writable=connection.owns_bucket,
         )
         self._connection: Final = connection
-        self._maintenance: Final = Maintenance(connection, preparation, run)
+        self._maintenance: Final = Maintenance(connection, preparation, run, age_s)
         self._uploads: Final = Uploads(connection, self._maintenance.janitor)
         missing = MissingSegments(log)
         self.reads: Final = CloudReader(
@@ -110,6 +110,7 @@ class CloudTier:
         self.session: Final = connection.session
         self.slots: Final = connection.slots
         self.janitor: Final = self._maintenance.janitor
+        self.merger: Final = self._maintenance.merger
         self.reclaimer: Final = self._maintenance.reclaimer
         self.revisions: Final = self._maintenance.revisions
         self.rewriter: Final = self._maintenance.rewriter
@@ -214,10 +215,16 @@ class CloudTier:
         """Set the function that counts what transactions have appended on this node."""
         self._connection.transaction_scanner.writes = writes
 
-    def pause_commits(self) -> AbstractAsyncContextManager[None]:
-        """On the coordinator, return a context in which each build is in all of its slots or none."""
+    @asynccontextmanager
+    async def pause_commits(self) -> AsyncIterator[None]:
+        """On the coordinator, keep each build and each merge in all of its slots or in none."""
         epoch = self.recorder.epoch
-        return nullcontext() if epoch is None else self.recorder.exclusive(epoch)
+        if epoch is not None and self.recorder.ownership.is_new_term:
+            # A new coordinator learns of an interrupted merge from this check.
+            with suppress(SprawlError):
+                await self.recorder.ownership.check()
+        async with nullcontext() if epoch is None else self.recorder.exclusive(epoch):
+            yield
 
     async def watermarks(self) -> dict[int, int]:
         """Return the upload watermarks in the local catalogue."""

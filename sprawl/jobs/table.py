@@ -50,6 +50,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
     "cloud.inventory": Job(RETRY_EXPECTED, "compares the bucket with the log", backoff_s_max=0),
+    "cloud.merge": Job(RETRY, "merges small segments"),
     "cloud.metadata": Job(
         RETRY, "uploads the metadata object", "a restore would miss recent changes"
     ),
@@ -63,6 +64,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "cloud.reclaim": Job(RETRY_EXPECTED, "rewrites segments without removed messages"),
     "cloud.recovery-point": Job(RETRY, "advances the bucket's transaction recovery point"),
     "cloud.replacements": Job(RETRY_EXPECTED, "finishes interrupted segment replacements"),
+    "cloud.trash": Job(RETRY, "empties the bucket's trash"),
     "cloud.upload": Job(FATAL, "uploads and drops windows"),
     "cloud.upload-requests": Job(RETRY, "asks other leaders to upload", backoff_s_max=0),
     "cluster.balance": Job(RETRY, "balances leaders"),

@@ -1,42 +1,76 @@
 """Delete expired segments and find aborted uploads, on the coordinator.
 
-Any slot may reference an object, so nothing is deleted unless the leaders of all slots respond.
+Any slot may reference an object, so nothing is deleted unless the leaders of all slots respond. A
+cleanup lists only a few days, so its cost does not depend on the length of the history.
 """
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from datetime import date, timedelta
+from itertools import groupby
 from typing import Final
 
+from sprawl.clock import SECOND_NS
+from sprawl.cloud.cleanup.trash import Trash
 from sprawl.cloud.commit import grace_periods
+from sprawl.cloud.commit.covers import join_covers, list_covered
 from sprawl.cloud.commit.recorder import Recorder, object_names_of
 from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
-from sprawl.cloud.commit.slot_requests import Expire, ListSegments
+from sprawl.cloud.commit.slot_requests import Expire
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import Listed
-from sprawl.cloud.store.layout import build_name, manifest_key, object_name, topics_key
+from sprawl.cloud.store.concurrency import map_concurrently
+from sprawl.cloud.store.layout import (
+    RECEIPTS_PREFIX,
+    build_name,
+    days_by_name,
+    is_merge_record_key,
+    manifest_key,
+    object_day,
+    object_name,
+    topics_key,
+)
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.limits import JANITOR_DELETES_MAX
-from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.cloud.store.prefix import Days
+from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.features import Feature
+from sprawl.limits import JANITOR_DELETES_MAX, JANITOR_INTERVAL_S
+from sprawl.log.catalogue.manifest_records import SequenceRange, original_key
 
 _log: Final = logging.getLogger("sprawl.log")
+# Each cleanup also checks this many days in rotation, and as many with objects in the trash.
+_AUDITED_DAYS_COUNT: Final = 2
 _SEGMENTS_PER_REQUEST: Final = 2_000
 
 
+RepairMerges = Callable[[Collection[str], Collection[str], int | None], Awaitable[None]]
+"""See ``MergeCommitter.repair_slots``."""
+
+
 class Janitor:
-    """Cleans up the bucket. ``on_stray_revision`` reports leftovers of key compaction."""
+    """Cleans up the bucket. ``on_stray_revisions`` gets the days with leftovers of a rewrite."""
 
     def __init__(
-        self, log: LocalLog, recorder: Recorder, *, on_stray_revision: Callable[[], None]
+        self,
+        log: LocalLog,
+        recorder: Recorder,
+        *,
+        on_stray_revisions: Callable[[set[str]], None],
+        repair_merges: RepairMerges,
+        supports: Callable[[Feature], bool],
     ) -> None:
+        self.trash: Final = Trash(recorder, log.now_ns)
+        self._repair_merges: Final = repair_merges
+        self._supports: Final = supports
         self._recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
         self._log_store: Final = log.store
         self._disk: Final = log.disk
         self._now_ns: Final = log.now_ns
-        self._on_stray_revision: Final = on_stray_revision
+        self._on_stray_revisions: Final = on_stray_revisions
         self._foreign_objects_count = 0
         self._is_cleanup_postponed = False
 
@@ -57,26 +91,54 @@ class Janitor:
     async def _clean_up(self, epoch: int | None) -> Listed:
         recorder, is_replica = self._recorder, self._disk.is_replica
         await recorder.require_all_leaders(epoch)
-        # Open builds finish first, or a partly committed segment could appear fully expired.
-        async with recorder.exclusive(epoch):
-            await self._delete_expired(epoch)
-        objects = await self._prefix.objects()
-        async with recorder.exclusive(epoch):
-            if is_replica:
-                # This commit proves that no newer coordinator existed during the listing, so
-                # unreferenced objects come from earlier coordinators or abandoned uploads.
-                await recorder.set_open_build("", epoch)
-            keys = (await recorder.leaders.require(ListSegments(), epoch)).segments
-            # Uploads are announced first, so active permits name all of their listed objects.
-            named = recorder.permits.names | await asyncio.to_thread(object_names_of, keys)
-            recorder.require_leading(epoch)
-            aborted = await self._sweep_unreferenced(objects, named)
+        async with recorder.maintenance(epoch):
+            # Open builds finish first, or a partly committed segment could appear fully expired.
+            async with recorder.commits_paused(epoch):
+                await self._delete_expired(epoch)
+            days = await self._select_days(await self.trash.delete_expired())
+            objects = await self._prefix.build_objects(days)
+            objects += await self._prefix.objects(RECEIPTS_PREFIX)
+            async with recorder.commits_paused(epoch):
+                if is_replica:
+                    # This commit proves that no newer coordinator existed during the listing, so
+                    # unreferenced objects come from earlier coordinators or abandoned uploads.
+                    await recorder.set_open_build("", epoch)
+                keys = await recorder.inventory.referenced(days, epoch)
+                # Uploads are announced first, so active permits name all of their listed objects.
+                named = recorder.permits.names | await asyncio.to_thread(object_names_of, keys)
+                recorder.require_leading(epoch)
+                aborted = await self._sweep_unreferenced(objects, named)
+            await self._repair_references(keys, {info.key for info in objects}, epoch)
+        recorder.inventory.stale_days.update(days or map(object_day, keys))
+        self._ownership.is_newly_claimed &= days is not None
         return Listed(aborted, frozenset(named), is_final=is_replica)
+
+    async def _select_days(self, trashed_days: Sequence[str]) -> Days:
+        """Return the days to list: those with unfinished work, the latest, and a few others."""
+        days = [*await self._recorder.recent_days(), *trashed_days[:_AUDITED_DAYS_COUNT]]
+        if stored := list(await self._recorder.inventory.stored_days()):
+            first = self._now_ns() // (JANITOR_INTERVAL_S * SECOND_NS) * _AUDITED_DAYS_COUNT
+            days += (stored[(first + at) % len(stored)] for at in range(_AUDITED_DAYS_COUNT))
+        return self._ownership.unfinished_days(days)
+
+    async def _repair_references(
+        self, referenced: Sequence[str], stored: set[str], epoch: int | None
+    ) -> None:
+        """Repeat the replacements that a slot, or a corrupt generation, has lost."""
+        if missing := set(referenced) - stored:
+            originals = await asyncio.to_thread(lambda: set(map(original_key, stored)))
+            if days := {object_day(key) for key in missing if original_key(key) in originals}:
+                self._on_stray_revisions(days)
+        if self._ownership.is_owner and self._supports(Feature.SEGMENT_MERGES):
+            if records := await asyncio.to_thread(lambda: [*filter(is_merge_record_key, stored)]):
+                await self._recorder.begin_upload(records)
+            elif missing:
+                await self._repair_merges(missing, stored, epoch)
 
     async def _sweep_unreferenced(
         self, objects: Sequence[ObjectInfo], named: set[str]
     ) -> tuple[ObjectInfo, ...]:
-        """Empty expired trash, and return the objects that this cluster left unreferenced.
+        """Delete expired receipts, and return the objects that this cluster left unreferenced.
 
         ``named`` has the object names still in use. Objects of unknown origin are only logged.
         """
@@ -87,8 +149,11 @@ class Janitor:
         originals = set(map(original_key, named)) if unreferenced else set()
         revisions = {name for name in unreferenced if original_key(name) in originals}
         if revisions:
-            self._on_stray_revision()
-        foreign = unknown - revisions
+            self._on_stray_revisions(
+                {object_day(one.key) for one in objects if object_name(one.key) in revisions}
+            )
+        # The segments of a topics object can be in a day that was not listed.
+        foreign = {name for name in unknown - revisions if "-" in name}
         if len(foreign) > self._foreign_objects_count:
             _log.warning(
                 "keeping objects under %s that this cluster has no record of (%d names, such as %s)",
@@ -96,15 +161,14 @@ class Janitor:
                 len(foreign),
                 min(foreign),
             )
-        self._foreign_objects_count = len(foreign)
+        self._foreign_objects_count = max(self._foreign_objects_count, len(foreign))
         # An intent outlives its objects, because a deposed leader's upload can arrive late.
         gone = disposable.keys() - unreferenced - named
         expired = {name for name in gone if grace_periods.has_expired(disposable[name], now_ns)}
-        trash = grace_periods.expired_trash(objects, now_ns)
-        trash += grace_periods.expired_receipts(objects, now_ns)
-        if self._ownership.is_owner and (expired or trash):
+        receipts = grace_periods.expired_receipts(objects, now_ns)
+        if self._ownership.is_owner and (expired or receipts):
             await self._ownership.acquire(unmark=expired)
-            await self._delete_objects([[key] for key in trash])
+            await self._delete_objects([[key] for key in receipts])
         aborted = unreferenced - unknown - revisions
         return tuple(info for info in objects if object_name(info.key) in aborted)
 
@@ -116,8 +180,10 @@ class Janitor:
         )
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if self._ownership.is_owner:
-            for at in range(0, len(due), _SEGMENTS_PER_REQUEST):
-                await self._delete_released(due[at : at + _SEGMENTS_PER_REQUEST], epoch)
+            for day, of_day in groupby(sorted(due), object_day):
+                keys = list(of_day)
+                for at in range(0, len(keys), _SEGMENTS_PER_REQUEST):
+                    await self._delete_released(day, keys[at : at + _SEGMENTS_PER_REQUEST], epoch)
 
     async def _find_unreadable(self, epoch: int | None) -> list[str]:
         """Apply TTLs, and return the segments in which no slot has a readable record."""
@@ -133,41 +199,57 @@ class Janitor:
             unreadable += (key for key in report.segments if original_key(key) in originals)
         return sorted(set(unreadable))
 
-    async def _delete_released(self, due: list[str], epoch: int | None) -> None:
+    async def _find_emptied_builds(self, due: Sequence[str], epoch: int | None) -> set[str]:
+        """Return the builds that have no segments but ``due``, not even in another day."""
+        covers: list[SequenceRange] = []
+        emptied: set[str] = set()
+
+        async def read_covers(key: str) -> None:
+            with suppress(LogDamaged, ObjectNotFound):
+                manifest = await self._prefix.manifest(key)
+                emptied.add(build_name(key))
+                if manifest.part[1] > 1:
+                    covers[:] = join_covers([*covers, *manifest.covers])
+
+        await map_concurrently(read_covers, {build_name(key): key for key in due}.values())
+        if self._supports(Feature.SEGMENT_MERGES):
+            others = (await list_covered(self._recorder.leaders, covers, epoch)).segments
+        else:
+            others = await self._recorder.inventory.referenced(None if covers else (), epoch)
+        return emptied.difference(map(build_name, set(others).difference(due)))
+
+    async def _delete_released(self, day: str, due: list[str], epoch: int | None) -> None:
         """Remove segments from the log, then from the inventory, then from the bucket."""
+        emptied = await self._find_emptied_builds(due, epoch)
         # With this evidence the next cleanup finishes the job after a crash.
-        await self._ownership.acquire(mark=object_names_of(due))
-        self._recorder.invalidate_segments()
+        await self._ownership.acquire(mark=days_by_name(due) | dict.fromkeys(emptied, day))
+        self._recorder.inventory.invalidate([day])
         report = await self._recorder.leaders.require(Expire(due, due), epoch)
-        await self._recorder.update_inventory(epoch)
+        await self._recorder.update_inventory([day], epoch)
         segments = sorted(set(due).difference(report.segments))
+        emptied.difference_update(map(build_name, report.segments))
         objects: list[list[str]] = []
         for key in segments:
-            keys = [manifest_key(key), key]
-            is_first = original_key(key).endswith("-0000.parquet")
-            if is_first and build_name(key) in self._ownership.disposable:
-                keys.append(topics_key(key))
-            objects.append(keys)
+            objects.append([manifest_key(key), key])
+            if (build := build_name(key)) in emptied:
+                emptied.remove(build)
+                objects[-1].append(topics_key(key))
+                if not original_key(key).endswith("-0000.parquet"):
+                    # The object has the day of the first segment, which may have been deleted.
+                    objects[-1].append(topics_key(key).replace(day, _previous_day(day)))
         await self._delete_objects(objects)
         await self._ownership.acquire(unmark={object_name(key) for keys in objects for key in keys})
         _log.info("deleted %d released segments after their grace period", len(segments))
 
     async def _delete_objects(self, sequences: Sequence[Sequence[str]]) -> None:
-        """Delete the keys of each sequence in order, and several sequences at once.
+        """Delete the keys of each sequence in order, and several sequences at once."""
 
-        After a failure it starts no further sequence, and raises once the others have finished.
-        """
-        pending = deque(sequences)
+        async def delete(keys: Sequence[str]) -> None:
+            for key in keys:
+                await self._prefix.delete(key)
 
-        async def delete_pending() -> None:
-            try:
-                while pending:
-                    for key in pending.popleft():
-                        await self._prefix.delete(key)
-            finally:
-                pending.clear()
+        await map_concurrently(delete, sequences, JANITOR_DELETES_MAX)
 
-        tasks = (delete_pending() for _ in range(min(len(pending), JANITOR_DELETES_MAX)))
-        for result in await asyncio.gather(*tasks, return_exceptions=True):
-            if result is not None:
-                raise result
+
+def _previous_day(day: str) -> str:
+    return (date.fromisoformat(day) - timedelta(days=1)).isoformat()

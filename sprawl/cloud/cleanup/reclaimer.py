@@ -72,6 +72,7 @@ class Reclaimer:
         self._preparation: Final = preparation
         self._peers: Final = peers
         self._is_supported: Final = is_supported
+        self.full_pass_lock: Final = asyncio.Lock()
         self._requested: Final = asyncio.Event()
         # Requests share the next pass, because a running one may have missed their removals.
         self._next_full_pass = _Pass(is_full=True)
@@ -135,7 +136,8 @@ class Reclaimer:
         if self._requested.is_set():
             self._requested.clear()
             current, self._next_full_pass = self._next_full_pass, _Pass(is_full=True)
-            await self._run_full_pass(current)
+            async with self.full_pass_lock:
+                await self._run_full_pass(current)
         elif self._revisions.is_writable and self._is_supported():
             await self.run_periodic_pass()
 
@@ -205,7 +207,7 @@ class Reclaimer:
 
     async def _find_segments(self, epoch: int | None, *, is_full: bool) -> list[SegmentUsage]:
         clock = asyncio.get_running_loop().time
-        await self._revisions.recover()
+        await self._revisions.recover(is_full=is_full)
         started_s = clock()
         report = await self._recorder.leaders.require(GetUsage([], is_full), epoch)
         if is_full and (report.has_segments or report.usages):

@@ -17,15 +17,14 @@ from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import (
     Append,
     CountParts,
-    ListSegments,
     LocateUpload,
     Removal,
     Slot,
     decode_message,
 )
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.store.layout import manifest_key, object_name
-from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, SprawlError, Unavailable
+from sprawl.cloud.store.layout import days_by_name, manifest_key, object_day, object_name
+from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, Unavailable
 from sprawl.limits import (
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_OBJECT_BYTES_PER_S,
@@ -86,8 +85,10 @@ class Revisions:
         self._now_ns: Final = log.now_ns
         # The coordinator epoch, while no replacement is unfinished.
         self._recovered_epoch: int | None = None
-        self.has_stray_revisions = False
-        """Whether cleanup has found the leftovers of a replacement."""
+        # The epoch in which a recovery has listed all days.
+        self._fully_recovered_epoch: int | None = None
+        self.stray_days: Final[set[str]] = set()
+        """The days in which cleanup has found the leftovers of a replacement."""
 
     @property
     def is_writable(self) -> bool:
@@ -102,28 +103,36 @@ class Revisions:
         if self._recovered_epoch != self._owner_epoch():
             raise Unavailable("a segment is being replaced", retry_after_s=1)
 
-    def invalidate(self) -> None:
-        """Make the next ``recover`` list the bucket."""
-        self._recovered_epoch, self.has_stray_revisions = None, True
+    def invalidate(self, days: Iterable[str]) -> None:
+        """Make the next ``recover`` list these days."""
+        self._recovered_epoch = None
+        self.stray_days.update(days)
 
-    async def recover(self) -> None:
-        """Finish interrupted replacements, if this node may write to the bucket."""
-        epoch = self._owner_epoch()
-        if epoch is not None and epoch != self._recovered_epoch:
+    async def recover(self, *, is_full: bool = False) -> None:
+        """Finish interrupted replacements, if this node may write to the bucket.
+
+        With ``is_full``, also find those that earlier releases left without a disposable name.
+        """
+        if (epoch := self._owner_epoch()) is None:
+            return
+        is_full &= epoch != self._fully_recovered_epoch
+        if is_full or epoch != self._recovered_epoch:
             await self._recorder.require_all_leaders(epoch)
             async with self._recorder.exclusive(epoch):
-                await self._recover(epoch)
+                await self._recover(epoch, is_full=is_full)
 
-    async def _recover(self, epoch: int | None) -> None:
-        if epoch == self._recovered_epoch:
+    async def _recover(self, epoch: int | None, *, is_full: bool = False) -> None:
+        if epoch == self._recovered_epoch and not is_full:
             return
-        objects = [info.key for info in await self._prefix.objects()]
-        report = await self._recorder.leaders.require(ListSegments(), epoch)
+        self._recovered_epoch = None
+        days = None if is_full else self._recorder.ownership.unfinished_days(self.stray_days)
+        objects = [info.key for info in await self._prefix.build_objects(days)]
+        referenced = await self._recorder.inventory.referenced(days, epoch)
         for key, stale, orphans in await asyncio.to_thread(
-            _find_unfinished_replacements, report.segments, objects
+            _find_unfinished_replacements, referenced, objects
         ):
             try:
-                manifest = SegmentManifest(await self._download_manifest(key))
+                manifest = await self._prefix.manifest(key)
                 await self._install_revisions([(manifest, stale)], epoch)
                 if orphans:
                     # Their manifests may still arrive, so only a higher revision makes them stale.
@@ -132,7 +141,10 @@ class Revisions:
                     )
             except (LogDamaged, ObjectNotFound) as error:
                 _log.warning("ignoring segment revision %s: %s", key, error.detail)
-        self._recovered_epoch, self.has_stray_revisions = epoch, False
+        self._recovered_epoch = epoch
+        self.stray_days.clear()
+        if is_full:
+            self._fully_recovered_epoch = epoch
 
     async def handle(self, body: bytes) -> bytes:
         """Serve a slot leader's encoded request for ``replace``."""
@@ -142,7 +154,9 @@ class Revisions:
 
     async def replace(self, key: str, obsolete: Obsolete, confirm: Callable[[], None]) -> None:
         """Remove rows from the newest revision of a segment, unless ``confirm`` raises first."""
-        _raise_failure(await self._replace_newest([_Change(key, obsolete)], confirm))
+        if not (results := await self._replace_newest([_Change(key, obsolete)], confirm)):
+            raise Unavailable(f"{key} has been merged or deleted", retry_after_s=1)
+        _raise_failure(results)
 
     async def remove_rows(
         self, removals: Mapping[str, Sequence[Removal]]
@@ -164,12 +178,11 @@ class Revisions:
                 # The backup may lack the newer records that made these rows obsolete.
                 raise Unavailable("a backup is copying the log", retry_after_s=1)
             await self._recover(epoch)
-            segments = await self._recorder.segments(epoch)
-            current = {
-                change.key: change._replace(key=newest)
-                for change in changes
-                if (newest := segments.get(original_key(change.key)))
-            }
+            current = {}
+            for change in changes:
+                segments = await self._recorder.inventory.newest(object_day(change.key), epoch)
+                if newest := segments.get(original_key(change.key)):
+                    current[change.key] = change._replace(key=newest)
             confirm()
             self._recovered_epoch = None
             results = await self._write_revisions([*current.values()], epoch)
@@ -197,9 +210,7 @@ class Revisions:
             committed.append((manifest, [key, manifest_key(key), *change.orphans]))
 
         # If a segment is deleted before a recovery, cleanup removes what is left of both revisions.
-        await recorder.ownership.acquire(
-            mark=set(map(object_name, [*new_keys, *new_keys.values()]))
-        )
+        await recorder.ownership.acquire(mark=days_by_name([*new_keys, *new_keys.values()]))
         await _run_all(map(write, changes))
         if committed:
             await self._install_revisions(committed, epoch)
@@ -207,8 +218,7 @@ class Revisions:
 
     async def _upload_segment(self, change: _Change, new_key: str, epoch: int | None) -> bytes:
         """Upload a revision's Parquet file, and return its manifest."""
-        encoded = await self._download_manifest(change.key)
-        old = SegmentManifest(encoded)
+        old = await self._prefix.manifest(change.key)
         if not self._disk.is_replica:
             lasts = {slot: last for slot, _, _, last in old.covers}
             if (await self._recorder.leaders.require(LocateUpload(lasts), epoch, lasts)).pending:
@@ -216,7 +226,12 @@ class Revisions:
         ids = sorted({topic_id for topic_id, *_ in old.partitions})
         body = await asyncio.to_thread(
             lambda: msgspec.msgpack.encode(
-                (encoded, self._engine.topics_for_segment(ids), change.obsolete, change.removals)
+                (
+                    old.encode(),
+                    self._engine.topics_for_segment(ids),
+                    change.obsolete,
+                    change.removals,
+                )
             )
         )
         response = await self._prefix.remote.call(
@@ -233,13 +248,8 @@ class Revisions:
         manifest = SegmentManifest(encoded)
         await self._recorder.ownership.acquire()
         self._recorder.require_leading(epoch)
-        await self._prefix.put(manifest_key(manifest.key), encoded)
-        if await self._download_manifest(manifest.key) != encoded:
-            raise ObjectDamaged(f"the manifest of {manifest.key} differs from what was uploaded")
+        await self._prefix.put_verified(manifest_key(manifest.key), encoded)
         return manifest
-
-    async def _download_manifest(self, key: str) -> bytes:
-        return bytes(await self._prefix.remote.get(self._prefix.path + manifest_key(key)))
 
     async def _install_revisions(
         self, revisions: Sequence[tuple[SegmentManifest, Sequence[str]]], epoch: int | None
@@ -254,8 +264,10 @@ class Revisions:
             )
             for batch in await asyncio.to_thread(_record_batches, manifest, report.part_counts):
                 await recorder.leaders.require(Append(batch), epoch, batch)
-        await recorder.segments(epoch)
-        await recorder.register_committed_segments([manifest.key for manifest, _ in revisions])
+        keys = [manifest.key for manifest, _ in revisions]
+        recorder.commits_count += 1
+        recorder.inventory.add(keys)
+        await recorder.update_inventory(set(map(object_day, keys)), epoch)
         await _run_all(recorder.discard(stale, ()) for _, stale in revisions)
         names = {object_name(key) for _, stale in revisions for key in stale}
         await recorder.ownership.acquire(unmark=names)

@@ -34,8 +34,12 @@ from sprawl.cloud.plan.permits import Epochs, Permit, Permits, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
 from sprawl.cloud.store.layout import (
+    DATA_PREFIX,
+    MANIFESTS_PREFIX,
     TOPICS_PREFIX,
     build_name,
+    days_by_name,
+    object_day,
     object_name,
     segment_name,
 )
@@ -53,11 +57,12 @@ from sprawl.log.catalogue.manifest_records import (
     BUILD_KEY,
     OWNER_KEY,
     Record,
-    original_key,
     slot_records,
 )
 from sprawl.log.catalogue.updates import overwriting_updates
 from sprawl.model import COORDINATOR_SLOT
+
+_RECENT_DAYS_COUNT: Final = 2
 
 
 class Recorder:
@@ -93,8 +98,6 @@ class Recorder:
         self._is_caught_up = True
         # The records that slots have yet to commit, by build name.
         self._open_builds: dict[str, dict[int, list[Record]]] = {}
-        # The cluster's committed segments by original key. None until all leaders have listed them.
-        self._segment_key_by_original: dict[str, str] | None = None
         self.subscriptions_object: Final = SubscriptionsObject(self.prefix, self.leaders)
         self.commits_count = 0
         self.epoch: int | None = None if log.disk.is_replica else 0
@@ -111,18 +114,20 @@ class Recorder:
             check_contact=check_contact,
             now_ns=log.now_ns,
         )
-        self._inventory: Final = Inventory(self.prefix)
+        self.inventory = Inventory(self.prefix, self.leaders)
+        self.finish_merges: Callable[[int | None], Awaitable[None]] | None = None
+        self._maintenance_lock: Final = asyncio.Lock()
         self._catch_up_lock: Final = asyncio.Lock()
-        self._is_inventory_current = False
+        self._has_checked_inventory = False
 
     def lead(self, epoch: int | None) -> None:
         """Become the coordinator with an epoch above all previous ones, or step down with None."""
         self.epoch, self._is_caught_up = epoch, False
-        self._open_builds, self._segment_key_by_original = {}, None
+        self._open_builds = {}
         self._manifest_log.invalidate([COORDINATOR_SLOT])
         self.permits.clear()
-        self._inventory.invalidate()
-        self._is_inventory_current = False
+        self.inventory = Inventory(self.prefix, self.leaders)
+        self._has_checked_inventory = False
 
     def require_leading(self, epoch: int | None) -> None:
         """Raise Unavailable unless this node is still the coordinator of ``epoch``.
@@ -141,9 +146,24 @@ class Recorder:
 
     @asynccontextmanager
     async def exclusive(self, epoch: int | None) -> AsyncIterator[None]:
-        """Finish open commits and block new ones. Raises Unavailable unless leading in ``epoch``."""
+        """Finish and block all changes of segments. Raises Unavailable unless leading in ``epoch``."""
+        async with self.maintenance(epoch), self.commits_paused(epoch):
+            yield
+
+    @asynccontextmanager
+    async def maintenance(self, epoch: int | None) -> AsyncIterator[None]:
+        """Finish interrupted merges, and block merges, revisions and deletions, but not uploads."""
         self.require_leading(epoch)
         await self.catch_up()
+        async with self._maintenance_lock:
+            self.require_leading(epoch)
+            if self.finish_merges is not None and not self.ownership.fence_reason:
+                await self.finish_merges(epoch)
+            yield
+
+    @asynccontextmanager
+    async def commits_paused(self, epoch: int | None) -> AsyncIterator[None]:
+        """Finish the open commits of uploads and block new ones. The caller is in ``maintenance``."""
         async with self.commit_lock:
             await self._resolve_permits_locked(epoch)
             await self.finish_builds(epoch)
@@ -157,6 +177,13 @@ class Recorder:
         Raises Unavailable unless this node is the coordinator in ``epoch``.
         """
         await self._append((BUILD_KEY, names.encode()), epoch)
+
+    async def confirm_leadership(self, epoch: int | None) -> None:
+        """Raise Unavailable if a later coordinator existed before this call."""
+        if self._disk.is_replica:
+            async with self.commit_lock:
+                await self.set_open_build(" ".join(self._open_builds), epoch)
+        self.require_leading(epoch)
 
     async def commit_owner(self, value: bytes, epoch: int | None) -> None:
         """Append the bucket owner record and wait until a majority has synced it."""
@@ -178,21 +205,9 @@ class Recorder:
 
     # --- The list of segments ---
 
-    async def segments(self, epoch: int | None) -> Mapping[str, str]:
-        """Map the original key of each committed segment to the key of its newest revision.
-
-        The caller holds ``commit_lock``. Raises SlotsUnavailable.
-        """
-        if self._segment_key_by_original is None:
-            report = await self.leaders.require(ListSegments(), epoch)
-            self._segment_key_by_original = {
-                original_key(key): key for key in sorted(report.segments)
-            }
-        return self._segment_key_by_original
-
-    def invalidate_segments(self) -> None:
-        """Make the leaders list their segments again before the next inventory update."""
-        self._segment_key_by_original, self._is_inventory_current = None, False
+    async def recent_days(self) -> list[str]:
+        """Return the last days in which this node's slots have segments, in ascending order."""
+        return sorted(await asyncio.to_thread(self._catalogue.days))[-_RECENT_DAYS_COUNT:]
 
     async def register_committed_segments(self, keys: Collection[str]) -> None:
         """Exempt newly committed segments from cleanup, and list them in the bucket's inventory.
@@ -200,32 +215,45 @@ class Recorder:
         The caller holds ``commit_lock``. ``reconcile`` finishes what needs other slots' leaders.
         """
         self.commits_count += 1
-        self._is_inventory_current = False
-        if (newest := self._segment_key_by_original) is not None:
-            for key in keys:
-                # The retry of a commit can follow a revision of its segments.
-                original = original_key(key)
-                newest[original] = max(key, newest.get(original, key))
-        if self._segment_key_by_original is None and self._disk.is_replica:
+        self.inventory.add(keys)
+        days = set(map(object_day, keys))
+        if self._disk.is_replica and not self.inventory.is_cached(days):
             await self.ownership.acquire(unmark=object_names_of(keys))
         else:
-            await self.update_inventory(self.epoch)
+            await self.update_inventory(days, self.epoch)
 
-    async def update_inventory(self, epoch: int | None) -> None:
-        """List exactly the committed segments in the bucket. The caller holds ``commit_lock``."""
-        keys = list((await self.segments(epoch)).values())
-        await self.ownership.acquire(unmark=await asyncio.to_thread(object_names_of, keys))
-        self.require_leading(epoch)
-        await self._inventory.update(keys)
-        self._is_inventory_current = epoch == self.epoch
+    async def update_inventory(self, days: Collection[str], epoch: int | None) -> None:
+        """List exactly the committed segments of ``days`` in the bucket. Needs ``commit_lock``."""
+        inventory = self.inventory
+        lists = {day: [*(await inventory.newest(day, epoch)).values()] for day in sorted(days)}
+        names = await asyncio.to_thread(object_names_of, chain(*lists.values()))
+        await self.ownership.acquire(unmark=names)
+        for day, keys in lists.items():
+            self.require_leading(epoch)
+            await inventory.store(day, keys)
 
     async def reconcile(self) -> None:
         """Update the bucket's segment inventory if a crash, failover or upgrade left it stale."""
-        if not self._is_inventory_current:
-            epoch = self.epoch
-            await self.require_all_leaders(epoch)
+        epoch, inventory = self.epoch, self.inventory
+        if self._has_checked_inventory and not inventory.stale_days:
+            return
+        await self.require_all_leaders(epoch)
+        if not self._has_checked_inventory:
+            await self.ownership.acquire()
+            inventory.stale_days.update(await self._find_stale_days(epoch))
+            self._has_checked_inventory = inventory is self.inventory
+        for day in sorted(inventory.stale_days):
             async with self.exclusive(epoch):
-                await self.update_inventory(epoch)
+                if day in inventory.stale_days:
+                    await self.update_inventory([day], epoch)
+
+    async def _find_stale_days(self, epoch: int | None) -> set[str]:
+        """Return the days whose inventory an earlier coordinator may have left outdated."""
+        stored = set(await self.inventory.stored_days())
+        days = self.ownership.unfinished_days(await self.recent_days())
+        if days is None or not stored:
+            return stored.union(map(object_day, await self.inventory.referenced(None, epoch)))
+        return set(await asyncio.to_thread(self._catalogue.days)).difference(stored).union(days)
 
     async def require_all_leaders(self, epoch: int | None) -> None:
         """Raise SlotsUnavailable unless all slots respond. Commits continue during the wait."""
@@ -303,10 +331,23 @@ class Recorder:
             if not self._is_caught_up:
                 await self.leaders.require(GetCovers(), epoch, [COORDINATOR_SLOT])
                 names = (await asyncio.to_thread(self._catalogue.open_build)).split()
-                keys = [info.key for info in await self.prefix.objects()] if names else []
-                builds = {name: await self._load_build(name, keys) for name in names}
+                try:
+                    builds = await self._load_builds(names, only_recent=True)
+                except LogDamaged:
+                    builds = await self._load_builds(names, only_recent=False)
                 self.require_leading(epoch)
                 self._open_builds, self._is_caught_up = builds, True
+
+    async def _list_keys(self, under: str, *, only_recent: bool) -> list[str]:
+        days = await self.recent_days() if only_recent else []
+        after = f"{under}day={days[0]}" if days else ""
+        return [info.key for info in await self.prefix.objects(under, after=after)]
+
+    async def _load_builds(
+        self, names: Sequence[str], *, only_recent: bool
+    ) -> dict[str, dict[int, list[Record]]]:
+        keys = await self._list_keys(MANIFESTS_PREFIX, only_recent=only_recent) if names else []
+        return {name: await self._load_build(name, keys) for name in names}
 
     async def _load_build(self, name: str, keys: Sequence[str]) -> dict[int, list[Record]]:
         ours = [key for key in keys if (parse_manifest_key(key) or ("", 0))[0] == name]
@@ -314,18 +355,21 @@ class Recorder:
             raise LogDamaged(f"cannot finish committing build {name}: its manifests are missing")
         return dict(await asyncio.to_thread(slot_records, manifests[0].covers, manifests))
 
-    async def unknown_builds(self) -> tuple[bool, set[str]]:
+    async def unknown_builds(self, *, only_recent: bool) -> tuple[bool, set[str]]:
         """Inspect the complete uploads in the bucket that the log has not recorded.
 
         Return whether one reaches past the end of the log and, if none does, the object names of
         those whose data this log has yet to upload.
         """
         epoch = self.epoch
-        keys = [info.key for info in await self.prefix.objects()]
-        unknown = {object_name(key) for key in keys if key.startswith(TOPICS_PREFIX)}
-        unknown -= self._open_builds.keys()
-        if unknown:
-            unknown -= object_names_of((await self.leaders.collect(ListSegments(), epoch)).segments)
+        topics = await self._list_keys(TOPICS_PREFIX, only_recent=only_recent)
+        unknown = set(map(object_name, topics)) - self._open_builds.keys()
+        for prefix in {
+            f"{DATA_PREFIX}day={object_day(key)}" if only_recent else "" for key in topics
+        }:
+            report = await self.leaders.collect(ListSegments(prefix), epoch)
+            unknown -= object_names_of(report.segments)
+        keys = await self._list_keys(MANIFESTS_PREFIX, only_recent=only_recent) if unknown else []
         redundant: set[str] = set()
         for key in keys:
             if (build := parse_manifest_key(key)) is None or build[0] not in unknown:
@@ -395,7 +439,7 @@ class Recorder:
 
     async def begin_upload(self, keys: Iterable[str]) -> None:
         """Confirm bucket ownership and record ``keys``, so an aborted upload can be removed."""
-        await self.ownership.acquire(mark={name for key in keys if (name := object_name(key))})
+        await self.ownership.acquire(mark=days_by_name(keys))
 
     async def commit(self, node_id: str, number: int) -> bool:
         """Commit the objects that a node has uploaded and verified under permit ``number``.

@@ -26,7 +26,8 @@ from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
-from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix
+from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix, is_merge_record_key
+from sprawl.cloud.store.merge_record import decode_merge_record
 from sprawl.errors import (
     LogDamaged,
     ObjectNotFound,
@@ -330,6 +331,12 @@ class BucketSession:
             self._checked_builds |= await asyncio.to_thread(
                 object_names_of, self._catalogue.segment_keys()
             )
+        for key in filter(is_merge_record_key, (info.key for info in objects)):
+            # A restore takes either the inputs or the outputs, which have the same messages.
+            if not ends and (encoded := await self._prefix.get(key)):
+                record = decode_merge_record(key, encoded)
+                if record.build in self._checked_builds:
+                    self._checked_builds |= record.input_builds
         sizes = {info.key: info.size_bytes for info in objects}
         manifests = {
             build[0]: key for key in sizes if (build := parse_manifest_key(key)) is not None

@@ -37,6 +37,8 @@ class Generation(msgspec.Struct, frozen=True):
     location: Location = ("", "")
     disposable: dict[str, int] = {}
     """Names of uncommitted uploads and released segments, with the time they were added."""
+    days: dict[str, str] = {}
+    """The day in the keys of each of those names. Releases before 0.5.0 omit it."""
 
 
 def locate(directory: Path) -> Location:

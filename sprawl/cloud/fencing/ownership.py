@@ -20,7 +20,7 @@ from sprawl.cloud.fencing import generations
 from sprawl.cloud.fencing.generations import Generation, Location
 from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.store.layout import OWNER_LIVENESS_PROBE_KEY
-from sprawl.cloud.store.prefix import Prefix
+from sprawl.cloud.store.prefix import Days, Prefix
 from sprawl.errors import Unavailable
 from sprawl.log.catalogue.bucket_identity import OwnerRecord, decode_owner
 from sprawl.log.catalogue.manifest_records import OWNER_KEY
@@ -55,7 +55,7 @@ class Coordinator(Protocol):
         Raises Unavailable unless this node is the coordinator in ``epoch``.
         """
 
-    async def unknown_builds(self) -> tuple[bool, set[str]]:
+    async def unknown_builds(self, *, only_recent: bool) -> tuple[bool, set[str]]:
         """Inspect the complete uploads in the bucket that the log has not recorded.
 
         Return whether one reaches past the end of the log and, if none does, the object names of
@@ -104,6 +104,8 @@ class Ownership:
         self.member_locations: Final[set[Location]] = {self.location}
         self.is_owner = False
         """This cluster is known to be the prefix's writer. Followers share it for failover."""
+        self.is_newly_claimed = False
+        """Whether this node has claimed the prefix, and the janitor has yet to list all of it."""
         self.fence_reason = ""
         """Why this cluster must not write, with instructions for the operator; otherwise empty."""
 
@@ -113,12 +115,29 @@ class Ownership:
         return self._owner_record.for_history(self._history_id())
 
     @property
+    def is_new_term(self) -> bool:
+        """Whether this node has yet to read the generation in its current coordinator epoch."""
+        return self._checked_epoch != self._coordinator.epoch
+
+    @property
     def disposable(self) -> Mapping[str, int]:
         """The object names of uncommitted uploads and expired segments, with the time added.
 
         Cleanup may delete them unless the log or an active upload permit references them.
         """
         return {} if self._latest_generation is None else self._latest_generation.disposable
+
+    @property
+    def disposable_days(self) -> Mapping[str, str]:
+        """The day of each ``disposable`` name, unless an earlier release has dropped it."""
+        return {} if self._latest_generation is None else self._latest_generation.days
+
+    def unfinished_days(self, other_days: Collection[str] = ()) -> Days:
+        """Return the days in which an unfinished operation may have objects, and ``other_days``."""
+        days = self.disposable_days
+        if self.is_newly_claimed or self.disposable.keys() - days.keys():
+            return None
+        return {*days.values(), *other_days}
 
     async def store_record_if_newer(self, record: OwnerRecord) -> None:
         """Persist a committed bucket ownership record if it is newer than the known one."""
@@ -149,8 +168,7 @@ class Ownership:
 
         The coordinator calls this regularly. Raises Unavailable if a check fences this cluster.
         """
-        is_new_term = self._checked_epoch != self._coordinator.epoch
-        if is_new_term or _now_s() >= self._next_check_at_s:
+        if self.is_new_term or _now_s() >= self._next_check_at_s:
             await self.check()
         if self.fence_reason or self._latest_generation is None:
             return
@@ -174,12 +192,15 @@ class Ownership:
         async with self._lock:
             await self._check_ownership()
 
-    async def acquire(self, *, mark: Collection[str] = (), unmark: Collection[str] = ()) -> None:
+    async def acquire(
+        self, *, mark: Mapping[str, str] | None = None, unmark: Collection[str] = ()
+    ) -> None:
         """Confirm that this cluster owns the bucket prefix, before a write.
 
         ``mark`` and ``unmark`` are object names to add to and remove from ``disposable``, the set
-        that cleanup may delete. Can wait ``PROBE_WAIT_S`` for another owner to respond. Raises
-        Unavailable if this cluster is fenced or this node is not the coordinator.
+        that cleanup may delete. ``mark`` also has their days. Can wait ``PROBE_WAIT_S`` for another
+        owner to respond. Raises Unavailable if this cluster is fenced or this node is not the
+        coordinator.
         """
         earlier_checks_count = self._started_checks_count
         async with self._lock:
@@ -197,10 +218,10 @@ class Ownership:
                     has_expired = _now_s() >= deadline_s
                     epoch = await self._check_ownership()
                     self.is_owner |= has_expired
-            names = dict.fromkeys(sorted(mark), self._now_ns()) | dict(self.disposable)
+            names = dict.fromkeys(sorted(mark or ()), self._now_ns()) | dict(self.disposable)
             names = {name: at_ns for name, at_ns in names.items() if name not in unmark}
             if names != self.disposable:
-                await self._create_next_generation(names, epoch)
+                await self._create_next_generation(names, epoch, new_days=mark)
 
     async def is_vacant(self) -> bool:
         """Return True once a restored log may take over the prefix. Call it until then.
@@ -257,7 +278,9 @@ class Ownership:
         redundant: set[str] = set()
         if is_unclaimed or (is_new_term and not self.is_owner):
             # Earlier versions upload without creating generations.
-            is_ahead, redundant = await self._coordinator.unknown_builds()
+            is_ahead, redundant = await self._coordinator.unknown_builds(
+                only_recent=not is_unclaimed
+            )
             if is_ahead:
                 raise await self._fence(replace(self.record, is_behind=True), epoch)
         self._latest_generation = latest
@@ -267,7 +290,7 @@ class Ownership:
             await self._create_next_generation(
                 {**self.disposable, **inherited}, epoch, is_first=True
             )
-            self.is_owner = True
+            self.is_owner = self.is_newly_claimed = True
         self._coordinator.require_leading(epoch)
         interval_s = _RECHECK_S if self.is_owner else _UNDECIDED_RECHECK_S
         self._checked_epoch, self._next_check_at_s = epoch, _now_s() + interval_s
@@ -317,7 +340,12 @@ class Ownership:
         )
 
     async def _create_next_generation(
-        self, disposable: dict[str, int], epoch: int | None, *, is_first: bool = False
+        self,
+        disposable: dict[str, int],
+        epoch: int | None,
+        *,
+        is_first: bool = False,
+        new_days: Mapping[str, str] | None = None,
     ) -> None:
         # After a failure, the newest generation is unknown.
         check_number, self._valid_check_number = self._valid_check_number, 0
@@ -334,7 +362,9 @@ class Ownership:
             await self._commit_owner_record(
                 replace(record, accepted=tuple(sorted(accepted))), epoch
             )
-        generation = Generation(number, self._history_id(), writer, self.location, disposable)
+        days = {**(new_days or {}), **self.disposable_days}
+        days = {name: day for name, day in days.items() if name in disposable}
+        generation = Generation(number, self._history_id(), writer, self.location, disposable, days)
         await generations.create(self._prefix, generation)
         self._latest_generation, self._valid_check_number = generation, check_number
 

@@ -23,6 +23,9 @@ HISTORY_KEY: Final = "_sprawl/history"
 SUBSCRIPTIONS_KEY: Final = "_sprawl/subscriptions"
 """The progress of subscriptions and consumer groups at the time of the latest build."""
 
+MERGE_PROGRESS_KEY: Final = "_sprawl/merge-progress"
+"""The days that have nothing left to merge."""
+
 DATA_PREFIX: Final = "data/"
 MANIFESTS_PREFIX: Final = "_sprawl/manifest/"
 TOPICS_PREFIX: Final = "_sprawl/topics/"
@@ -76,6 +79,11 @@ def object_day(key: str) -> str:
     """Return the ``YYYY-MM-DD`` date in a segment, manifest or topics key, or "" for others."""
     match = _BUILD_OBJECT_KEY.fullmatch(key)
     return "" if match is None else match["day"]
+
+
+def days_by_name(keys: Iterable[str]) -> dict[str, str]:
+    """Map the name of each segment, manifest or topics object among ``keys`` to its day."""
+    return {name: object_day(key) for key in keys if (name := object_name(key))}
 
 
 def manifest_key(key: str) -> str:

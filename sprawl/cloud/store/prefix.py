@@ -1,11 +1,19 @@
 """Object operations relative to one cluster's prefix."""
 
+from collections.abc import Collection
+from itertools import chain
 from typing import Final
 
+from sprawl._native import SegmentManifest
 from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.concurrency import map_concurrently
+from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, TOPICS_PREFIX, manifest_key
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.errors import ObjectNotFound
+from sprawl.errors import ObjectDamaged, ObjectNotFound
 from sprawl.limits import OBJECTS_PAGE_MAX
+
+Days = Collection[str] | None
+"""UTC days as ``YYYY-MM-DD``. None stands for all days."""
 
 
 class Prefix:
@@ -28,24 +36,58 @@ class Prefix:
         except ObjectNotFound:
             return None
 
+    async def has(self, key: str) -> bool:
+        """Return whether an object exists. Unlike a listing, the result is not stale."""
+        try:
+            await self.remote.head(self.path + key)
+        except ObjectNotFound:
+            return False
+        return True
+
+    async def manifest(self, segment_key: str) -> SegmentManifest:
+        """Download the manifest of a segment. Raises ObjectNotFound or LogDamaged."""
+        key = self.path + manifest_key(segment_key)
+        return SegmentManifest(bytes(await self.remote.get(key, is_urgent=False)))
+
     async def put(self, key: str, data: bytes, *, create_only: bool = False) -> None:
         """Store an object. With ``create_only``, raise ObjectExists instead of overwriting."""
         await self.remote.put(self.path + key, data, create_only=create_only)
+
+    async def put_verified(self, key: str, data: bytes) -> None:
+        """Store an object and read it back. Raises ObjectDamaged if it differs."""
+        await self.put(key, data)
+        if await self.get(key) != data:
+            raise ObjectDamaged(f"{key} differs from what was uploaded")
 
     async def delete(self, key: str) -> None:
         """Delete an object if it exists."""
         await self.remote.delete(self.path + key)
 
-    async def objects(self, under: str = "") -> tuple[ObjectInfo, ...]:
-        """List all objects whose relative keys start with ``under``, in key order."""
+    async def page(
+        self, under: str, *, after: str = "", limit: int = OBJECTS_PAGE_MAX
+    ) -> list[ObjectInfo]:
+        """List the first objects whose relative keys start with ``under`` and follow ``after``."""
         path = self.path
+        return [
+            ObjectInfo(info.key[len(path) :], info.size_bytes, info.etag, info.modified_ns)
+            for info in await self.remote.page(
+                path + under, after=after and path + after, limit=limit
+            )
+        ]
+
+    async def objects(self, under: str = "", *, after: str = "") -> tuple[ObjectInfo, ...]:
+        """Like ``page``, but list all such objects, in key order."""
         objects: list[ObjectInfo] = []
         while True:
-            after = objects[-1].key if objects else ""
-            page = await self.remote.page(path + under, after=after, limit=OBJECTS_PAGE_MAX)
+            page = await self.page(under, after=objects[-1].key if objects else after)
             objects += page
             if len(page) < OBJECTS_PAGE_MAX:
-                return tuple(
-                    ObjectInfo(info.key[len(path) :], info.size_bytes, info.etag, info.modified_ns)
-                    for info in objects
-                )
+                return tuple(objects)
+
+    async def build_objects(self, days: Days) -> list[ObjectInfo]:
+        """List the manifests, topics objects and segments of ``days``, in key order."""
+        folders = [""] if days is None else [f"day={day}/" for day in sorted(days)]
+        prefixes = (
+            top + one for top in (MANIFESTS_PREFIX, TOPICS_PREFIX, DATA_PREFIX) for one in folders
+        )
+        return list(chain(*await map_concurrently(self.objects, prefixes)))

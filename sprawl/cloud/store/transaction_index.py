@@ -10,11 +10,16 @@ from typing import Final
 
 from msgspec import MsgspecError, Struct, msgpack
 
+from sprawl.clock import SECOND_NS
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import KEY_BYTES_MAX
 
 INDEX_KEY_PREFIX: Final = b"transactions"
 """Starts the keys of the index's records. It is longer than a topic's key."""
+
+INDEX_LIFETIME_NS: Final = 25 * 3600 * SECOND_NS
+"""A build this much older than the transaction recovery point has only complete transactions. It is
+above the highest -transactionMaxTimeout."""
 
 _POSITION_BYTES: Final = 4
 _KEY_HEADER_BYTES: Final = len(INDEX_KEY_PREFIX) + _POSITION_BYTES

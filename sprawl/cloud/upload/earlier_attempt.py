@@ -20,7 +20,7 @@ async def discard_surplus_objects(recorder: Recorder, keys: Sequence[str]) -> No
     current, names = set(keys), set(map(object_name, keys))
     surplus = [
         info.key
-        for info in await recorder.prefix.objects()
+        for info in await recorder.prefix.build_objects(recorder.ownership.unfinished_days())
         if object_name(info.key).partition("-")[0] in names and info.key not in current
     ]
     await recorder.discard(surplus, ())

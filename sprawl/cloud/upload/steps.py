@@ -12,7 +12,7 @@ from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import BuiltObject, LocalWindow
-from sprawl.cloud.store.layout import DATA_PREFIX, object_name
+from sprawl.cloud.store.layout import DATA_PREFIX, object_day, object_name
 from sprawl.cloud.upload.builder import BuildLost, SegmentBuilder, WindowBuild
 from sprawl.cloud.upload.coordinator_client import (
     Assignment,
@@ -203,7 +203,7 @@ class UploadSteps:
         has_surplus = any(name.partition("-")[0] in names for name in others)
         for build in builds:
             if await delete_surplus_parts(self._local_log, build.records):
-                recorder.invalidate_segments()
+                recorder.inventory.invalidate(set(map(object_day, keys)))
                 has_surplus = True
         if has_surplus:
             await discard_surplus_objects(recorder, keys)

@@ -14,6 +14,7 @@ import msgspec
 
 from sprawl._native import SegmentManifest, build_segments, state_pack
 from sprawl.clock import SystemClock
+from sprawl.cloud.merge.worker import MergeHandlers
 from sprawl.cloud.read.worker import SegmentReadHandlers
 from sprawl.cloud.store.layout import manifest_key, pack_values, topics_key
 from sprawl.cloud.store.objects import Bytes
@@ -41,6 +42,7 @@ def handlers() -> Mapping[str, Handler]:
     objects, heap = ObjectHandlers(), HeapTrimmer()
     segments = {
         **SegmentBuildHandlers(objects).handlers(),
+        **MergeHandlers(objects).handlers(),
         **SegmentReadHandlers(objects).handlers(),
     }
 

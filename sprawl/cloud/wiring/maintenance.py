@@ -1,4 +1,4 @@
-"""The components that rewrite and delete committed segments."""
+"""The components that merge, rewrite and delete committed segments."""
 
 import asyncio
 from typing import Final
@@ -10,6 +10,8 @@ from sprawl.cloud.cleanup.preparation import Preparation
 from sprawl.cloud.cleanup.reclaimer import Reclaimer
 from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.cleanup.usage_meter import UsageMeter
+from sprawl.cloud.merge.committer import MergeCommitter
+from sprawl.cloud.merge.merger import Merger
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.wiring.connection import Connection
 from sprawl.features import Feature
@@ -17,12 +19,14 @@ from sprawl.log.store.read_pool import RunInPool
 
 
 class Maintenance:
-    """Key compaction, reclaiming and deletion."""
+    """Key compaction, reclaiming, merging and deletion."""
 
-    def __init__(self, connection: Connection, preparation: Preparation, run: RunInPool) -> None:
+    def __init__(
+        self, connection: Connection, preparation: Preparation, run: RunInPool, upload_age_s: float
+    ) -> None:
         log, membership, recorder = connection.log, connection.membership, connection.recorder
+        self._connection: Final = connection
         self.revisions: Final = Revisions(log, recorder, owner_epoch=connection.epoch_if_may_write)
-        self.janitor: Final = Janitor(log, recorder, on_stray_revision=self.revisions.invalidate)
         self.rewriter: Final = SegmentRewriter(
             log.engine,
             log.catalogue,
@@ -38,15 +42,47 @@ class Maintenance:
             peers=membership.peers,
             is_supported=lambda: membership.supports(Feature.BUCKET_RECLAIM),
         )
+        self._merge_committer: Final = MergeCommitter(
+            recorder,
+            erasure_lock=self.reclaimer.full_pass_lock,
+            # The backup server replaces this function.
+            is_backup_running=lambda: self.revisions.is_backup_running(),  # noqa: PLW0108
+            now_ns=log.now_ns,
+        )
+        recorder.finish_merges = self._merge_committer.finish_interrupted
+        self.merger: Final = Merger(
+            log,
+            recorder,
+            self._merge_committer,
+            owner_epoch=self._epoch_if_may_merge,
+            upload_age_s=upload_age_s,
+        )
+        self.janitor: Final = Janitor(
+            log,
+            recorder,
+            on_stray_revisions=self.revisions.invalidate,
+            repair_merges=self._merge_committer.repair_slots,
+            supports=membership.supports,
+        )
         self.usage_meter: Final = UsageMeter(log)
 
     async def run(self) -> None:
         """Run the jobs until cancelled. They do nothing unless this node may write."""
         await asyncio.gather(
             self.reclaimer.run(),
+            self.merger.run(),
+            self.janitor.trash.run(),
             jobs.every("cloud.replacements", POLL_INTERVAL_S, self._finish_replacements),
         )
 
+    def _epoch_if_may_merge(self) -> int | None:
+        is_supported = self._connection.membership.supports(Feature.SEGMENT_MERGES)
+        return self._connection.epoch_if_may_write() if is_supported else None
+
     async def _finish_replacements(self) -> None:
-        if self.revisions.has_stray_revisions:
+        epoch = self._connection.epoch_if_may_write()
+        if epoch is not None and self._merge_committer.has_unfinished:
+            async with self._connection.recorder.maintenance(epoch):
+                pass  # Entering it finishes the merges.
+        if self.revisions.stray_days:
             await self.revisions.recover()

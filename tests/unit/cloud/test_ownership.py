@@ -38,7 +38,10 @@ async def test_waiting_callers_share_a_check(recorder, monkeypatch):
         return await read_latest(*arguments)
 
     monkeypatch.setattr(generations, "read_latest", count_and_read)
-    tasks = [asyncio.create_task(recorder.ownership.acquire(mark={name})) for name in "abcde"]
+    tasks = [
+        asyncio.create_task(recorder.ownership.acquire(mark={name: "2020-01-01"}))
+        for name in "abcde"
+    ]
     await asyncio.gather(*tasks)
     assert sum(task in tasks for task in readers) <= 2
     assert set((await read_latest(recorder.prefix, ())).disposable) == set("abcde")

@@ -14,7 +14,7 @@ from sprawl.cloud.upload.builder import BuildLost
 from sprawl.errors import Unavailable
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.stores import new_store
-from tests.unit.cloud.tiering import running, segments, upload_until
+from tests.unit.cloud.tiering import running, segments, upload, upload_until
 
 pytestmark = [pytest.mark.medium, pytest.mark.parametrize("kind", ["folder"])]
 
@@ -34,18 +34,6 @@ async def cloud(storage, worker, place, monkeypatch):
         monkeypatch.setattr(reclaimer, name, 0.01)
     async with running(storage, worker, place) as cloud:
         yield cloud
-
-
-async def upload(storage, cloud, **counts):
-    for topic, count in counts.items():
-        await storage.publish(topic, count)
-
-    def is_uploaded():
-        # The backoff after a failure uses this clock.
-        storage.now_ns += SECOND // 10
-        return not storage.tier.windows.all
-
-    await upload_until(storage, cloud, is_uploaded)
 
 
 async def poll_pass(cloud, is_reached=lambda progress: progress.is_done, request_id="request"):

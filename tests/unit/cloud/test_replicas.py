@@ -263,7 +263,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
     # The records are not sealed on this node yet, and no other leader can report them.
     other.lead(2 * SLOTS_COUNT)
     moving = asyncio.ensure_future(other.run())
-    await until(lambda: other._planner._has_removed_orphans)
+    await until(lambda: other._connection.planner._has_removed_orphans)
     await second.tier.evict_memory()
     other.request_sealed_upload()
     await until(lambda: all(is_uploaded(second, topic) for topic in TOPICS))

@@ -23,7 +23,7 @@ from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.worker.host import Worker
 from tests.support.polling import async_until
 from tests.support.storage.copies import said
-from tests.support.storage.local import Storage
+from tests.support.storage.local import SECOND, Storage
 from tests.support.storage.payloads import payload_files
 from tests.unit.cloud.stores import new_store
 
@@ -175,3 +175,16 @@ async def upload_until(storage: Storage, cloud: CloudTier, is_reached: Callable[
     await storage.tier.evict_memory()
     cloud.request_sealed_upload()
     await until(is_reached)
+
+
+async def upload(storage: Storage, cloud: CloudTier, **counts: int) -> None:
+    """Publish that many messages to each topic, and move the log to the bucket."""
+    for topic, count in counts.items():
+        await storage.publish(topic, count)
+
+    def is_dropped() -> bool:
+        # The backoff after a failure uses this clock.
+        storage.now_ns += SECOND // 10
+        return not storage.tier.windows.all
+
+    await upload_until(storage, cloud, is_dropped)

@@ -28,6 +28,7 @@ pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
 pub use read::{page, ColdPage};
 pub use removal::{GroupUsage, Removal, Removals};
+pub use write::merge::{Merge, MergeTarget};
 pub use write::rewrite::{rewrite, ObsoleteOffsets};
 pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};
 

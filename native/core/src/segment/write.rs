@@ -1,4 +1,5 @@
 //! Builds the segments of a window.
+pub(super) mod merge;
 pub(super) mod rewrite;
 
 use std::borrow::Cow;
@@ -194,11 +195,7 @@ pub fn build_replicated(
     topics.sort_by_key(|topic| (topic.name, topic.id));
     let (sources, covers) = sources(&log, &topics, under, None, yield_point)?;
     let stem = covers_stem(&covers, under.epoch);
-    let texts = |topic: &&Topic<'_>| {
-        let id = ids::topic_id_text(topic.id);
-        (ByteArray::from(topic.name.unwrap_or_default()), ByteArray::from(&id[..]))
-    };
-    let texts: Vec<_> = topics.iter().map(texts).collect();
+    let texts = topic_texts(&topics);
     let capacity = sources.iter().map(|source| source.length).sum::<usize>().min(bounds.file_bytes);
     let removals = &under.removals();
     let mut files = Files {
@@ -245,6 +242,13 @@ pub fn build_replicated(
         manifest.covers.clone_from(&covers);
     }
     Ok(Segments { covers, segments })
+}
+
+/// Returns the values of the `topic` and `topic_id` columns.
+fn topic_texts(topics: &[&Topic<'_>]) -> Vec<(ByteArray, ByteArray)> {
+    let texts =
+        |topic: &&Topic<'_>| (topic.name.unwrap_or_default().into(), ids::topic_id_text(topic.id)[..].into());
+    topics.iter().map(texts).collect()
 }
 
 /// Returns the sorted client batches and the covered sequences. `void` holds the truncated ranges,

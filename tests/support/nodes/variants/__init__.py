@@ -39,6 +39,8 @@ PROGRAMS: Final = {
     "balancing": ["-m", "tests.support.nodes.variants.balancing"],
     # Compacts keys in small steps, and can crash between them.
     "compacting": ["-m", "tests.support.nodes.variants.compacting"],
+    # Merges segments on request, and can crash at each step.
+    "merging": _patched(f"from {__name__} import merging; merging.install()"),
     # Empties the trash at once, and rewrites the bucket on request.
     "reclaiming": ["-m", "tests.support.nodes.variants.reclaiming"],
     # Writes every log file with direct I/O.

@@ -20,6 +20,7 @@ from sprawl.log.full_compaction import FullCompaction
 from sprawl.log.store.environment import Environment
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.log_writer import JournaledWriter
+from tests.support.nodes.variants import merging
 from tests.support.storage.payloads import use_small_rewrites
 
 
@@ -71,4 +72,5 @@ if __name__ == "__main__":
         planner.JANITOR_INTERVAL_S = planner.JANITOR_LATE_S = 1
         grace_periods.RELEASED_GRACE_S = grace_periods.ABORTED_GRACE_S = 0
     _install_crash(Path(sys.argv[-1].partition("=")[2] + ".crash"))
+    merging.install()
     raise SystemExit(main())

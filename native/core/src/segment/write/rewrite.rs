@@ -3,14 +3,13 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use parquet::data_type::ByteArray;
 
 use super::{
-    expiry_runs, sha256, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic,
+    expiry_runs, sha256, topic_texts, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError,
+    Source, Topic,
 };
 use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
-use crate::ids::topic_id_text;
 use crate::limits::SEGMENT_GROUP_BYTES;
 use crate::segment::{page, PartitionRange, Removals, Seek};
 
@@ -49,10 +48,7 @@ pub fn rewrite(
     ranges.retain(|(rank, _)| topics[*rank as usize].name.is_some());
     ranges.sort_by_key(|(rank, _)| *rank);
 
-    let texts: Vec<(ByteArray, ByteArray)> = topics
-        .iter()
-        .map(|topic| (topic.name.unwrap_or_default().into(), topic_id_text(topic.id)[..].into()))
-        .collect();
+    let texts = topic_texts(&topics);
     let bounds = Bounds { file_bytes: usize::MAX, partitions: usize::MAX, ..Bounds::default() };
     let mut files = Files {
         texts: &texts,
@@ -78,7 +74,7 @@ pub fn rewrite(
         };
         files.start_partition(if live.is_empty() { 0 } else { range.log_bytes }, &mut rows)?;
         let put = |entry: &[u8]| files.put(&source, entry, includes, &mut rows, &mut scratch);
-        let hidden_tail = if live.is_empty() { None } else { for_each_entry(old, &data, range, put)? };
+        let hidden_tail = if live.is_empty() { None } else { for_each_entry(old, 0, &data, range, put)? };
         let open = files.open.as_mut().expect("the file has no size limit");
         if open.last_range_of(range.topic_id, range.partition).is_none() {
             // A partition keeps its offset range, unless all of its rows were superseded.
@@ -103,9 +99,10 @@ pub fn rewrite(
 }
 
 /// Decodes all rows of a partition into log entries, a row group's worth at a time. Returns the
-/// placeholder of the hidden offsets at the end of the range, if there are any.
-fn for_each_entry(
+/// placeholder of the hidden offsets at the end of the range, if there are any. `data` is the file from `at`.
+pub(super) fn for_each_entry(
     manifest: &Manifest,
+    at: u64,
     data: &Bytes,
     range: &PartitionRange,
     mut visit: impl FnMut(&[u8]) -> Result<(), SegmentError>,
@@ -118,7 +115,7 @@ fn for_each_entry(
         end: u64::MAX,
     };
     let (mut count, mut hidden_tail) = (0, None);
-    while let Some(page) = page(manifest, 0, data.clone(), &seek, 0, SEGMENT_GROUP_BYTES)? {
+    while let Some(page) = page(manifest, at, data.clone(), &seek, 0, SEGMENT_GROUP_BYTES)? {
         let mut rest = &page.envelopes[..];
         while let Some((envelope, length)) =
             Envelope::parse(rest).map_err(|error| SegmentError::new(error.reason))?

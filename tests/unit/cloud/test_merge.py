@@ -1,0 +1,262 @@
+"""Merges on one node: their schedule, interruptions, and races with other changes of segments."""
+
+import asyncio
+import shutil
+from pathlib import Path
+
+import pytest
+
+from sprawl.clock import SystemClock
+from sprawl.cloud.cleanup import reclaimer, trash
+from sprawl.cloud.commit import grace_periods
+from sprawl.cloud.merge import committer, merger, selection, staging
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import cluster_prefix, object_day
+from sprawl.cloud.tools.verify import verify
+from sprawl.cloud.wiring.maintenance import Maintenance
+from sprawl.errors import Unavailable
+from sprawl.features import Feature
+from tests.support.nodes.variants.merging import STEPS, after_step
+from tests.support.storage.local import SECOND, Storage
+from tests.unit.cloud.stores import new_store
+from tests.unit.cloud.tiering import in_bucket, running, segments, until, upload
+
+pytestmark = [pytest.mark.medium, pytest.mark.parametrize("kind", ["folder"])]
+DAY = 86_400 * SECOND
+
+
+@pytest.fixture
+async def storage(tmp_path):
+    (tmp_path / "data").mkdir()
+    storage = Storage(tmp_path / "data", 1, cloud_age_s=3_600)
+    storage.now_ns += -storage.now_ns % DAY
+    storage.open()
+    yield storage
+    await storage.tier.stop()
+
+
+@pytest.fixture
+async def cloud(storage, worker, place, monkeypatch):
+    """A running tier that merges, cleans up and recovers only when the test asks."""
+    monkeypatch.setattr(merger.Merger, "run", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr(Maintenance, "_finish_replacements", lambda _: None)
+    monkeypatch.setattr("sprawl.cloud.plan.planner.JANITOR_INTERVAL_S", 10**9)
+    # The modification times of objects do not follow the test's clock.
+    monkeypatch.setattr(grace_periods, "ABORTED_GRACE_S", 10**9)
+    monkeypatch.setattr(reclaimer, "_EXPIRY_RESOLUTION_S", 0)
+    async with running(storage, worker, place) as cloud:
+        yield cloud
+
+
+@pytest.fixture
+def top(place):
+    return Path(place.folder, place.bucket, cluster_prefix("0" * 32))
+
+
+async def upload_builds(storage, cloud, count=3):
+    for _ in range(count):
+        await upload(storage, cloud, a=2, b=1)
+
+
+async def merge(storage, cloud, after_days=2):
+    storage.now_ns += after_days * DAY
+    await cloud.flush_metadata()
+    await cloud.merger.run_pass()
+
+
+async def interrupt_merge(storage, cloud, step):
+    async def fail():
+        raise Unavailable("the store is down")
+
+    with after_step(step, fail), pytest.raises(Unavailable, match="is down"):
+        await merge(storage, cloud)
+
+
+def verified_rows(place):
+    bucket = Bucket(new_store(place), "0" * 32, SystemClock())
+    return verify(bucket, lambda key, why: pytest.fail(f"{key}: {why}")).records
+
+
+def contents(cloud, place):
+    """Check that the log and the bucket agree, and return the numbers of segments and rows."""
+    names = {Path(key).name for key in cloud.catalogue.segment_keys()}
+    assert names == {path.name for path in segments(place)}
+    assert set(in_bucket(place).values()) <= {1}
+    return len(names), verified_rows(place)
+
+
+async def erase(cloud):
+    while not (await cloud.reclaimer.request_full_pass("erase")).is_done:
+        await asyncio.sleep(0.01)
+
+
+async def test_each_day_is_merged_once_after_its_uploads(storage, cloud, place, top):
+    await upload_builds(storage, cloud)
+    await merge(storage, cloud, after_days=0)
+    assert contents(cloud, place) == (3, 9)
+    # This build has a segment in each of two days.
+    storage.now_ns += -storage.now_ns % DAY - 2 * SECOND
+    await upload_builds(storage, cloud)
+    held = storage.held("a")
+    await merge(storage, cloud)
+    assert (contents(cloud, place), storage.held("a")) == ((3, 18), held)
+    assert len(list(top.glob("_sprawl/topics/*/*"))) == 2
+    assert len(list(top.glob("_sprawl/trash/data/*/*"))) == 7
+    assert cloud.recorder.ownership.disposable == {}
+    merged = set(segments(place))
+    await merge(storage, cloud)
+    assert set(segments(place)) == merged
+
+    storage.engine.topic_purge("a", [12])
+    storage.engine.topic_purge("b", [6])
+    await storage.tier.maintenance.step()
+    for _ in range(2):
+        await cloud.janitor.clean_up()
+        storage.now_ns += DAY
+    assert (contents(cloud, place), list(top.glob("_sprawl/topics/*/*"))) == ((0, 0), [])
+
+
+async def test_a_full_merge_does_not_wait_for_the_day(storage, cloud, place, monkeypatch):
+    monkeypatch.setattr(selection, "MERGE_BUILDS_MAX", 3)
+    await upload_builds(storage, cloud, 8)
+    await merge(storage, cloud, after_days=0)
+    assert contents(cloud, place) == (4, 24)
+
+
+async def test_merging_waits_for_the_feature_and_for_short_retention(storage, cloud, place):
+    storage.engine.topic_put("b", {"retention": {"age_s": 7 * 86_400}})
+    await upload_builds(storage, cloud)
+    await merge(storage, cloud)
+    object.__setattr__(cloud._membership, "supports", lambda one: one < Feature.SEGMENT_MERGES)
+    await merge(storage, cloud, after_days=8)
+    assert len(segments(place)) == 3
+    object.__setattr__(cloud._membership, "supports", lambda _: True)
+    await merge(storage, cloud, after_days=0)
+    assert len(segments(place)) == 1
+
+
+@pytest.mark.long
+async def test_a_failure_at_each_step_is_recovered(storage, cloud, place, monkeypatch):
+    monkeypatch.setattr(committer, "MANIFEST_BATCH_BYTES", 1)
+    monkeypatch.setattr(staging, "SEGMENT_BYTES", 1)
+    for count, step in enumerate(STEPS, 1):
+        await upload_builds(storage, cloud, 2)
+        await interrupt_merge(storage, cloud, step)
+        await cloud.janitor.clean_up()
+        await merge(storage, cloud)
+        assert contents(cloud, place) == (4 * count, 6 * count), step
+
+
+async def test_a_merge_whose_staged_objects_expired_is_discarded(storage, cloud, place, top):
+    await upload_builds(storage, cloud)
+    await interrupt_merge(storage, cloud, "copy segment")
+    shutil.rmtree(top / "_sprawl/trash")
+    await cloud.janitor.clean_up()
+    assert contents(cloud, place) == (3, 9)
+
+
+async def test_a_late_record_does_not_undo_an_erasure(storage, cloud, place, top):
+    await upload_builds(storage, cloud)
+    await interrupt_merge(storage, cloud, "record")
+    (record,) = top.glob("_sprawl/manifest/*/ffffffff*")
+    delayed = record.rename(top / "delayed")
+    storage.engine.topic_purge("a", [1])
+    await erase(cloud)
+    delayed.rename(record)
+    await cloud.janitor.clean_up()
+    assert (contents(cloud, place), record.exists()) == ((3, 8), False)
+
+
+@pytest.mark.parametrize("step", ["stage", "record"])
+async def test_rows_erased_during_a_merge_stay_erased(storage, cloud, place, step):
+    async def purge():
+        storage.engine.topic_purge("a", [3])
+        await (erase(cloud) if step == "stage" else cloud.reclaimer.request_full_pass("erase"))
+
+    await upload_builds(storage, cloud)
+    with after_step(step, purge):
+        await merge(storage, cloud)
+    await erase(cloud)
+    assert verified_rows(place) == 6
+    await merge(storage, cloud)
+    assert contents(cloud, place) == (1, 6)
+
+
+async def test_a_backup_sees_no_partial_merge(storage, cloud, place, monkeypatch):
+    monkeypatch.setattr(committer, "_BACKUP_POLL_S", 0.01)
+    monkeypatch.setattr(committer, "MANIFEST_BATCH_BYTES", 1)
+    await upload_builds(storage, cloud)
+    polls = []
+    cloud.revisions.is_backup_running = lambda: polls.append(len(segments(place))) or len(polls) < 3
+    await interrupt_merge(storage, cloud, "first slot")
+    async with cloud.pause_commits():
+        assert (polls, contents(cloud, place)) == ([3, 3, 3], (1, 9))
+
+
+async def test_the_builds_around_a_corrupt_one_are_merged(storage, cloud, place):
+    await upload_builds(storage, cloud, 5)
+    corrupt = sorted(segments(place), key=lambda path: path.stat().st_mtime_ns)[2]
+    intact = corrupt.read_bytes()
+    corrupt.write_bytes(intact[::-1])
+    await merge(storage, cloud)
+    corrupt.write_bytes(intact)
+    assert contents(cloud, place) == (3, 15)
+    await merge(storage, cloud)
+    assert contents(cloud, place) == (1, 15)
+
+
+async def test_a_slot_that_lost_a_replacement_gets_it_again(storage, cloud, place, monkeypatch):
+    await upload_builds(storage, cloud)
+    with monkeypatch.context() as patch:
+        keys_by_slot = committer._keys_by_slot
+        patch.setattr(committer, "_keys_by_slot", lambda one: dict([keys_by_slot(one).popitem()]))
+        with pytest.raises(Unavailable, match="still references"):
+            await merge(storage, cloud)
+        assert len(segments(place)) == 4
+        patch.setattr(committer.MergeCommitter, "_update_inventory", lambda *_: asyncio.sleep(0))
+        patch.setattr(committer, "_keys_by_slot", lambda _: {})
+        async with cloud.pause_commits():
+            assert (len(segments(place)), cloud.catalogue.segments_count) == (1, 4)
+    await cloud.janitor.clean_up()
+    await cloud.recorder.reconcile()
+    assert contents(cloud, place) == (1, 9)
+
+
+async def test_a_full_trash_is_emptied_in_the_background(storage, cloud, top, monkeypatch):
+    await upload_builds(storage, cloud)
+    await merge(storage, cloud)
+    monkeypatch.setattr(trash, "_INLINE_OBJECTS_MAX", 2)
+    monkeypatch.setattr(grace_periods, "ABORTED_GRACE_S", -(10**9))
+    await cloud.janitor.clean_up()
+    await until(lambda: not list(top.glob("_sprawl/trash/**/day=*/*")))
+
+
+async def test_maintenance_lists_only_a_few_days(storage, cloud, top, monkeypatch):
+    for _ in range(12):
+        await upload(storage, cloud, a=1)
+        storage.now_ns += DAY
+    await cloud.janitor.clean_up()
+    await cloud.recorder.reconcile()
+    await merge(storage, cloud)
+    page, serve, keys = RemoteStore.page, cloud.slots.serve, set()
+
+    async def recording_page(*arguments, **options):
+        found = await page(*arguments, **options)
+        keys.update(info.key.removeprefix(cloud.recorder.prefix.path) for info in found)
+        return found
+
+    async def recording_serve(request):
+        report = await serve(request)
+        keys.update(report.segments)
+        return report
+
+    monkeypatch.setattr(RemoteStore, "page", recording_page)
+    monkeypatch.setattr(cloud.slots, "serve", recording_serve)
+    cloud.recorder.lead(1)
+    await cloud.janitor.clean_up()
+    await cloud.recorder.reconcile()
+    await cloud.reclaimer.run_periodic_pass()
+    await upload(storage, cloud, a=1)
+    await merge(storage, cloud)
+    assert 0 < len(set(map(object_day, keys)) - {""}) <= 5
