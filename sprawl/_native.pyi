@@ -1869,8 +1869,10 @@ class LogRecovery:
     def set_cloud(self, is_on: bool) -> None:
         """Set whether to report a cloud tier even while it is empty."""
 
-    def restore_cloud(self, spans: Sequence[CloudSpan], end_lsn: int) -> None:
-        """Recover cloud totals from the spans of one partition in one segment.
+    def restore_cloud(
+        self, manifest_part: _Buffer, partition_id: tuple[int, int], end_lsn: int
+    ) -> None:
+        """Recover a partition's cloud totals from a manifest part. Raises LogDamaged.
 
         Call this in offset order, after topics and start offsets and before disk batches. Repeated
         ranges, removed offsets and unknown topics are ignored. ``end_lsn`` is an upper bound on the

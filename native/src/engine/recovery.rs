@@ -1,8 +1,6 @@
 //! Rebuilds the log's state from window indexes, checkpoints and manifests at startup.
 use super::{cloud_range, Engine};
 use crate::errors::to_py;
-use crate::named_tuples::CloudSpan;
-use crate::segment::from_range;
 use crate::slice::View;
 use crate::state::EngineState;
 use crate::ttl_index::TtlIndex;
@@ -11,6 +9,7 @@ use sprawl_core::disk;
 use sprawl_core::disk::{PartitionEntries, SlotEntries};
 use sprawl_core::log::{CloudRange, StoredBatch, TopicRecord};
 use sprawl_core::problem::{Code, Problem};
+use sprawl_core::segment::Manifest;
 use std::sync::Arc;
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -86,9 +85,13 @@ impl LogRecovery {
         self.state.lock().edge.log.storage.partitions.set_cloud(is_on);
     }
 
-    fn restore_cloud(&self, spans: Vec<CloudSpan>, end_lsn: u64) {
-        let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
-        self.state.lock().edge.log.storage.restore_cloud(&ranges, end_lsn);
+    fn restore_cloud(&self, manifest_part: View, partition_id: (u64, u16), end_lsn: u64) -> PyResult<()> {
+        let manifest = Manifest::parse(&manifest_part).map_err(|error| to_py(error.into()))?;
+        if let Some(index) = manifest.find(partition_id.0, partition_id.1) {
+            let ranges: Vec<_> = manifest.spans(index).iter().map(cloud_range).collect();
+            self.state.lock().edge.log.storage.restore_cloud(&ranges, end_lsn);
+        }
+        Ok(())
     }
 
     fn restore_cloud_totals(

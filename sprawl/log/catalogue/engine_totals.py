@@ -83,6 +83,6 @@ class _PartitionLoader:
             )
 
     def _load_range(self, row: RangeRow) -> None:
-        spans = self._reader.manifest(self._reader.part_of(self._partition, row)).spans(*self._id)
+        part = self._reader.encoded(self._reader.part_of(self._partition, row))
         # Local windows describe their own batches. The rest precede them.
-        self._engine.recovery.restore_cloud(spans, min(row.end_lsn, self._local_lsn))
+        self._engine.recovery.restore_cloud(part, self._id, min(row.end_lsn, self._local_lsn))

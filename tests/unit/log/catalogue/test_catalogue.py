@@ -114,8 +114,8 @@ def test_summaries_give_the_engine_the_same_totals_as_all_ranges(store, ttl_uplo
         with catalogue.writing() as writer:
             writer.move_start((SLOT, history.id, 0), random.randrange(26), 100)
         engines = expected, found = history.engine(start_offset), history.engine(start_offset)
-        for manifest in history.manifests:
-            expected.recovery.restore_cloud(manifest.spans(history.id, 0), 0)
+        for _, part in history.records[::2]:
+            expected.recovery.restore_cloud(part, (history.id, 0), 0)
         load_cloud_totals(found, catalogue, SLOT)
         for now_ns in (NOW + 30 * SECOND, NOW + 1011 * SECOND):
             for engine in engines:

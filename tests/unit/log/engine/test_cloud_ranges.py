@@ -284,6 +284,8 @@ def test_batches_still_in_memory_cannot_move_to_the_cloud(world: World) -> None:
     assert world.held("t") == before
     with pytest.raises(LogDamaged):
         world.engine.move_to_cloud(b"", TtlIndex([]), NOW, 0)
+    with pytest.raises(LogDamaged):
+        world.engine.recovery.restore_cloud(b"", (9, 0), 0)
 
 
 STEPS = [*range(900, 6_000, 900), 6_000]

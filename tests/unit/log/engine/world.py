@@ -193,9 +193,8 @@ class World:
         for topic_id, partition, low in old.take_start_offsets(100):
             self.engine.recovery.restore_start_offset(topic_id, partition, low)
         for end_lsn, piece in self.pieces:
-            manifest = SegmentManifest(piece)
-            for span in manifest.partitions:
-                self.engine.recovery.restore_cloud(manifest.spans(*span.partition_id), end_lsn)
+            for span in SegmentManifest(piece).partitions:
+                self.engine.recovery.restore_cloud(piece, span.partition_id, end_lsn)
         for window in self.windows:
             for value in window.values(SNAPSHOT):
                 self.engine.recovery.restore_topics(value)
