@@ -76,6 +76,11 @@ class Node:
         assert self._server is not None, "the node was not started"
         return self._server.cpu()
 
+    def memory_bytes(self) -> int:
+        """Return the memory of the node and its children, without mapped files."""
+        assert self._server is not None, "the node was not started"
+        return self._server.tree_bytes()
+
     def start(self, **settings: str) -> None:
         """Start the node and wait until it is ready. ``settings`` persist across restarts."""
         self._launch = replace(self._launch, env={**self._launch.env, **settings})
@@ -117,13 +122,15 @@ def send_request(
         connection.close()
 
 
-def until(condition: Callable[[], object], seconds: float = READY_S) -> None:
+def until(
+    condition: Callable[[], object], seconds: float = READY_S, interval_s: float = 0.01
+) -> None:
     """Poll until the condition is true. Exit after ``seconds``."""
     end_s = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end_s:
             raise SystemExit(f"bench: the cluster was not ready within {seconds} s")
-        time.sleep(0.01)
+        time.sleep(interval_s)
 
 
 def slots(node: Node) -> list[dict[str, Any]]:

@@ -377,6 +377,6 @@ def test_0_2_0_rejects_an_imported_log_unchanged(node, release):
     until(node.is_ready)
     assert node.stop() == 0
     before, node.root = file_contents(node.directory), release
-    with pytest.raises(StartFailed, match="log format 7"):
+    with pytest.raises(StartFailed, match="log format 8"):
         node.start()
     assert file_contents(node.directory) == before
