@@ -780,7 +780,7 @@ STORE_RESPONSE_BYTES_MAX: Final = 16 * MIB
 # Bytes transferred between checks of the deadline and the bandwidth limit.
 STORE_CHUNK_BYTES: Final = 256 * KIB
 # Connections to the object store; a call above waits for one until its deadline.
-STORE_CONNECTIONS_MAX: Final = 32
+STORE_CONNECTIONS_MAX: Final = 64
 # Seconds without a byte from the object store after which one attempt is given up.
 STORE_IDLE_TIMEOUT_S: Final = 10.0
 # Range of the exponential backoff, with jitter, between attempts.
@@ -1112,19 +1112,23 @@ MANIFEST_BATCH_BYTES: Final = 512 * KIB
 # The most of `-diskMaxSize` that the cloud catalogue counts for. No upload can free its space, so
 # the rest of it is stored on top of the limit.
 CATALOGUE_DISK_PERCENT: Final = 25
-# Bytes of row groups and footers that are kept of what cloud reads fetched.
+# Bytes of row groups that are cached for cloud reads.
 COLD_CACHE_BYTES: Final = 144 * MIB
-# Bytes prefetched for all sequential readers together (under half of the cache, or they would be
-# evicted before use), the requests at once, and the readers tracked.
+# Bytes prefetched for all readers together (under half of the cache, or they would be evicted before
+# use), the requests at once, and the partitions whose readers are tracked.
 COLD_PREFETCH_BYTES: Final = 64 * MIB
-COLD_PREFETCHES_MAX: Final = 12
-COLD_READERS_MAX: Final = 256
-# Time without a read after which a reader is forgotten. With the last one, the cache is emptied.
+COLD_PREFETCHES_MAX: Final = 16
+COLD_PARTITIONS_TRACKED_MAX: Final = 4_096
+# Bytes of adjacent row groups that share one request.
+COLD_JOINED_BYTES_MAX: Final = 4 * MIB
+# Time without a cloud read after which the cache is emptied.
 COLD_READER_IDLE_S: Final = 30.0
-# Segments that one page of a read goes through.
+# Segments that one page goes through, and the first page of a reader that names no record count.
 COLD_SEGMENTS_MAX: Final = 64
-# Pages that are read from the cloud at once.
+COLD_FIRST_SEGMENTS_MAX: Final = 2
+# Pages that are read from the cloud at once, and their requests beyond one each.
 COLD_FETCHES_MAX: Final = 8
+COLD_DOWNLOADS_MAX: Final = 16
 # Seconds that a cloud read waits for the object store.
 COLD_TIMEOUT_S: Final = 10.0
 # Bytes a second that uploads take at most, unless it is set.

@@ -1,6 +1,6 @@
 """The operations of the disk and cloud tiers that the broker uses."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from sprawl.backup.server import BackupServer
@@ -9,7 +9,7 @@ from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.stats import CloudStats, TransactionWrites
 from sprawl.log.read.page_reader import PageReader
 from sprawl.log.stats import DiskStats
-from sprawl.native_types import PartitionTransaction
+from sprawl.native_types import PartitionTransaction, ReadRequest
 
 BlockingTransactions = Callable[[], Awaitable[Sequence[PartitionTransaction]]]
 """Returns the open transactions that keep a nearly full log from freeing space."""
@@ -52,8 +52,18 @@ class LogCompaction(Protocol):
         """Erase the removed messages from the disk. Raises Unavailable to be repeated."""
 
 
+class CloudReads(Protocol):
+    """The reader of messages in the bucket."""
+
+    def expect_reads(self, consumer: Hashable, requests: Sequence[ReadRequest]) -> None:
+        """Start prefetching for the reads that a consumer of many partitions will make next."""
+
+
 class Cloud(Protocol):
     """The cloud tier operations that the broker uses."""
+
+    @property
+    def reads(self) -> CloudReads: ...
 
     def stats(self) -> CloudStats:
         """Return the tier's current statistics without blocking."""

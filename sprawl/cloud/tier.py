@@ -35,6 +35,7 @@ from sprawl.cloud.wiring.connection import Connection
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.cloud.wiring.uploads import Uploads
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.native_types import ReadRequest
@@ -91,6 +92,7 @@ class CloudTier:
             connection.prefix,
             run=run,
             locate=locate,
+            find_range=PartitionLocator(log.engine, log.catalogue).find_cloud_range,
             load_hidden=partial(load_hidden_ranges, log.store.state),
             check_store=connection.session.check_connection,
             skip_expired=missing.skip_expired,

@@ -115,8 +115,8 @@ def test_sequential_reader_finds_later_segments_in_the_cache(
 
     assert read(0) == list(range(50))
     assert len(requested(proxy, "GET", ".parquet")) == 1, "a single read prefetches nothing"
-    assert read(50) == list(range(50, 100))
-    # One row group per segment.
-    until(lambda: metric(node, "sprawl_cloud_requests_total") == 5, "all segments are prefetched")
-    assert [one for offset in range(100, 500, 50) for one in read(offset)] == list(range(100, 500))
+    assert read(50) + read(100) == list(range(50, 150))
+    until(lambda: len(requested(proxy, "GET", ".parquet")) == 5, "all segments are prefetched")
+    assert [one for offset in range(150, 500, 50) for one in read(offset)] == list(range(150, 500))
     assert len(requested(proxy, "GET", ".parquet")) == 5
+    assert metric(node, "sprawl_cloud_requests_total") == 5

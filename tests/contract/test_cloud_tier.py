@@ -723,7 +723,8 @@ def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: 
     first, second = sorted((tmp_path / "objects").rglob("*.parquet"), key=os.path.getmtime)
     first.unlink()
     data = bytearray(second.read_bytes())
-    data[len(data) // 3] ^= 4
+    # In the row group. Most of so small a file is its footer, which reads do not use.
+    data[100] ^= 4
     second.write_bytes(data)
     topic_id = ask(node, "/v1/topics/a")["topic_id"]
     for _ in range(2):

@@ -43,19 +43,17 @@ def hidden_states(slot: int, topic_id: int, partition: int, ranges: Ranges) -> d
     return states
 
 
-def load_hidden_ranges(store: StateStore, read: CloudReadRequest) -> Ranges:
-    """Return the hidden ranges that a read may meet in its first segment. Blocks."""
+def load_hidden_ranges(store: StateStore, read: CloudReadRequest, end: int) -> Ranges:
+    """Return the hidden ranges that a read may meet below the offset ``end``. Blocks."""
     ((slot, *_),) = SegmentManifest(read.found.manifest_part).covers
     prefix, offset = _state_prefix(slot, *read.request.partition_id), read.request.offset
     ranges: set[tuple[int, int]] = set()
     with store.view() as view:
-        while offset <= read.found.last and (
-            found := view.seek_ge(prefix + (offset + 1).to_bytes(8), prefix)
-        ):
+        while offset < end and (found := view.seek_ge(prefix + (offset + 1).to_bytes(8), prefix)):
             bounds = list(accumulate(msgpack.decode(zlib.decompress(found[1]), type=list[int])))
             ranges.update(zip(bounds[::2], bounds[1::2], strict=True))
             offset = bounds[-1]
-    return sorted(one for one in ranges if one[0] <= read.found.last)
+    return sorted(one for one in ranges if one[0] < end)
 
 
 def contains_offset(ranges: Ranges, offset: int) -> bool:

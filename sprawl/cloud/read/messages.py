@@ -1,40 +1,62 @@
-"""The ``segments.page`` messages between ``reader.py`` in the node and ``worker.py``.
+"""The messages between ``reader.py`` in the node and ``worker.py``.
 
 Both processes run the same version, so the format can change freely.
 """
 
+from typing import NamedTuple
+
 import msgspec
 
-ByteRange = tuple[str, int, int]
-"""Object key, start offset and length in bytes."""
+
+class ByteRange(NamedTuple):
+    """A part of a segment. ``key`` is relative to the cluster's prefix."""
+
+    key: str
+    start: int
+    length: int
+
+
+class RowGroup(msgspec.Struct, array_like=True):
+    """The row group that has a partition's offsets ``[first, end)``.
+
+    Its byte range is empty if the segment has only hidden offsets of the partition.
+    """
+
+    byte_range: ByteRange
+    manifest_part: bytes
+    first: int
+    end: int
 
 
 class PageRequest(msgspec.Struct):
-    """A request for records from the segment whose manifest is in the request body.
+    """A request for the records in consecutive row groups of a partition.
 
-    ``records_max`` is 0 for no limit. ``bypass_cache`` discards the segment's cached bytes first.
-    The response omits the offsets from ``end``.
+    ``records_max`` is 0 for no limit. ``bypass_cache`` downloads the first row group again.
     """
 
     prefix: str
     topic_id: int
     partition: int
-    offset: int
+    groups: list[RowGroup]
     since_ns: int
     records_max: int
     bytes_max: int
-    bypass_cache: bool
+    bypass_cache: bool = False
     hidden_ranges: list[tuple[int, int]] = []
-    end: int | None = None
 
 
 class PageResponse(msgspec.Struct):
-    """The response to a page request. The response body holds the log entries.
-
-    ``end`` is the offset after them.
-    """
+    """The response to a page request. Its body has the log entries up to the offset ``end``."""
 
     end: int
     records: int
-    requests: int
-    fetched_bytes: int
+    is_cached: bool
+    is_next_unreadable: bool = False
+    """Whether the page ends before a missing or corrupt row group."""
+
+
+class DownloadCounts(msgspec.Struct):
+    """The downloads that have finished since the previous response. Every response has them."""
+
+    requests: int = 0
+    fetched_bytes: int = 0

@@ -1,13 +1,12 @@
 """Serve reads of data that exists only in the bucket, as pages like those read from disk.
 
-The worker process (``worker.py``) downloads, caches and decodes segments, and verifies them
-against their manifests. Only decoded batches reach this process. ``prefetch.py`` downloads ahead
-of sequential readers.
+``chunks.py`` selects the row groups of a page. The worker process (``worker.py``) downloads, caches,
+verifies and decodes them, so only decoded batches reach this process. ``prefetch.py`` reads ahead.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,27 +15,28 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from sprawl._native import Page
+from sprawl.cloud.read.chunks import Chunk, plan_chunk
 from sprawl.cloud.read.hidden_rows import Ranges
-from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse
+from sprawl.cloud.read.messages import ByteRange, DownloadCounts, PageRequest, PageResponse
 from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused
+from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused, Unavailable
 from sprawl.limits import (
     COLD_FETCHES_MAX,
-    COLD_PREFETCHES_MAX,
+    COLD_FIRST_SEGMENTS_MAX,
     COLD_READER_IDLE_S,
     COLD_SEGMENTS_MAX,
     CORRUPT_RANGES_LISTED_MAX,
     DISK_PAGE_BYTES,
 )
-from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.index.corruption import CorruptRange
-from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
+from sprawl.log.read.pages import CloudReadRequest, FindCloudRange, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.native_types import ReadRequest
 from sprawl.worker.frames import Body
 from sprawl.worker.host import URGENT
+from sprawl.worker.work import Response
 
 _log: Final = logging.getLogger("sprawl.log")
 T = TypeVar("T")
@@ -68,7 +68,8 @@ class CloudReader:
         *,
         run: RunInPool,
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
-        load_hidden: Callable[[CloudReadRequest], Ranges],
+        find_range: FindCloudRange,
+        load_hidden: Callable[[CloudReadRequest, int], Ranges],
         check_store: Callable[[], Awaitable[str]],
         skip_expired: Callable[[CloudReadRequest], bool],
         require_current: Callable[[CloudReadRequest], Awaitable[None]] | None = None,
@@ -80,13 +81,15 @@ class CloudReader:
         self._prefix = prefix
         self._run_in_pool = run
         self._locate_next_data = locate
+        self._find_range = find_range
         self._load_hidden = load_hidden
         self._check_store = check_store
         self._skip_expired = skip_expired
         self._require_current_segment = require_current
         self._fetch_limit = asyncio.Semaphore(COLD_FETCHES_MAX)
-        self._prefetch_limit = asyncio.Semaphore(COLD_PREFETCHES_MAX)
-        self._prefetcher = Prefetcher(find_segment=self._find_segment, download=self._prefetch)
+        self._prefetcher = Prefetcher(
+            run=run, locate=locate, find_range=find_range, download=self._prefetch
+        )
         self._has_cached_ranges = False
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopped = False
@@ -116,6 +119,11 @@ class CloudReader:
 
         self._start_task(act())
 
+    def expect_reads(self, consumer: Hashable, requests: Sequence[ReadRequest]) -> None:
+        """Start prefetching for the reads that a consumer of many partitions will make next."""
+        if not self._is_stopped:
+            self._start_task(self._prefetcher.expect_reads(consumer, requests))
+
     async def stop(self) -> None:
         """Cancel pending reads, whose callbacks get None, and stop logging read failures."""
         self._is_stopped = True
@@ -141,8 +149,7 @@ class CloudReader:
             if isinstance(following, UnverifiedPage):
                 found.add_disk_parts(following)
                 break
-            await self._read_segment(following, found)
-            is_cut = found.end < min(following.end, following.found.last + 1)
+            is_cut = not await self._read_or_skip(following, found)
             is_enough = 0 < want.records <= found.records
             if is_cut or is_enough or found.end >= want.end or found.size >= DISK_PAGE_BYTES:
                 break
@@ -150,40 +157,62 @@ class CloudReader:
             rest = want._replace(offset=found.end, since_ns=0, records=records_left)
             left = DISK_PAGE_BYTES - found.size
             following = await self._run_in_pool(partial(self._locate_next_data, rest, left))
-        self._start_task(self._prefetcher.on_page(cold, found.end, found.size))
         return await self._run_in_pool(partial(_page_of, want, found))
 
-    async def _read_segment(self, cold: CloudReadRequest, found: "_PageBuilder") -> None:
-        for bypass_cache in (False, True):
+    async def _read_or_skip(self, cold: CloudReadRequest, found: "_PageBuilder") -> bool:
+        """Add a chunk to a page, or skip an unreadable range. Return whether more may be added."""
+        bypass_cache = False
+        while True:
             try:
-                found.add_entries(
-                    *await self._fetch_entries(cold, DISK_PAGE_BYTES - found.size, bypass_cache)
-                )
+                return await self._read_chunk(cold, found, bypass_cache)
             except StoreRefused:
                 # Make the failure visible in the tier's status too.
                 await self._check_store()
                 raise
             except (LogDamaged, ObjectNotFound) as error:
-                # The download may have been corrupted in transit, so retry once without the cache.
-                if bypass_cache:
-                    # A wrong or missing bucket is no evidence that this log's data is corrupt.
-                    if why := await self._check_store():
-                        raise StoreRefused(why) from error
-                    if isinstance(error, ObjectNotFound) and await self._run_in_pool(
-                        partial(self._skip_expired, cold)
-                    ):
-                        found.end = min(cold.found.last + 1, cold.end)
-                        return
-                    if (
-                        isinstance(error, ObjectNotFound)
-                        and self._require_current_segment is not None
-                    ):
-                        await self._require_current_segment(cold)
-                    gap = _report_corrupt_range(cold, error)
-                    found.add_gap(gap.first, gap.end)
-                    self._record_corruption(cold, gap)
-            else:
-                return
+                if not bypass_cache:
+                    # The download may have been corrupted in transit.
+                    bypass_cache = True
+                elif replacement := await self._replace_or_skip(cold, found, error):
+                    cold, bypass_cache = replacement, False
+                else:
+                    return True
+
+    async def _replace_or_skip(
+        self, cold: CloudReadRequest, found: "_PageBuilder", error: SprawlError
+    ) -> CloudReadRequest | None:
+        """Return the read of the segment that has replaced an unreadable one, or skip its range."""
+        if replacement := await self._find_replacement(cold):
+            return replacement
+        # A wrong or missing bucket is no evidence that this log's data is corrupt.
+        if why := await self._check_store():
+            raise StoreRefused(why) from error
+        if isinstance(error, ObjectNotFound):
+            if await self._run_in_pool(partial(self._skip_expired, cold)):
+                found.end = min(cold.found.last + 1, cold.end)
+                return None
+            try:
+                if self._require_current_segment is not None:
+                    await self._require_current_segment(cold)
+            except Unavailable:
+                if replacement := await self._find_replacement(cold):
+                    return replacement
+                raise
+        # The catalogue may have changed during these checks.
+        if replacement := await self._find_replacement(cold):
+            return replacement
+        gap = _report_corrupt_range(cold, error)
+        found.add_gap(gap.first, gap.end)
+        self._record_corruption(cold, gap)
+        return None
+
+    async def _find_replacement(self, cold: CloudReadRequest) -> CloudReadRequest | None:
+        want = cold.request
+        find = partial(self._find_range, want.topic_id, want.partition, want.offset, want.since_ns)
+        current = await self._run_in_pool(find)
+        if current is None or current.key == cold.found.key or current.first >= cold.end:
+            return None
+        return CloudReadRequest(want, current, cold.end)
 
     def _record_corruption(self, cold: CloudReadRequest, gap: CorruptRange) -> None:
         """Record a corrupt range, counting it once per segment and partition."""
@@ -197,71 +226,65 @@ class CloudReader:
         if len(self._corrupt_ranges) < CORRUPT_RANGES_LISTED_MAX:
             self._corrupt_ranges[place] = gap
 
-    async def _fetch_entries(
-        self, cold: CloudReadRequest, bytes_max: int, bypass_cache: bool
-    ) -> tuple[Body, int, int]:
-        """Read log entries from one segment. Return them, their end offset and the record count."""
-        want = cold.request
-        first = max(want.offset, cold.found.first)
-        request = PageRequest(
-            prefix=self._prefix.path,
-            topic_id=want.topic_id,
-            partition=want.partition,
-            offset=first,
-            since_ns=want.since_ns,
-            records_max=want.records,
-            bytes_max=bytes_max,
-            bypass_cache=bypass_cache,
-            hidden_ranges=list(await self._run_in_pool(partial(self._load_hidden, cold))),
-            end=cold.end,
-        )
+    async def _read_chunk(
+        self, cold: CloudReadRequest, found: "_PageBuilder", bypass_cache: bool
+    ) -> bool:
+        """Add entries of one chunk to a page. Return whether a gap or the disk may follow them."""
+        want, end, groups_max = cold.request, None, COLD_SEGMENTS_MAX
+        if not want.records:
+            end = self._prefetcher.cached_end(want)
+            if not self._prefetcher.is_sequential(want):
+                groups_max = COLD_FIRST_SEGMENTS_MAX
+
+        def plan() -> tuple[Chunk, Ranges]:
+            chunk = plan_chunk(cold, self._find_range, end=end, groups_max=groups_max)
+            return chunk, self._load_hidden(cold, chunk.end)
+
         async with self._fetch_limit:
-            response = await self._object_store.call(
-                "segments.page",
-                msgspec.to_builtins(request),
-                cold.found.manifest_part,
-                urgency=URGENT,
+            chunk, hidden_ranges = await self._run_in_pool(plan)
+            request = PageRequest(
+                prefix=self._prefix.path,
+                topic_id=want.topic_id,
+                partition=want.partition,
+                groups=chunk.groups,
+                since_ns=want.since_ns,
+                records_max=want.records,
+                bytes_max=DISK_PAGE_BYTES - found.size,
+                bypass_cache=bypass_cache,
+                hidden_ranges=list(hidden_ranges),
             )
+            response = await self._call_worker("segments.page", request)
         page = msgspec.convert(response.members, PageResponse)
-        self._count_fetches(page.requests, page.fetched_bytes)
-        self.stats.kept_reads += page.requests == 0
-        return response.body, page.end, page.records
+        self.stats.kept_reads += page.is_cached
+        found.add_entries(response.body, page.end, page.records)
+        found.cached_end = chunk.end
+        self._start_task(self._prefetcher.on_page(cold, chunk, page.end))
+        return page.is_next_unreadable or (chunk.is_last and page.end >= chunk.end)
 
-    async def _find_segment(self, request: ReadRequest) -> CloudRange | None:
-        try:
-            found = await self._run_in_pool(partial(self._locate_next_data, request, 1))
-        except SprawlError:
-            # The reader gets this error when it reaches the offset.
-            return None
-        return found.found if isinstance(found, CloudReadRequest) else None
+    def _prefetch(self, ranges: list[ByteRange]) -> None:
+        async def request() -> None:
+            # A reader that needs one of the ranges downloads it and gets the error.
+            with suppress(SprawlError):
+                await self._call_worker("segments.prefetch", (self._prefix.path, ranges))
 
-    def _prefetch(self, place: ByteRange) -> None:
-        key, start, length = place
         if not self._is_stopped:
-            self._start_task(self._read_ahead((self._prefix.path + key, start, length)))
+            self._start_task(request())
 
     async def _clear_cache_when_idle(self) -> None:
         await asyncio.sleep(COLD_READER_IDLE_S)
-        while self._prefetcher.expire_readers():  # noqa: ASYNC110 # readers expire by time
+        while not self._prefetcher.reset_if_idle():  # noqa: ASYNC110 # readers expire by time
             await asyncio.sleep(COLD_READER_IDLE_S)
         self._has_cached_ranges = False
         with suppress(SprawlError):
-            await self._object_store.call("segments.clear", {})
+            await self._call_worker("segments.clear", None)
 
-    async def _read_ahead(self, place: ByteRange) -> None:
-        try:
-            async with self._prefetch_limit:
-                response = await self._object_store.call("segments.ahead", {"place": place})
-        except SprawlError as error:
-            # A reader that needs this range will fetch it and get the error.
-            _log.debug("read-ahead of %s failed: %s", place[0], error.detail)
-        else:
-            found = msgspec.convert(response.members, dict[str, int])
-            self._count_fetches(found["requests"], found["fetched_bytes"])
-
-    def _count_fetches(self, requests: int, fetched_bytes: int) -> None:
-        self.stats.requests += requests
-        self.stats.fetched_bytes += fetched_bytes
+    async def _call_worker(self, name: str, request: object) -> Response:
+        body = msgspec.msgpack.encode(request)
+        response = await self._object_store.call(name, {}, body, urgency=URGENT)
+        counts = msgspec.convert(response.members, DownloadCounts)
+        self.stats.requests += counts.requests
+        self.stats.fetched_bytes += counts.fetched_bytes
+        return response
 
     def _start_task(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
         task = asyncio.get_running_loop().create_task(work, name="log.cold-read")
@@ -278,6 +301,7 @@ class _PageBuilder(msgspec.Struct):
     end: int
     size: int = 0
     records: int = 0
+    cached_end: int = 0
 
     def add_entries(self, envelopes: Body, end: int, records: int) -> None:
         """Append log entries read from a segment."""
@@ -303,7 +327,7 @@ class _PageBuilder(msgspec.Struct):
 def _page_of(want: ReadRequest, found: _PageBuilder) -> Page:
     try:
         parts = [memoryview(part).toreadonly() for part in found.parts]
-        return Page(want, found.end, parts, found.gaps, is_cold=True)
+        return Page(want, found.end, parts, found.gaps, is_cold=True, cached_end=found.cached_end)
     except ValueError as error:
         # Row groups are verified before decoding, so this is disk corruption or a bug.
         raise LogDamaged(

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from functools import partial
 from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
@@ -21,6 +20,8 @@ _PAUSE_S_MAX: Final = 0.1
 # partition of a response, so a few are faster while scattered reads are cheap.
 _SEQUENTIAL_PARTITIONS_MAX: Final = 1_024
 _SCATTERED_PARTITIONS_MAX: Final = 8
+# The next partitions of a consumer for which the cloud tier may prefetch.
+_CLOUD_PARTITIONS_MAX: Final = 64
 
 
 async def complete_fetch(
@@ -44,8 +45,12 @@ async def complete_fetch(
         return await _respond_from_separate_reads(services, pages, connection, fetch)
     response = fetch.respond(connection, services.broker.view.now_ns())
     count_max = _SCATTERED_PARTITIONS_MAX if loaded.is_cheap else _SEQUENTIAL_PARTITIONS_MAX
-    if (following := fetch.read_plan(count_max)) is not None:
-        pages.prefetch_set(connection, partial(tier.reader.read_plan, following))
+
+    def read_next(bytes_max: int) -> asyncio.Future[LoadedPlan | None] | None:
+        following = fetch.read_plan(count_max, bytes_max)
+        return None if following is None else tier.reader.read_plan(following)
+
+    pages.prefetch_set(connection, read_next)
     return response
 
 
@@ -74,15 +79,21 @@ async def _respond_from_separate_reads(
     """Respond from memory and from a few pages, which may come from the disk, peers or the cloud."""
     # By topic id and partition.
     from_disk: dict[tuple[int, int], PageRead] = {}
+    has_cloud_page = False
     reads = [(index, want, pages.page(want)) for index, want in fetch.wants()]
     for index, want, read in reads:
         page = await read.future
         fetch.feed(index, page)
-        if page is not None and not page.is_cold:
+        if page is not None and page.is_cold:
+            has_cloud_page = True
+        elif page is not None:
             from_disk[want.partition_id] = read
     response = fetch.respond(connection, services.broker.view.now_ns())
     for _, following in fetch.wants() if from_disk else ():
         pages.prefetch(following, from_disk.get(following.partition_id))
+    if has_cloud_page and (cloud := services.broker.cloud) is not None:
+        upcoming = [want for _, want in fetch.wants(_CLOUD_PARTITIONS_MAX)]
+        cloud.reads.expect_reads(id(connection), upcoming)
     return response
 
 

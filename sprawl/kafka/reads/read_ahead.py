@@ -2,7 +2,9 @@
 
 import asyncio
 import time
+from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from sprawl._native import KafkaConnection, Page
@@ -20,7 +22,9 @@ from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
 
 # The buffer of a page set also holds its batches' envelopes, and is rounded up to whole pages.
-_SET_BYTES: Final = KAFKA_TURN_BYTES_MAX + DISK_PAGE_BYTES
+_SET_BYTES_MAX: Final = KAFKA_TURN_BYTES_MAX + DISK_PAGE_BYTES
+# A buffer below this size is not rounded up. Even smaller responses would cost more than they save.
+_SET_BYTES_MIN: Final = DISK_PAGE_BYTES // 2
 
 _Position = tuple[int, int, int]
 """Topic id, partition and offset."""
@@ -46,11 +50,16 @@ class _Pending(NamedTuple):
 
 class _PendingSet(NamedTuple):
     future: asyncio.Future[LoadedPlan | None]
+    size_bytes: int
     expiry: asyncio.TimerHandle
 
 
 class ReadAhead:
-    """A bounded set of pages for the next requests of all connections. Each is taken at most once."""
+    """A bounded set of pages for the next requests of all connections. Each is taken at most once.
+
+    A read reserves its expected size. Large or compacted batches can exceed that, so it is charged its
+    actual memory when it finishes, and is discarded if that does not fit.
+    """
 
     def __init__(
         self, read_page: Callable[[ReadRequest, Callable[[Page | None], None]], None]
@@ -58,6 +67,8 @@ class ReadAhead:
         self._read_page: Final = read_page
         self._pending: dict[_Position, _Pending] = {}
         self._pending_sets: dict[KafkaConnection, _PendingSet] = {}
+        # When each connection, by id, last asked for a set. The oldest is first.
+        self._set_requested_s: OrderedDict[int, float] = OrderedDict()
         self._backing_off: set[KafkaConnection] = set()
         self._free_bytes = KAFKA_READ_AHEAD_BYTES_MAX
 
@@ -69,7 +80,7 @@ class ReadAhead:
         """
         page = None if previous is None else previous.future.result()
         if previous is not None and page is not None and want.offset < page.end:
-            self._keep(_position_of(want), previous, page.size_bytes)
+            self._keep(_position_of(want), previous, page.memory_bytes)
             if page.end < want.end:
                 self._start(want._replace(offset=page.end, since_ns=0, records=0), is_large=True)
         else:
@@ -83,22 +94,32 @@ class ReadAhead:
         return self._read(want)
 
     def prefetch_set(
-        self, connection: KafkaConnection, read: Callable[[], asyncio.Future[LoadedPlan | None]]
+        self,
+        connection: KafkaConnection,
+        read: Callable[[int], asyncio.Future[LoadedPlan | None] | None],
     ) -> None:
-        """Start reading all pages of a connection's next response, unless the limit is reached."""
+        """Start reading the pages of a connection's next response, within its share of the limit.
+
+        ``read`` gets the most bytes of batches to read, and returns None if there are none.
+        """
         self._cancel_set(connection)
-        if self._free_bytes >= _SET_BYTES:
+        size_bytes = min(self._share_of(connection), self._free_bytes)
+        size_bytes = size_bytes - size_bytes % DISK_PAGE_BYTES or _SET_BYTES_MIN
+        if size_bytes > self._free_bytes:
+            return
+        if (future := read(size_bytes * KAFKA_TURN_BYTES_MAX // _SET_BYTES_MAX)) is not None:
             loop = asyncio.get_running_loop()
             expiry = loop.call_later(KAFKA_READ_AHEAD_S, self._cancel_set, connection)
-            self._pending_sets[connection] = _PendingSet(read(), expiry)
-            self._free_bytes -= _SET_BYTES
+            self._pending_sets[connection] = _PendingSet(future, size_bytes, expiry)
+            self._free_bytes -= size_bytes
+            future.add_done_callback(partial(self._charge_set, connection))
 
     def take_set(self, connection: KafkaConnection) -> asyncio.Future[LoadedPlan | None] | None:
         """Take the read that ``prefetch_set`` started, unless it has expired."""
         if (pending := self._pending_sets.pop(connection, None)) is None:
             return None
         pending.expiry.cancel()
-        self._free_bytes += _SET_BYTES
+        self._free_bytes += pending.size_bytes
         return pending.future
 
     def start_backoff(self, connection: KafkaConnection) -> None:
@@ -110,6 +131,40 @@ class ReadAhead:
     def is_backing_off(self, connection: KafkaConnection) -> bool:
         """Return whether a connection must read single pages."""
         return connection in self._backing_off
+
+    def _share_of(self, connection: KafkaConnection) -> int:
+        """Divide the limit among the active connections. One share is left for single pages."""
+        now_s, requested_s = time.monotonic(), self._set_requested_s
+        requested_s[id(connection)] = now_s
+        requested_s.move_to_end(id(connection))
+        while next(iter(requested_s.values())) < now_s - KAFKA_READ_AHEAD_S:
+            requested_s.popitem(last=False)
+        return min(_SET_BYTES_MAX, KAFKA_READ_AHEAD_BYTES_MAX // (len(requested_s) + 1))
+
+    def _charge_set(
+        self, connection: KafkaConnection, future: asyncio.Future[LoadedPlan | None]
+    ) -> None:
+        pending = self._pending_sets.get(connection)
+        if pending is None or pending.future is not future:
+            return
+        loaded = None if future.cancelled() or future.exception() else future.result()
+        size_bytes = 0 if loaded is None else loaded.page_set.memory_bytes
+        self._pending_sets[connection] = pending._replace(size_bytes=size_bytes)
+        self._free_bytes += pending.size_bytes - size_bytes
+        if self._free_bytes < 0:
+            self._cancel_set(connection)
+
+    def _charge_page(self, position: _Position, future: asyncio.Future[Page | None]) -> None:
+        pending = self._pending.get(position)
+        if pending is None or pending.read.future is not future:
+            return
+        page = None if future.cancelled() else future.result()
+        # A small page keeps its reservation, which also limits the number of pages.
+        size_bytes = max(pending.size_bytes, 0 if page is None else page.memory_bytes)
+        self._pending[position] = pending._replace(size_bytes=size_bytes)
+        self._free_bytes += pending.size_bytes - size_bytes
+        if self._free_bytes < 0:
+            self._take(position)
 
     def _cancel_set(self, connection: KafkaConnection) -> None:
         if (unused := self.take_set(connection)) is not None:
@@ -137,6 +192,7 @@ class ReadAhead:
         expiry = asyncio.get_running_loop().call_later(KAFKA_READ_AHEAD_S, self._take, position)
         self._pending[position] = _Pending(read, size_bytes, expiry)
         self._free_bytes -= size_bytes
+        read.future.add_done_callback(partial(self._charge_page, position))
 
     def _take(self, position: _Position) -> PageRead:
         pending = self._pending.pop(position)

@@ -11,6 +11,7 @@ from sprawl.errors import Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.reads.time_index import NO_RECORD, Span, TimeIndex
 from sprawl.kafka.rejection import Rejected
+from sprawl.limits import DISK_PAGE_BYTES
 
 _TIMESTAMP_MAX: Final = (1 << 63) - 1
 
@@ -102,17 +103,22 @@ class TimeSearch:
         )
         start = offsets[0] if offsets else 0
         scanned = Span(start, start, 0, NO_RECORD)
+        extra_bytes = 0
         while True:
             await asyncio.sleep(0)
             result = search.step(node.view.now_ns())
             if result.error_code:
                 raise Rejected(ErrorCode(result.error_code))
-            step = Span(scanned.end, result.end, result.read_bytes, result.largest)
+            size, extra_bytes = result.read_bytes + extra_bytes, 0
+            step = Span(scanned.end, result.end, size, result.largest)
             scanned = scanned.join(step)
             if not on_step(step) or result.is_done:
                 return scanned.largest
             if (want := search.want) is not None:
                 try:
-                    search.feed(await node.disk_waits.page(want))
+                    page = await node.disk_waits.page(want)
                 except Unavailable as error:
                     raise Rejected(ErrorCode.kafka_storage_error) from error
+                search.feed(page)
+                # A few records from many segments cost as much as a full page.
+                extra_bytes = max(0, DISK_PAGE_BYTES - page.size_bytes) if page.is_cold else 0

@@ -11,7 +11,7 @@ import pytest
 from sprawl.kafka.reads import read_ahead
 from sprawl.kafka.reads.fetch import _read_together
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
-from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX
+from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX, MIB
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
 
@@ -21,13 +21,18 @@ def want(offset, end=1000):
 
 
 def reading(results):
-    remaining = iter(results)
+    def as_page(label):
+        if not isinstance(label, str | int):
+            return label
+        return type("Page", (type(label),), {"memory_bytes": DISK_PAGE_BYTES})(label)
+
+    remaining = map(as_page, results)
     return ReadAhead(lambda _, done: asyncio.get_running_loop().call_soon(done, next(remaining)))
 
 
 def finished_read(end):
     future = asyncio.get_running_loop().create_future()
-    future.set_result(SimpleNamespace(end=end, size_bytes=DISK_PAGE_BYTES))
+    future.set_result(SimpleNamespace(end=end, memory_bytes=DISK_PAGE_BYTES))
     return PageRead(future, time.monotonic())
 
 
@@ -50,7 +55,7 @@ async def test_a_slow_consumer_does_not_keep_old_pages(monkeypatch):
     clock = SimpleNamespace(monotonic=lambda: now_s)
     monkeypatch.setattr(read_ahead, "time", clock)
     now_s = 0
-    first = SimpleNamespace(end=10, size_bytes=DISK_PAGE_BYTES)
+    first = SimpleNamespace(end=10, memory_bytes=DISK_PAGE_BYTES)
     pages = reading([first, "next", "first again", "next again"])
     for offset, now_s in enumerate((0, 15, 29)):
         read = pages.page(want(offset))
@@ -79,26 +84,54 @@ async def test_unused_pages_are_limited_and_expire(monkeypatch):
     assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MAX // DISK_PAGE_BYTES
 
 
-async def test_page_sets_share_the_limit_and_expire(monkeypatch):
+@pytest.mark.parametrize(("connections", "served"), [(1, 1), (5, 5), (16, 16), (48, 48), (99, 48)])
+async def test_connections_divide_the_limit(monkeypatch, connections, served):
+    monkeypatch.setattr(read_ahead, "KAFKA_READ_AHEAD_S", 600)
+    pages, sizes = reading([]), []
+    for _ in range(3):
+        sizes.clear()
+        for connection in range(connections):
+            pages.prefetch_set(connection, lambda size: sizes.append(size) or asyncio.Future())
+        assert sum(sizes) <= KAFKA_READ_AHEAD_BYTES_MAX
+    assert sizes == [sizes[0]] * served
+    assert connections > 1 or sizes == [4 * MIB]
+
+
+async def test_page_sets_share_the_limit_with_pages_and_expire(monkeypatch):
     monkeypatch.setattr(read_ahead, "KAFKA_READ_AHEAD_S", 0)
-    pages, reads = reading(count()), [asyncio.Future() for _ in range(100)]
+    pages, reads = reading(count()), [asyncio.Future() for _ in range(3)]
     unstarted = iter(reads)
-    for connection in range(100):
-        pages.prefetch_set(connection, unstarted.__next__)
-        pages.prefetch_set(connection, unstarted.__next__)
-    # Four buffers of 5 MiB leave room for four pages.
-    assert next(unstarted) is reads[8]
+    for connection in (0, 1, 1):
+        pages.prefetch_set(connection, lambda _: next(unstarted))
+    # Two buffers of 5 MiB leave room for 14 pages.
     for offset in range(100):
         pages.prefetch(want(offset))
-    assert [pages.take_set(one) for one in (1, 1, 4)] == [reads[3], None, None]
+    assert [pages.take_set(1), pages.take_set(1)] == [reads[2], None]
     await asyncio.sleep(0.01)
-    assert (pages.take_set(0), await pages.page(want(0)).future) == (None, 4)
-    assert [read for read in reads[:8] if not read.cancelled()] == [reads[3]]
+    assert (pages.take_set(0), await pages.page(want(0)).future) == (None, 14)
+    assert [read.cancelled() for read in reads] == [True, True, False]
+
+
+async def test_reads_that_outgrow_their_reservation_are_kept_only_within_the_limit(monkeypatch):
+    monkeypatch.setattr(read_ahead, "KAFKA_READ_AHEAD_S", 600)
+    large = SimpleNamespace(memory_bytes=8 * MIB)
+    pages = reading([large] * 4 + [None] * 4)
+    for offset in range(4):
+        pages.prefetch(want(offset))
+    await asyncio.sleep(0.01)
+    await asyncio.sleep(0)
+    assert [await pages.page(want(offset)).future for offset in range(4)].count(large) == 3
+    loaded = asyncio.Future()
+    for connection in range(4):
+        pages.prefetch_set(connection, lambda _: loaded)
+    loaded.set_result(SimpleNamespace(page_set=large))
+    await asyncio.sleep(0)
+    assert [pages.take_set(connection) for connection in range(4)].count(loaded) == 3
 
 
 async def test_a_partly_sent_page_is_kept_only_if_it_fits():
     pages, previous = reading(count()), finished_read(1000)
-    previous.future.result().size_bytes = KAFKA_READ_AHEAD_BYTES_MAX + 1
+    previous.future.result().memory_bytes = KAFKA_READ_AHEAD_BYTES_MAX + 1
     pages.prefetch(want(9), previous)
     assert pages.page(want(9)) is not previous
 
