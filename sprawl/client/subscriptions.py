@@ -1,7 +1,7 @@
 """Subscription administration. Every request is idempotent and retried on failure."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Literal, TypedDict, Unpack
+from typing import Any, Final, Literal, TypedDict, Unpack
 
 import msgspec
 
@@ -13,7 +13,10 @@ from sprawl.client.http import Request, Response
 from sprawl.client.retry import Retry
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json
-from sprawl.errors import BadAnswer, NotAllowed, NotFound
+from sprawl.errors import BadAnswer, NotAllowed, NotFound, SprawlError
+
+PUSH_RESET: Final = dict.fromkeys(("url", "secret_ref", "headers", "concurrency"))
+"""The patch that resets every field of a webhook."""
 
 
 class SubscriptionOptions(TypedDict, total=False):
@@ -196,7 +199,7 @@ class Subscriptions:
         Raises:
             Conflict: It exists with different settings and ``replace`` is false.
         """
-        return await self._put(name, {"topics": topics, **_encode_options(options)}, replace)
+        return await self._put(name, {"topics": topics, **encode_options(options)}, replace)
 
     async def edit(
         self,
@@ -207,8 +210,7 @@ class Subscriptions:
     ) -> SubscriptionDetails:
         """Change the given settings of a subscription and keep the others.
 
-        The subscription keeps its position and leases. The settings are read and then replaced, so
-        the last of two concurrent edits wins.
+        The subscription keeps its position and leases.
 
         Args:
             name: Subscription name.
@@ -222,15 +224,48 @@ class Subscriptions:
             NotFound: The subscription does not exist.
             NotAllowed: The caller may not change it.
         """
-        config = msgspec.to_builtins((await self.get(name)).config)
-        members = {field: value for field, value in config.items() if value is not None}
-        if topics is not None and members["from"] == "latest":
-            del members["from"]  # The node chooses the default for the added topics.
-        members |= _encode_options(options)
+        fields = encode_options(options)
         if topics is not None:
-            members["topics"] = topics
+            fields["topics"] = topics
+        if isinstance(push := fields.get("push"), Mapping):
+            fields["push"] = {**PUSH_RESET, **push}
+        return await self.patch(name, fields)
+
+    async def patch(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
+        """Edit a subscription with the fields of the HTTP API's ``PATCH``.
+
+        Args:
+            name: Subscription name.
+            fields: The new values. None restores a default, and ``push`` keeps its omitted fields.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+            NotAllowed: The caller may not change it.
+        """
+        headers = (("Content-Type", "application/json"),)
+        request = Request(
+            "PATCH", path_of(name), headers, encode_json(dict(fields)), is_idempotent=True
+        )
+        try:
+            return _decode_details(await self._call(request))
+        except SprawlError as error:
+            if error.code != "method_not_allowed":
+                raise
+        return await self._read_and_replace(name, fields)
+
+    async def _read_and_replace(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
+        """Emulate a patch for a node before 0.5.0, where the last of two concurrent edits wins."""
+        current = msgspec.to_builtins((await self.get(name)).config)
+        if current["from"] == "latest":
+            del current["from"]  # The node chooses the default for the added topics.
+        members = _without_none({**current, **fields})
+        if isinstance(push := fields.get("push"), Mapping):
+            members["push"] = _without_none({**(current.get("push") or {}), **push})
         # A node blanks the name of a topic that the caller may not see.
-        if not members["dead_letter"]:
+        if members.get("dead_letter") == "":
             raise NotAllowed(
                 f"editing subscription {name} needs the right to publish to its dead-letter topic"
             )
@@ -412,7 +447,7 @@ def normalize_options(options: SubscriptionOptions) -> dict[str, Any]:
     return normal
 
 
-def _encode_options(options: SubscriptionOptions) -> dict[str, Any]:
+def encode_options(options: SubscriptionOptions) -> dict[str, Any]:
     """Return the fields of a request body that set ``options``."""
     members = normalize_options(options)
     if "from_" in members:
@@ -420,6 +455,10 @@ def _encode_options(options: SubscriptionOptions) -> dict[str, Any]:
     if "headers" in members:
         members["filter"] = {"headers": members.pop("headers")}
     return members
+
+
+def _without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
 
 
 def path_of(name: str) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from types import TracebackType
-from typing import Final, Self, Unpack
+from typing import Any, Final, Self, Unpack
 
 from sprawl.client import bounds
 from sprawl.client._jobs import MessageSummary, WorkerList
@@ -224,6 +224,22 @@ class Subscriptions:
         See ``sprawl.client.subscriptions.Subscriptions.edit``.
         """
         return self._loop.call(self._subscriptions.edit(name, topics=topics, **options))
+
+    def patch(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
+        """Edit a subscription with the fields of the HTTP API's ``PATCH``.
+
+        Args:
+            name: Subscription name.
+            fields: The new values. None restores a default, and ``push`` keeps its omitted fields.
+
+        Returns:
+            The subscription's configuration and progress.
+
+        Raises:
+            NotFound: The subscription does not exist.
+            NotAllowed: The caller may not change it.
+        """
+        return self._loop.call(self._subscriptions.patch(name, fields))
 
     def get(self, name: str) -> SubscriptionDetails:
         """Describe a subscription.

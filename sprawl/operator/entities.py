@@ -1,12 +1,13 @@
 """Reconcile ``SprawlTopic`` and ``SprawlSubscription`` resources through the HTTP API."""
 
 import re
+from dataclasses import fields
 from typing import Final
 from urllib.parse import quote
 
 import aiohttp
 
-from sprawl.delivery.state.config import read_config
+from sprawl.delivery.state.config import PushConfig, read_config
 from sprawl.errors import InvalidRequest
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import GROUP, Cluster, Json, ReconcileError, is_deleted
@@ -16,6 +17,8 @@ from sprawl.operator.status import Condition, emit_event, report
 
 _FINALIZER: Final = f"{GROUP}/delete"
 _OPERATOR_FIELDS: Final = ("cluster", "name", "deletionPolicy")
+# A node omits these settings of a subscription while they have their defaults.
+_OPTIONAL_FIELDS: Final = ("push", "max_rate", "fair", "max_in_flight_per_key")
 _NOT_FOUND: Final = ("topic_not_found", "subscription_not_found")
 
 
@@ -41,14 +44,41 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
                 f"{_name(resource)} is managed by {resource['kind']} {oldest['metadata']['name']}"
             )
             raise ReconcileError("NameConflict", detail)
-        path = _path(resource) + ("" if _is_topic(resource) else "?replace=true")
-        await _request(kube, http, cluster, "PUT", path, api_config(spec))
+        await _apply(kube, http, cluster, resource, exists=live is not None)
         await emit_event(kube, resource, "Updated" if live else "Created", "applied the spec")
     ready = Condition(
         "Ready", holds=True, reason="Reconciled", message="the configuration matches the spec"
     )
     await report(kube, resource, ready)
     return True
+
+
+async def _apply(
+    kube: Kube, http: aiohttp.ClientSession, cluster: Cluster, resource: Json, *, exists: bool
+) -> None:
+    path = _path(resource)
+    if exists and not _is_topic(resource):
+        try:
+            await _request(kube, http, cluster, "PATCH", path, subscription_patch(resource))
+        except NodeError as error:
+            if error.code != "method_not_allowed":  # A node before 0.5.0 needs a PUT.
+                raise
+        else:
+            return
+    query = "" if _is_topic(resource) else "?replace=true"
+    await _request(kube, http, cluster, "PUT", path + query, api_config(resource["spec"]))
+
+
+def subscription_patch(resource: Json) -> Json:
+    """Return a patch that resets what the spec omits, except for the settings of newer versions."""
+    wanted = api_config(resource["spec"])
+    patch = (
+        dict.fromkeys([*read_config(_name(resource), wanted).document(), *_OPTIONAL_FIELDS])
+        | wanted
+    )
+    if "push" in wanted:
+        patch["push"] = dict.fromkeys(one.name for one in fields(PushConfig)) | wanted["push"]
+    return patch
 
 
 def api_config(spec: Json) -> Json:
@@ -71,7 +101,7 @@ def _matches(resource: Json, live: Json) -> bool:
     except InvalidRequest as error:
         raise ReconcileError("InvalidSpec", error.detail) from None
     # The start position applies only at creation.
-    keys = {*wanted, "push", "max_rate", "fair", "max_in_flight_per_key"} - {"from"}
+    keys = {*wanted, *_OPTIONAL_FIELDS} - {"from"}
     return all(live.get(key) == wanted.get(key) for key in keys)
 
 
@@ -138,6 +168,6 @@ async def _request(
     try:
         return await nodes.request(pod["status"]["podIP"], method, path, body)
     except NodeError as error:
-        if error.code in _NOT_FOUND and method != "PUT":
+        if error.code in _NOT_FOUND and method in {"GET", "DELETE"}:
             return None
         raise

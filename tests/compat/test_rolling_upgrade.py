@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from sprawl.client.sync import Client
 from tests.compat.builds import with_release
 from tests.compat.cases import RELEASES, call, pull
 from tests.compat.traffic import Traffic
@@ -51,7 +52,11 @@ def _administer(cluster, step, *, has_bucket):
         call(node, "POST", f"/v1/topics/{name}:purge")
         store(node, name, "kept", headers={"Idempotency-Key": f"{name}-kept"})
         until(lambda node=other, name=name: payloads(node, name) == ["kept"])
-        assert ask(node, f"/v1/subscriptions/{name}")["config"]["topics"] == [name]
+        # An owner before 0.5.0 has no PATCH.
+        with Client(other.url) as client:
+            client.subscriptions().edit(name, max_attempts=3)
+        config = ask(node, f"/v1/subscriptions/{name}")["config"]
+        assert (config["topics"], config["max_attempts"]) == ([name], 3)
         call(node, "DELETE", f"/v1/subscriptions/{name}")
     if has_bucket:
         before = _uploaded_count(cluster)

@@ -10,7 +10,7 @@ const LEGACY_PUBLISH = /^POST \/publish$/;
 const REPLY = /^PUT \/v1\/topics\/.+\/replies\//;
 const SCHEDULE = /^PUT \/v1\/schedules\//;
 const IDEMPOTENT = [
-  /^(GET|HEAD|OPTIONS|PUT|DELETE) /,
+  /^(GET|HEAD|OPTIONS|PUT|PATCH|DELETE) /,
   /^POST \/v1\/subscriptions\/[^/]+:(ack|nack|extend|term|pause|resume)$/,
   /^POST \/v1\/messages\/.+:(cancel|promote)$/,
   /^POST \/v1\/(tickets|topics\/[^/]+\/replies:receive)$/,

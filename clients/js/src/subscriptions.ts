@@ -1,4 +1,4 @@
-import { OUTAGE_MS_MAX, segment } from "./caller.js";
+import { segment } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
 import { hasCode, SprawlError } from "./errors.js";
 
@@ -52,7 +52,7 @@ export async function ensureSubscription(
   options: CallOptions,
 ): Promise<SubscriptionConfig> {
   const call = async (method: string, query = "", body?: object) => {
-    const all = { ...options, body, timeoutMs: OUTAGE_MS_MAX };
+    const all = { ...options, body };
     const path = subscriptionPath(name) + query;
     return (await caller.call<{ config: SubscriptionConfig }>(method, path, all)).config;
   };
@@ -72,7 +72,13 @@ export async function ensureSubscription(
   if (!differing.length) return config;
   // Without `from`, the node chooses the default for the added topics.
   const from = config.from === "latest" ? undefined : config.from;
-  if (update) return call("PUT", "?replace=true", { ...config, from, ...wanted });
+  if (update) {
+    return call("PATCH", "", wanted).catch((error: unknown) => {
+      // A node before 0.5.0 needs all settings.
+      if (!hasCode(error, "method_not_allowed")) throw error;
+      return call("PUT", "?replace=true", { ...config, from, ...wanted });
+    });
+  }
   throw new SprawlError({
     code: "subscription_conflict",
     status: 409,

@@ -17,6 +17,20 @@ from sprawl.limits import (
 _WORKER_NAME: Final = Parameter(
     "Worker-Name", str, "The name under which the caller is listed as a worker.", "header"
 )
+_SETTINGS_ERRORS: Final = (
+    "bad_json",
+    "invalid_member",
+    "missing_member",
+    "invalid_parameter",
+    "invalid_topic",
+    "invalid_cursor",
+    "cursor_diverged",
+    "offset_out_of_range",
+    "subscription_conflict",
+    "too_many_requests",
+    "unsupported_media_type",
+    "not_available",
+)
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -47,20 +61,19 @@ def endpoints() -> Iterator[Endpoint]:
         handler=v1_subscriptions.put,
         request=requests.SubscriptionConfig,
         responses={200: responses.Subscription, 201: responses.Subscription},
-        errors=(
-            "bad_json",
-            "invalid_member",
-            "missing_member",
-            "invalid_parameter",
-            "invalid_topic",
-            "invalid_cursor",
-            "cursor_diverged",
-            "offset_out_of_range",
-            "subscription_conflict",
-            "too_many_requests",
-            "unsupported_media_type",
-            "not_available",
-        ),
+        errors=_SETTINGS_ERRORS,
+    )
+    yield Endpoint(
+        method="PATCH",
+        path=one,
+        name="patch_subscription",
+        summary="Change the given settings of a subscription, and keep the others.",
+        permission="consume",
+        handler=v1_subscriptions.patch,
+        request=requests.SubscriptionPatch,
+        responses={200: responses.Subscription},
+        errors=(*_SETTINGS_ERRORS, "subscription_not_found"),
+        since="0.5.0",
     )
     yield Endpoint(
         method="GET",

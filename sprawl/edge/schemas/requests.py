@@ -6,7 +6,7 @@ themselves, because a missing field has its own error code (``missing_member``).
 
 from typing import Annotated, Any, Final, Literal
 
-from msgspec import UNSET, Meta, Struct, UnsetType, field
+from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, field, structs
 
 from sprawl import limits
 from sprawl.broker.topics.config import Durability
@@ -129,6 +129,21 @@ class SubscriptionConfig(_Strict):
     max_rate: Annotated[float, Meta(ge=0, le=limits.SUBSCRIPTION_RATE_MAX)] | UnsetType = UNSET
     fair: bool | UnsetType = UNSET
     max_in_flight_per_key: _InFlightPerKey | UnsetType = UNSET
+
+
+def _patch_of(model: type[Struct], name: str, **types: Any) -> type[Struct]:
+    """Derive the schema of a partial update. ``types`` overrides the types of fields."""
+    fields = [
+        (one.name, types.get(one.name, one.type) | None, field(default=UNSET, name=one.encode_name))
+        for one in structs.fields(model)
+    ]
+    description = "The settings to change. Null restores a default."
+    return defstruct(name, fields, bases=(_Strict,), namespace={"__doc__": description})
+
+
+SubscriptionPatch: Final = _patch_of(
+    SubscriptionConfig, "SubscriptionPatch", push=_patch_of(Push, "PushPatch") | UnsetType
+)
 
 
 class Pull(_Strict):

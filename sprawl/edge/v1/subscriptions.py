@@ -1,7 +1,6 @@
 """Handlers for ``/v1/subscriptions``. Changes and acks are durable before the response."""
 
 from dataclasses import replace
-from functools import partial
 
 import orjson
 from msgspec import UNSET
@@ -41,6 +40,7 @@ from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
 from sprawl.edge.request.query import duration_s, flag, integer
+from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotAvailable, NotFound, Timeout, Unavailable
@@ -60,11 +60,34 @@ async def put(call: Call) -> Response:
     name = call.path["name"]
     check_name(name)
     fields = decode_fields(call.body, requests.SubscriptionConfig)
+    return await _store(call, fields, replaces=flag(call.query, "replace"))
+
+
+async def patch(call: Call) -> Response:
+    """Change the given settings of a subscription, and keep the others."""
+    changes, warnings_count = decode_patch(call.body), len(call.warnings)
+    # Each repetition means that another edit has succeeded.
+    while True:
+        base = call.broker.delivery.table.get(call.path["name"]).config
+        try:
+            return await _store(call, apply_patch(base, changes), replaces=True, base=base)
+        except _ConcurrentEditError:
+            del call.warnings[warnings_count:]
+
+
+class _ConcurrentEditError(Exception):
+    """The settings that a patch was applied to have been replaced."""
+
+
+async def _store(
+    call: Call, fields: dict[str, object], *, replaces: bool, base: SubscriptionConfig | None = None
+) -> Response:
+    """Store validated settings, provided that the current ones are still ``base``, if given."""
+    name = call.path["name"]
     config = read_config(name, fields)
     if "dead_letter" in fields:
         check_topic_name(config.dead_letter, location="/dead_letter")
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
-    replaces = flag(call.query, "replace")
     if "from" not in fields:
         live = call.broker.delivery.table.by_name.get(name)
         stored = None if live is None else live.config
@@ -72,15 +95,15 @@ async def put(call: Call) -> Response:
             call.engine, call.principal, config, stored, replaces=replaces
         )
         config = replace(config, start=start)
-    authorize = partial(
-        access.require_put,
-        call.principal,
-        call.broker.authenticator,
-        call.engine,
-        call.broker.delivery,
-        name,
-        config,
-    )
+
+    def authorize() -> None:
+        delivery = call.broker.delivery
+        if base is not None and delivery.table.get(name).config != base:
+            raise _ConcurrentEditError
+        access.require_put(
+            call.principal, call.broker.authenticator, call.engine, delivery, name, config
+        )
+
     authorize()
     _require_supported_options(call, config)
     if config.push is not None:

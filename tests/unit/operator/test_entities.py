@@ -3,7 +3,8 @@
 import pytest
 
 from sprawl.delivery.state.config import read_config
-from sprawl.operator.entities import _matches, api_config
+from sprawl.edge.request.subscription_patch import apply_patch
+from sprawl.operator.entities import _matches, api_config, subscription_patch
 from sprawl.operator.model import ReconcileError
 
 
@@ -24,3 +25,17 @@ def test_fair_delivery_options_drift_in_both_directions():
 def test_a_limit_per_key_without_fair_is_an_invalid_spec():
     with pytest.raises(ReconcileError, match="set fair to true"):
         _matches(_resource(maxInFlightPerKey=2), {})
+
+
+def test_the_patch_resets_what_the_spec_omits():
+    push = {"url": "https://example.com/hook"}
+    resources = [
+        _resource(),
+        _resource(fair=True, maxAttempts=2, push=push),
+        _resource(push=push | {"concurrency": 2, "headers": {"a": "b"}}),
+    ]
+    for before in resources:
+        stored = read_config("jobs", api_config(before["spec"]))
+        for after in resources:
+            patched = read_config("jobs", apply_patch(stored, subscription_patch(after)))
+            assert patched == read_config("jobs", api_config(after["spec"]))

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import click
 import msgspec
@@ -21,14 +21,20 @@ from sprawl.cli.ctl.queues.subscription_config import (
     current_options,
     describe_resets,
     given_options,
-    merge_options,
+    require_push_url,
 )
 from sprawl.cli.ctl.queues.subscription_jobs import messages, workers
 from sprawl.cli.ctl.queues.subscription_progress import progress_rows
 from sprawl.cli.ctl.queues.subscription_table import print_subscription
 from sprawl.client import Client
-from sprawl.client.subscriptions import SubscriptionDetails, Subscriptions
-from sprawl.errors import Conflict, NotAllowed, NotFound
+from sprawl.client.subscriptions import (
+    PUSH_RESET,
+    SubscriptionDetails,
+    SubscriptionOptions,
+    Subscriptions,
+    encode_options,
+)
+from sprawl.errors import Conflict, NotFound
 
 
 @click.group(commands=[messages, workers])
@@ -93,7 +99,8 @@ def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **give
 
     TOPICS may be patterns: * matches one token and > matches the remaining tokens.
     """
-    options = merge_options({}, given_options(given))
+    options = given_options(given)
+    require_push_url(options)
 
     async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
         before = {}
@@ -134,21 +141,16 @@ def edit(
     changes = given_options(given)
     if not (changes or no_filter or no_push):
         raise click.UsageError("nothing to change; give topics or at least one option")
+    fields = encode_options(cast("SubscriptionOptions", changes))
+    if no_filter:
+        fields.setdefault("filter", None)
+    if no_push:
+        fields["push"] = PUSH_RESET | fields["push"] if "push" in fields else None
 
     async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
-        current = current_options((await subscriptions.get(name)).config)
-        # A node blanks the name of a topic that the caller may not see.
-        if not current.get("dead_letter") and "dead_letter" not in changes:
-            raise NotAllowed(
-                f"editing subscription {name} needs the right to publish to its dead-letter topic"
-            )
-        if "topics" in changes and current["from_"] == "latest":
-            del current["from_"]  # The node chooses the default for the added topics.
-        if no_filter:
-            del current["headers"]
-        if no_push:
-            current.pop("push", None)
-        return await subscriptions.put(name, replace=True, **merge_options(current, changes))
+        if "push" in changes and (no_push or not (await subscriptions.get(name)).config.push):
+            require_push_url(changes)
+        return await subscriptions.patch(name, fields)
 
     _show(nodes, output, work)
 

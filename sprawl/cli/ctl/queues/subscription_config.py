@@ -136,15 +136,11 @@ def current_options(config: SubscriptionConfig) -> dict[str, Any]:
     return options
 
 
-def merge_options(current: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Apply ``changes``. A webhook keeps the fields that they do not name."""
-    merged = {**current, **changes}
-    if "push" in changes:
-        merged["push"] = current.get("push", {}) | changes["push"]
-        if "url" not in merged["push"]:
-            option = "--push-secret" if "secret_ref" in changes["push"] else "--push-concurrency"
-            raise click.UsageError(f"{option} needs --push")
-    return merged
+def require_push_url(options: Mapping[str, Any]) -> None:
+    """Raise UsageError if the options of a new webhook lack its URL."""
+    if "push" in options and "url" not in options["push"]:
+        option = "--push-secret" if "secret_ref" in options["push"] else "--push-concurrency"
+        raise click.UsageError(f"{option} needs --push")
 
 
 def describe_resets(

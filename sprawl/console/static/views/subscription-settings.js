@@ -122,9 +122,15 @@ export function EditSubscription({ subscription: { name, config }, reload }) {
   const settings = [TOPICS, start, ...deliverySettings(useRights().admin)];
   /** @param {Changes} changes */
   async function save(changes) {
-    // The node resets the settings that a request omits, so send all of them, as they are now.
-    const current = await get(subscriptionPath(name));
-    await put(name, current.config, changes, { replace: true });
+    const body = applyChanges({}, new Map([...changes].map(([path, value]) => [path, value ?? null])));
+    if (changes.has("/push/url") && !changes.get("/push/url")) body.push = null;
+    if (changes.has("/filter/headers") && !changes.get("/filter/headers")) body.filter = null;
+    await request("PATCH", subscriptionPath(name), { body }).catch(async (/** @type {RequestError} */ error) => {
+      // During an upgrade, the subscription's owner may need all settings.
+      if (error.problem?.code !== "method_not_allowed") throw error;
+      const current = await get(subscriptionPath(name));
+      await put(name, current.config, changes, { replace: true });
+    });
     reload();
   }
   return html`<${SettingsButton} label="Edit" title="Edit subscription" ...${{ settings, config, save }} />`;

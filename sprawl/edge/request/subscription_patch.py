@@ -1,0 +1,40 @@
+"""Partial updates of a subscription's settings.
+
+A given field replaces the stored one, and null restores its default. The fields of ``push`` are
+updated in the same way.
+"""
+
+from typing import Any
+
+import orjson
+from msgspec import Struct, structs
+
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.edge.request.json_body import decode_fields, parse
+from sprawl.edge.schemas import requests
+from sprawl.errors import InvalidRequest
+
+
+def decode_patch(body: bytes) -> dict[str, Any]:
+    """Parse a request body. Raises InvalidRequest unless it is a JSON object."""
+    changes = parse(body) if body else {}
+    if not isinstance(changes, dict):
+        raise InvalidRequest("the body must be an object", code="invalid_member")
+    return changes
+
+
+def apply_patch(config: SubscriptionConfig, changes: dict[str, Any]) -> dict[str, object]:
+    """Return the validated fields of the equivalent PUT. Raises InvalidRequest."""
+    current: dict[str, Any] = config.document()
+    if config.start == "latest":
+        del current["from"]  # Added topics get their default start position.
+    fields = _without_nulls(current | changes, requests.SubscriptionConfig)
+    if isinstance(push := changes.get("push"), dict):
+        fields["push"] = _without_nulls(current.get("push", {}) | push, requests.Push)
+    return decode_fields(orjson.dumps(fields), requests.SubscriptionConfig)
+
+
+def _without_nulls(fields: dict[str, Any], model: type[Struct]) -> dict[str, Any]:
+    # An unknown field stays, so that validation rejects it.
+    known = {field.encode_name for field in structs.fields(model)}
+    return {name: value for name, value in fields.items() if value is not None or name not in known}
