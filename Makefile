@@ -1,11 +1,11 @@
 # Each target calls one script in scripts/. `make help` lists the targets.
 .PHONY: help run demo stream-demo test test-long test-kafka test-k8s lint build bench perf sim faults fuzz dist wheel image docs
-help:        ; @sed -n 's/^\([a-z-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
+help:        ; @sed -n 's/^\([a-z0-9-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
 run:         ; @exec scripts/run.sh          # set up, then start a node with default settings
 demo:        ; @exec scripts/demo.sh         # start three nodes with traffic and print the URL of the console
 stream-demo: ; @exec scripts/stream-demo.sh  # process HTTP events with Quix Streams and print the results
 test:        ; @scripts/test.sh              # set up, then run the tests; T='-k name' passes options to pytest
-test-long:   ; @scripts/test-long.sh         # run the long tests; SHARD=name runs one shard of about ten minutes
+test-long:   ; @scripts/test-long.sh         # run the long tests; SHARD=name runs one shard
 test-kafka:  ; @scripts/test-kafka.sh        # test Kafka clients and stream engines; compare with Apache Kafka
 test-k8s:    ; @scripts/test-kubernetes.sh   # test the operator and the Helm chart against a real control plane
 lint:        ; @scripts/lint.sh              # check formatting, ruff, imports, types, stubs and clippy

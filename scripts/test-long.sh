@@ -21,8 +21,8 @@ run_shard() { # NAME
   $pytest -o tmp_path_retention_policy=failed \
     $("$VENV/bin/python" -m tests.shards "$1") ${T:-} || return
   if [ "$1" = simulation ]; then
-    "$VENV/bin/python" -m tests.sim --first "${FIRST:-100}" --seeds "${SEEDS:-200}" &&
-      "$VENV/bin/python" -m tests.sim --first "${FIRST:-100}" --seeds $((${SEEDS:-200} / 20 + 1)) --nodes 7
+    "$VENV/bin/python" -m tests.sim --first "${FIRST:-40}" --seeds "${SEEDS:-200}" &&
+      "$VENV/bin/python" -m tests.sim --first "${FIRST:-40}" --seeds $((${SEEDS:-200} / 20 + 1)) --nodes 7
   fi
 }
 

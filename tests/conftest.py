@@ -116,7 +116,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     # Keep each directory together in the random order, so that its shared nodes start once.
     by_directory, deselected = defaultdict(list), []
     for item in items:
-        is_selected = tiers.tiers_of(item) & _TIERS
+        is_selected = tiers.tiers_of(item) & _TIERS and tiers.is_in_part(item.nodeid)
         (by_directory[item.path.parent] if is_selected else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = itertools.chain.from_iterable(by_directory.values())

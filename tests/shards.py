@@ -1,4 +1,4 @@
-"""Divide the long tests into shards of about ten minutes on two CPUs, for ``scripts/test-long.sh``.
+"""Divide the long tests into shards, for ``scripts/test-long.sh``.
 
 ``python -m tests.shards`` prints the names of the shards in CI's rotation, and
 ``python -m tests.shards NAME`` prints the test files of one.

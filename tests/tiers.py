@@ -4,9 +4,13 @@
 - ``medium`` (``.ci/run``): all other tests that are not marked ``long``.
 - ``long`` (``make test-long``): tests marked ``long``, and all but three seeds of a seeded test.
   It also repeats property tests with more examples, and fault tests with more faults.
+
+``SPRAWL_TESTS_PART=2/3`` runs only the second third of those tests.
 """
 
 import os
+import re
+import zlib
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -71,6 +75,15 @@ def selected_tiers() -> frozenset[str]:
             f"SPRAWL_TESTS must be all, or a list of short, medium and long, not {value!r}"
         )
     return tiers
+
+
+def is_in_part(test_id: str) -> bool:
+    """Return whether ``SPRAWL_TESTS_PART`` selects a test."""
+    value = os.environ.get("SPRAWL_TESTS_PART") or "1/1"
+    found = re.fullmatch(r"(\d+)/(\d+)", value)
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise pytest.UsageError(f"SPRAWL_TESTS_PART must have the form 2/3, not {value!r}")
+    return zlib.crc32(test_id.encode()) % int(found[2]) == int(found[1]) - 1
 
 
 def matches(path: Path, patterns: Iterable[str]) -> bool:

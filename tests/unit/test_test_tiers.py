@@ -6,6 +6,7 @@ import pytest
 
 from tests import tiers
 from tests.shards import SHARDS, files_of
+from tests.tiers import is_in_part
 
 FILES = sorted(tiers.TESTS.rglob("test_*.py"))
 
@@ -31,3 +32,11 @@ def test_an_unknown_tier_is_rejected(monkeypatch):
     monkeypatch.setenv("SPRAWL_TESTS", "quick")
     with pytest.raises(pytest.UsageError, match="'quick'"):
         tiers.selected_tiers()
+
+
+def test_each_test_is_in_exactly_one_part(monkeypatch):
+    names, selected = [f"test_{number}" for number in range(30)], []
+    for part in ("1/3", "2/3", "3/3"):
+        monkeypatch.setenv("SPRAWL_TESTS_PART", part)
+        selected += filter(is_in_part, names)
+    assert sorted(selected) == sorted(names)
