@@ -28,6 +28,7 @@ class Deployment:
                 "SPRAWL_S3_ENDPOINT": f"file://{bucket}",
             }
         self._factory, self._settings = nodes, settings
+        self.bucket = bucket
         self.has_bucket = bucket is not None
         self.is_cluster = count > 1
         if self.is_cluster:

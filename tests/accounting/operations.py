@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from sprawl.client.replies import ReplyAddress
-from tests.accounting.backups import check_backup
+from tests.accounting.backups import check_backup, check_bucket_restore
 from tests.accounting.context import TOPIC_CONFIGS, VERBS, Context, NotApplicable
 from tests.accounting.deployment import DEADLINE_S
 from tests.accounting.model import DeadLetter, Delivery, Message, Subscription, Topic, Violation
@@ -518,6 +518,13 @@ def back_up(context: Context) -> None:
     if context.deployment.stopped:
         raise NotApplicable
     check_backup(context)
+
+
+@operation(1)
+def restore_bucket(context: Context) -> None:
+    if context.deployment.stopped or context.deployment.bucket is None:
+        raise NotApplicable
+    check_bucket_restore(context, context.deployment.bucket)
 
 
 # Faults

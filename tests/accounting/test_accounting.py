@@ -43,6 +43,17 @@ def test_failover_on_four_nodes(nodes: Nodes) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_restore_from_the_bucket(nodes, tmp_path, count):
+    steps = [
+        *(op.commit_transaction, op.move_to_cloud, op.purge_topic, op.abort_transaction),
+        *(op.compact, op.lower_retention, op.delete_topic, op.publish, op.restore_bucket),
+    ]
+    run(nodes, count, tmp_path / "bucket", 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_concurrent_builds_that_finish_out_of_order(nodes, tmp_path, count):
     def seal_windows(context):
         for write in (op.publish, op.commit_transaction, op.abort_transaction, op.publish):
