@@ -96,6 +96,7 @@ class Tiers(NamedTuple):
     new_compaction: Callable[[], LogCompaction] | None = None
     compact_bucket: Callable[[str], Awaitable[PassProgress]] | None = None
     keys_indexed_since_ns: Callable[[], Awaitable[int]] | None = None
+    bucket_warnings: Callable[[], Awaitable[list[str]]] | None = None
 
 
 NO_TIERS: Final = Tiers()

@@ -50,6 +50,7 @@ class BucketCompaction(msgspec.Struct):
     remaining_segments: int = 0
     reclaimed_bytes: int = 0
     detail: str = ""
+    warnings: list[str] = []
 
 
 class Compaction(msgspec.Struct):
@@ -140,6 +141,8 @@ class Compactions:
                 await asyncio.sleep(_POLL_S)
         while not await self._poll_bucket(compaction):  # noqa: ASYNC110 # polls the coordinator
             await asyncio.sleep(_POLL_S)
+        if compaction.bucket is not None and self._tiers.bucket_warnings is not None:
+            compaction.bucket.warnings = await self._tiers.bucket_warnings()
         is_complete = all(node.state == "completed" for node in compaction.nodes) and (
             compaction.bucket is None or compaction.bucket.state == "completed"
         )

@@ -63,6 +63,11 @@ class RemoteStore:
         response = await self._call("put", {"key": key, "create_only": create_only}, data)
         return msgspec.convert(response.members, ObjectInfo)
 
+    async def keeps_versions(self, key: str) -> bool:
+        """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
+        response = await self._call("versions", {"key": key})
+        return response.members["is_versioned"] is True
+
     async def supports_conditional_put(self, key: str) -> bool:
         """Return whether ``create_only`` is atomic. May leave an empty object at ``key``."""
         response = await self._call("conditional", {"key": key})

@@ -129,6 +129,11 @@ class FolderStore:
             os.link(source, path)
             sync_folder(path.parent)
 
+    def keeps_versions(self, key: str, deadline: Deadline) -> bool:
+        """Return False: a directory has no object versions."""
+        del key, deadline
+        return False
+
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return True: ``put`` creates a file with a hard link, which is atomic."""
         del key, deadline
@@ -164,8 +169,7 @@ class FolderStore:
             require_key(folder)
         found: list[ObjectInfo] = []
         with self._translating_os_errors(f"list {prefix}"):
-            keys = sorted(k for k in self._list_keys(prefix) if k.startswith(prefix) and k > after)
-            for key in keys:
+            for key in self._list_keys(folder and f"{folder}/", prefix, after):
                 if len(found) == limit:
                     break
                 # Skip files that were deleted during the walk.
@@ -210,13 +214,22 @@ class FolderStore:
     def close(self) -> None:
         """Do nothing: this store keeps no files open."""
 
-    def _list_keys(self, prefix: str) -> Iterator[str]:
-        top = self._root / prefix.rpartition("/")[0]
-        for folder, names, files in os.walk(top):
-            if _UPLOADS_FOLDER in names:
-                names.remove(_UPLOADS_FOLDER)
-            for file in files:
-                yield (Path(folder) / file).relative_to(self._root).as_posix()
+    def _list_keys(self, folder: str, prefix: str, after: str) -> Iterator[str]:
+        """Yield keys in order, without opening the folders that precede ``after``."""
+        try:
+            with os.scandir(self._root / folder) as entries:
+                keys = sorted(
+                    f"{folder}{entry.name}{'/' if entry.is_dir() else ''}"
+                    for entry in entries
+                    if entry.name != _UPLOADS_FOLDER and not (entry.is_symlink() and entry.is_dir())
+                )
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        for key in (key for key in keys if key.startswith(prefix)):
+            if key.endswith("/") and (key > after or after.startswith(key)):
+                yield from self._list_keys(key, prefix, after)
+            elif key > after:
+                yield key
 
     def _check_deadline(self, deadline: Deadline) -> None:
         if deadline.has_passed:

@@ -140,6 +140,9 @@ class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
         A directory store changes nothing. S3 can only find out by creating the bucket.
         """
 
+    def keeps_versions(self, key: str, deadline: Deadline) -> bool:
+        """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
+
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return whether ``create_only`` is atomic. May leave an empty object at ``key``."""
 

@@ -378,6 +378,18 @@ class S3Store:
             f"copy {key}", deadline, partial(self._client.copy_key, self._bucket, key, target)
         )
 
+    def keeps_versions(self, key: str, deadline: Deadline) -> bool:
+        """Return whether versioning is enabled or suspended.
+
+        Without access to that setting, return whether the object ``key`` has a version id.
+        """
+        read_setting = partial(self._client.get_bucket_versioning, bucket_name=self._bucket)
+        try:
+            return bool(self._call("get its versioning state", deadline, read_setting).status)
+        except StoreRefused:
+            found = self._call(f"head {key}", deadline, partial(self._stat, key))
+            return found.version_id not in (None, "null")
+
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return whether the server rejects a conditional put of an existing object."""
         require_key(key)

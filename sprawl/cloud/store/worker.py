@@ -51,6 +51,7 @@ class ObjectHandlers:
             "objects.try": self.check_creatable,
             "objects.put": self.put,
             "objects.conditional": self.supports_conditional_put,
+            "objects.versions": self.keeps_versions,
             "objects.get": self.get,
             "objects.copy": self.copy,
             "objects.head": self.head,
@@ -98,6 +99,12 @@ class ObjectHandlers:
         deadline = self._deadline(call)
         return _object_info_response(
             self.store.put(_key(call), call.body, deadline, create_only=create_only)
+        )
+
+    def keeps_versions(self, call: Call) -> Response:
+        """Check whether the bucket of the object ``key`` is versioned."""
+        return Response(
+            {"is_versioned": self.store.keeps_versions(_key(call), self._deadline(call))}
         )
 
     def supports_conditional_put(self, call: Call) -> Response:

@@ -172,6 +172,7 @@ def _wire_components(
             partial(_new_compaction, disk, cloud) if disk and settings.has_disk else None,
             None if cloud is None else cloud.reclaimer.request_full_pass,
             None if disk is None or cloud is None else disk.lookups.keys_indexed_since_ns,
+            bucket_warnings=None if cloud is None else partial(_bucket_warnings, cloud),
         ),
         peers=cluster,
         partitions=partitions,
@@ -208,6 +209,12 @@ def _wire_components(
         cluster.is_alone,
         authentication,
     )
+
+
+async def _bucket_warnings(cloud: "CloudTier") -> list[str]:
+    from sprawl.cloud.cleanup.versioning import versioning_warnings
+
+    return await versioning_warnings(cloud.recorder.prefix)
 
 
 def _new_compaction(disk: "DiskTier", cloud: "CloudTier | None") -> "LogCompaction":

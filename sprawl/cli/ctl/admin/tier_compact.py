@@ -46,6 +46,7 @@ class _Bucket(msgspec.Struct):
     rewritten_segments: int
     remaining_segments: int
     detail: str
+    warnings: list[str] = []
 
 
 class _Compaction(msgspec.Struct):
@@ -177,6 +178,9 @@ class _Report:
             self.warnings += node.warnings
         if bucket := compaction.bucket:
             detail = bucket.detail or f"segments rewritten: {bucket.rewritten_segments}"
+            if bucket.warnings:
+                detail += "; erased payloads may remain in object versions"
+                self.warnings += bucket.warnings
             status = _STATUS_BY_STATE.get(bucket.state, bucket.state)
             self.rows.append(_Row("bucket", status, detail=detail))
 
