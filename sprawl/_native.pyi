@@ -3378,6 +3378,14 @@ class StartOffsets:
     """A copy of each partition's first readable offset."""
 
     def __new__(cls, engine: Engine) -> StartOffsets: ...
+    @staticmethod
+    def from_dict(offsets: dict[tuple[int, int], int]) -> StartOffsets: ...
+    def raised_to(self, offsets: dict[tuple[int, int], int]) -> StartOffsets:
+        """Return a copy in which existing partitions start no lower than ``offsets``."""
+
+    def filter(self, entries: bytes) -> bytes:
+        """Omit unknown partitions, and the records below a start offset. Raises LogDamaged."""
+
     def get(self, topic_id: int, partition: int) -> int | None:
         """Return a partition's start offset, or None if the partition did not exist."""
 
@@ -3399,6 +3407,26 @@ def batch_ranges(
     Batches below ``starts`` are omitted. Raises LogDamaged.
     """
 
+def summarize_entries(entries: bytes) -> list[tuple[int, int, int, int, int, int]]:
+    """Return the fields of a ``RangeSummary`` for each partition. Raises LogDamaged."""
+
+@final
+class RangeChecksums:
+    """Computes the checksums of ``summarize_entries`` from window indexes."""
+
+    def __new__(cls, ranges: Sequence[tuple[int, int, int, int, int, int]]) -> RangeChecksums: ...
+    def add_index(self, value: _Buffer) -> list[tuple[int, int]]:
+        """Add the batches in a value of a partition index that start inside a range.
+
+        Return (window-relative LSN, bytes) of those that span the start of one. Raises LogDamaged.
+        """
+
+    def add_entries(self, entries: bytes) -> None:
+        """Add log entries, whatever their offsets. Raises LogDamaged."""
+
+    def get(self, topic_id: int, partition: int) -> int | None:
+        """Return a partition's checksum, or None if it has no range."""
+
 def are_entries_intact(data: _Buffer) -> bool:
     """Return whether ``data`` is a sequence of whole log entries with valid checksums."""
 
@@ -3410,6 +3438,9 @@ class EntryMerger:
     """Merges log entries by append time, and renumbers each slot from its upload watermark."""
 
     def __new__(cls, watermarks: dict[int, int]) -> EntryMerger: ...
+    def renumber(self, entries: bytes) -> bytes:
+        """Give all ``entries`` the next sequences of their slots. Raises LogDamaged."""
+
     def merge(self, inputs: Sequence[_Buffer], bytes_min: int) -> tuple[bytes, list[int]]:
         """Merge whole entries until an input is consumed or the result has ``bytes_min``.
 

@@ -68,6 +68,7 @@ class Feature(IntEnum):
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
+    INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.
 
 
 class FeatureSupport(Protocol):

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::backup;
+use sprawl_core::backup::checksums::{self, RangeSummary};
 use sprawl_core::disk::SlotBits;
 
 use crate::codec::released;
@@ -21,6 +22,19 @@ impl StartOffsets {
     #[new]
     fn new(engine: &Engine) -> Self {
         Self { inner: engine.lock().edge.log.start_offsets() }
+    }
+
+    #[staticmethod]
+    fn from_dict(offsets: HashMap<(u64, u16), u64>) -> Self {
+        Self { inner: offsets.into_iter().collect() }
+    }
+
+    fn raised_to(&self, offsets: HashMap<(u64, u16), u64>) -> Self {
+        Self { inner: self.inner.raised_to(&offsets.into_iter().collect()) }
+    }
+
+    fn filter(&self, py: Python<'_>, entries: &[u8]) -> PyResult<Vec<u8>> {
+        released(py, entries.len(), || self.inner.filter(entries)).map_err(to_py)
     }
 
     fn get(&self, topic_id: u64, partition: u16) -> Option<u64> {
@@ -77,6 +91,10 @@ impl EntryMerger {
         Self { inner: backup::EntryMerger::new(|slot| watermarks.get(&slot).copied()) }
     }
 
+    fn renumber(&mut self, entries: &[u8]) -> PyResult<Vec<u8>> {
+        self.inner.renumber(entries).map_err(to_py)
+    }
+
     fn merge<'py>(
         &mut self,
         py: Python<'py>,
@@ -87,5 +105,35 @@ impl EntryMerger {
         let merged = self.inner.merge(&mut rests, bytes_min).map_err(to_py)?;
         let consumed = inputs.iter().zip(rests).map(|(input, rest)| input.len() - rest.len()).collect();
         Ok((PyBytes::new(py, &merged), consumed))
+    }
+}
+
+#[pyfunction]
+pub fn summarize_entries(py: Python<'_>, entries: &[u8]) -> PyResult<Vec<RangeSummary>> {
+    released(py, entries.len(), || checksums::summarize_entries(entries)).map_err(to_py)
+}
+
+#[pyclass(module = "sprawl._native")]
+pub struct RangeChecksums {
+    inner: checksums::RangeChecksums,
+}
+
+#[pymethods]
+impl RangeChecksums {
+    #[new]
+    fn new(ranges: Vec<RangeSummary>) -> Self {
+        Self { inner: checksums::RangeChecksums::new(&ranges) }
+    }
+
+    fn add_index(&mut self, value: View) -> PyResult<Vec<(u32, u32)>> {
+        self.inner.add_index(&value).map_err(to_py)
+    }
+
+    fn add_entries(&mut self, entries: &[u8]) -> PyResult<()> {
+        self.inner.add_entries(entries).map_err(to_py)
+    }
+
+    fn get(&self, topic_id: u64, partition: u16) -> Option<u64> {
+        self.inner.get(topic_id, partition)
     }
 }

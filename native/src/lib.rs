@@ -50,7 +50,10 @@ mod _native {
     #[pymodule_export]
     use super::access::{pattern_covers, Grant, QuotaUsage};
     #[pymodule_export]
-    use super::backup::{are_entries_intact, batch_ranges, has_extended_batch, EntryMerger, StartOffsets};
+    use super::backup::{
+        are_entries_intact, batch_ranges, has_extended_batch, summarize_entries, EntryMerger, RangeChecksums,
+        StartOffsets,
+    };
     #[pymodule_export]
     use super::commits::CommitSignal;
     #[pymodule_export]

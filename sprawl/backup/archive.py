@@ -14,17 +14,21 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-from msgspec import Struct, structs
+from msgspec import UNSET, Struct, UnsetType, structs
 
-from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Origin
 from sprawl.cloud.store.layout import object_name
+from sprawl.cloud.tools.concurrency import run_concurrently
+from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import InvalidRequest, ObjectDamaged
 from sprawl.limits import MIB, WINDOW_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.portable import fsync
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+FULL_LOG_FORMAT: Final = 2
+"""The format of 0.3.0 and 0.4.0. Its log has no summaries, so no later backup can reuse it."""
+
 LMDB_FORMAT: Final = 1
 """The format of 0.2.0, whose log is the single file ``LMDB_FILE``."""
 
@@ -32,10 +36,12 @@ MANIFEST_NAME: Final = "backup.json"
 LMDB_FILE: Final = "log/data.mdb"
 STATES_FILE: Final = "log/states"
 ENTRIES_PREFIX: Final = "log/entries-"
+SUMMARY_PREFIX: Final = "log/summary-"
 OBJECTS_PREFIX: Final = "objects/"
 
 _MANIFEST_BYTES_MAX: Final = 256 * MIB
 _ENTRIES_FILE: Final = re.compile(ENTRIES_PREFIX + "[0-9]{20}")
+_VERIFY_THREADS_COUNT: Final = 8
 _STAGING_NAME: Final = "incomplete"
 _VOLUME_FOLDER: Final = "lost+found"
 
@@ -61,6 +67,8 @@ class Manifest(_Versioned, frozen=True):
     files: dict[str, Digest]
     skipped: list[str]
     checksum: str = ""
+    trimmed: dict[str, str] | UnsetType = UNSET
+    """For each rewritten segment, a hash of its source and of the offsets that were removed."""
 
     @property
     def size_bytes(self) -> int:
@@ -79,9 +87,19 @@ class Manifest(_Versioned, frozen=True):
         return [name for name in self.files if not name.startswith(OBJECTS_PREFIX)]
 
     @property
+    def entry_files(self) -> list[str]:
+        """Return the names of the files with log entries, in log order."""
+        return sorted(name for name in self.files if name.startswith(ENTRIES_PREFIX))
+
+    @property
     def log_bytes(self) -> int:
         """Return the total size of the log's files."""
         return sum(self.files[name].size_bytes for name in self.log_files)
+
+
+def summary_name(entries_name: str) -> str:
+    """Return the name of the file that lists the offset ranges in a file of entries."""
+    return SUMMARY_PREFIX + entries_name.removeprefix(ENTRIES_PREFIX)
 
 
 @contextmanager
@@ -127,9 +145,9 @@ def read_manifest(path: Path) -> Manifest:
     data = file.read_bytes()
     try:
         found = msgspec.json.decode(data, type=_Versioned).format
-        if found not in (LMDB_FORMAT, FORMAT):
+        if not LMDB_FORMAT <= found <= FORMAT:
             raise ObjectDamaged(
-                f"{path} has backup format {found}; this version reads {LMDB_FORMAT} and {FORMAT}"
+                f"{path} has backup format {found}; this version reads {LMDB_FORMAT} to {FORMAT}"
             )
         manifest = msgspec.json.decode(data, type=Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -144,9 +162,13 @@ def read_manifest(path: Path) -> Manifest:
 def find_faults(path: Path, manifest: Manifest, progress: Progress) -> Iterator[str]:
     """Read every file of a backup and describe each one that differs from the manifest."""
     progress.start("Verifying the backup", manifest.size_bytes)
-    for name, expected in manifest.files.items():
+    for name, digest in run_concurrently(
+        lambda name: digest_of(path / name, progress),
+        manifest.files,
+        threads_count=_VERIFY_THREADS_COUNT,
+    ):
         try:
-            found = digest_of(path / name, progress)
+            found, expected = digest.result(), manifest.files[name]
         except OSError as error:
             yield f"{name}: {error.strerror}"
             continue
@@ -164,14 +186,18 @@ def read_file(file: Path, progress: Progress) -> Iterator[bytes]:
             yield chunk
 
 
-def write_file(file: Path, chunks: Iterable[bytes]) -> None:
+def write_file(file: Path, chunks: Iterable[bytes]) -> Digest:
     """Create a file that only its owner can read, and fsync it."""
     file.parent.mkdir(parents=True, exist_ok=True)
     file.touch(mode=0o600, exist_ok=False)
+    sha256 = hashlib.sha256()
     with file.open("wb") as stream:
-        stream.writelines(chunks)
+        for chunk in chunks:
+            sha256.update(chunk)
+            stream.write(chunk)
         stream.flush()
         fsync(stream.fileno())
+        return Digest(stream.tell(), sha256.hexdigest())
 
 
 def digest_of(file: Path, progress: Progress) -> Digest:
@@ -188,12 +214,13 @@ def _expected_files(manifest: Manifest) -> set[str]:
     objects = {OBJECTS_PREFIX + key for key in manifest.object_keys if object_name(key)}
     if manifest.format == LMDB_FORMAT:
         return {LMDB_FILE, *objects}
-    entries = (
+    entries = [
         name
         for name, digest in manifest.files.items()
         if _ENTRIES_FILE.fullmatch(name) and digest.size_bytes <= WINDOW_BYTES_MAX
-    )
-    return {STATES_FILE, *entries, *objects}
+    ]
+    summaries = map(summary_name, entries) if manifest.format == FORMAT else ()
+    return {STATES_FILE, *entries, *summaries, *objects}
 
 
 def _checksum(manifest: Manifest) -> str:

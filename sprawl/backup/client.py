@@ -3,17 +3,20 @@
 import asyncio
 import random
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from sprawl.backup.protocol import (
     BACKUP_PATH,
+    COMPARED_RANGES_MAX,
+    OFFERED_RANGES_MAX,
     BackupRequest,
     BatchPage,
     Database,
     LedSlots,
+    RangeSummary,
     Started,
     Step,
 )
@@ -78,6 +81,18 @@ class BackupClient:
     def keep_alive(self) -> None:
         """Extend a leader's session."""
         self.call(None, "keep_alive")
+
+    def find_unchanged(
+        self, ranges: Sequence[RangeSummary], keep_alive: Callable[[], None]
+    ) -> list[RangeSummary]:
+        """Return the ranges in which a leader has the same batches. ``batches`` then omits them."""
+        ranges = ranges[:COMPARED_RANGES_MAX]
+        for at in range(0, len(ranges), OFFERED_RANGES_MAX):
+            page = ranges[at : at + OFFERED_RANGES_MAX]
+            self.call(None, "offer", offered=msgspec.msgpack.encode(page))
+        while (matches := self.call(list[bool] | None, "compare")) is None:
+            keep_alive()
+        return [one for one, is_match in zip(ranges, matches, strict=True) if is_match]
 
     def batches(self) -> Iterator[BatchPage]:
         """Yield the client batches of a leader's slots, page by page."""

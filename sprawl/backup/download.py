@@ -4,19 +4,22 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
+from sprawl._native import StartOffsets
+from sprawl.backup.archive import Digest
+from sprawl.backup.base import BaseBackup
 from sprawl.backup.client import BackupClient
 from sprawl.backup.log_archive import CONSISTENT_CUT_STATE
 from sprawl.backup.merged_log import MergedLog
-from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import LedSlots
+from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.manifest_records import SLOT_KEY, manifest_states
-from sprawl.log.checkpoint.records import start_offset_states
+from sprawl.log.checkpoint.records import TOPIC_STATE, start_offset_states
 from sprawl.log.checkpoint.slot_ends import resume_state
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.store.log_store import LogStore
@@ -45,13 +48,28 @@ class SlotDownload:
         self._progress: Final = progress
         self._report_corruption: Final = report_corruption
         self._keep_alive_s = 0.0
+        self._reused_base: BaseBackup | None = None
         # The batches that no node can read, by topic id, partition and base offset.
         self._missing_batches: Final[dict[tuple[int, int, int], Batch]] = {}
 
-    def run(self, estimated_bytes: int, *, can_pause: bool = False) -> tuple[list[str], int]:
-        """Return the files' names and the end of the log. Raises Unavailable to start over."""
+    def run(
+        self,
+        estimated_bytes: int,
+        *,
+        can_pause: bool = False,
+        can_compare: bool = False,
+        base: BaseBackup | None = None,
+    ) -> tuple[dict[str, Digest], int]:
+        """Return the files and the end of the log. Raises Unavailable to start over."""
         try:
-            return self._copy_cluster_data(estimated_bytes, can_pause=can_pause)
+            parts, watermarks = self._take_cut(can_pause=can_pause)
+            log = MergedLog(
+                self._folder, self._store, watermarks, estimated_bytes, has_summaries=can_compare
+            )
+            if can_pause:
+                self._store.state.put({CONSISTENT_CUT_STATE: b"1"})
+            self._copy_cluster_data(parts, log, base if can_compare else None)
+            return log.finish()
         except BaseException:
             for leader in self._leaders:
                 with suppress(SprawlError):
@@ -76,20 +94,39 @@ class SlotDownload:
             list(pool.map(BackupClient.keep_alive, leaders))
         return parts, watermarks
 
-    def _copy_cluster_data(self, estimated_bytes: int, *, can_pause: bool) -> tuple[list[str], int]:
-        parts, watermarks = self._take_cut(can_pause=can_pause)
-        log = MergedLog(self._folder, self._store, watermarks, estimated_bytes)
-        if can_pause:
-            self._store.state.put({CONSISTENT_CUT_STATE: b"1"})
+    def _copy_cluster_data(
+        self, parts: Sequence[LedSlots], log: MergedLog, base: BaseBackup | None
+    ) -> None:
         self._store.state.put(next(part.clock for part in parts if 0 in part.slots))
         self._copy_states(log)
+        if base is not None:
+            self._reuse_unchanged(parts, log, base)
         log.merge([self._read_batch_pages(leader, log) for leader in self._leaders])
         # A leader has newer start offsets and manifests if it deleted windows in the meantime.
         self._copy_states(log)
         for leader in self._leaders:
             leader.end_export()
         self._reserve_missing_offsets()
-        return log.finish()
+
+    def _reuse_unchanged(self, parts: Sequence[LedSlots], log: MergedLog, base: BaseBackup) -> None:
+        """Take from the base each partition whose leader still has the same batches."""
+        keep_alive = partial(self._report_progress_and_keep_alive, 0)
+        ranges = base.summarize_log(cache(self._first_needed_offset), keep_alive)
+        firsts: dict[tuple[int, int], int] = {}
+        for leader, part in zip(self._leaders, parts, strict=True):
+            slots = set(part.slots)
+            if led := [
+                one for one in ranges if one.slot in slots and self._has_topic(one.topic_id)
+            ]:
+                firsts |= {r.partition_id: r.first for r in leader.find_unchanged(led, keep_alive)}
+        if firsts:
+            self._reused_base, starts = base, StartOffsets.from_dict(firsts)
+            for name in base.entry_files:
+                log.reuse(base, name, starts)
+                self._report_progress_and_keep_alive(base.files[name].size_bytes)
+
+    def _has_topic(self, topic_id: int) -> bool:
+        return self._store.state.get(TOPIC_STATE + topic_id.to_bytes(8, "big")) is not None
 
     def _copy_states(self, log: MergedLog) -> None:
         for leader in self._leaders:
@@ -100,6 +137,12 @@ class SlotDownload:
     def _read_batch_pages(self, leader: BackupClient, log: MergedLog) -> Iterator[bytes]:
         for page in leader.batches():
             if page.watermarks:
+                if self._reused_base is not None:
+                    # The bucket now has some of the reused batches. The next attempt copies the log.
+                    self._reused_base.entry_files.clear()
+                    raise Unavailable(
+                        "a full disk tier moved messages to the bucket", retry_after_s=1
+                    )
                 log.restart(page.watermarks)
             for batch in filter(self._is_needed, page.missing):
                 if self._missing_batches.setdefault(batch[3:6], batch) is batch:
@@ -123,14 +166,15 @@ class SlotDownload:
 
     def _is_needed(self, batch: Batch) -> bool:
         """Return False if a batch is below the log start offset or in the bucket."""
-        (name,) = start_offset_states([(batch.topic_id, batch.partition, 0)])
-        start_offset = self._store.state.get(name)
-        if (
-            start_offset is not None
-            and decode_counter(name, start_offset) >= batch.base + batch.records
-        ):
-            return False
-        return self._last_uploaded(batch.slot, batch.topic_id, batch.partition) < batch.base
+        first = self._first_needed_offset(batch.slot, batch.topic_id, batch.partition)
+        return first < batch.base + batch.records
+
+    def _first_needed_offset(self, slot: int, topic_id: int, partition: int) -> int:
+        """Return a partition's first offset that is neither removed nor in the bucket."""
+        (name,) = start_offset_states([(topic_id, partition, 0)])
+        stored = self._store.state.get(name)
+        start_offset = 0 if stored is None else decode_counter(name, stored)
+        return max(start_offset, self._last_uploaded(slot, topic_id, partition) + 1)
 
     def _find_last_uploaded(self, slot: int, topic_id: int, partition: int) -> int:
         parts = manifest_states(self._store.state, SLOT_KEY.pack(slot))

@@ -173,6 +173,11 @@ class LeaderSession:
                 if not request.accepts_ranges:
                     page.entries[:] = await run(partial(self._split_entries, page.entries))
                 return page
+            case "offer":
+                export.comparison.offer(request.offered)
+            case "compare":
+                async with disk.windows.rewriting:
+                    return await run(export.compare)
             case "end":
                 await run(export.require_complete)
                 self._close()
@@ -181,17 +186,18 @@ class LeaderSession:
         return None
 
     async def _next_batches(self, export: SlotExport) -> BatchPage:
-        """Return the next page. It is empty only at the end."""
+        """Return the next page. An empty one without ``has_more`` is the last."""
         disk, page = self._disk, BatchPage([], self._unreported_losses)
         self._unreported_losses = []
-        while not (page.entries or page.missing):
+        while not (page.entries or page.missing or page.has_more):
             async with disk.windows.rewriting:
                 found = await disk.pool.run(
                     partial(export.next_batches, has_peers=self._has_peers())
                 )
             if found is None:
                 break
-            page = BatchPage(found.entries, [])
+            # Skipping all reused batches in one request could exceed its timeout.
+            page = BatchPage(found.entries, [], has_more=bool(export.comparison.ranges))
             if found.unreadable:
                 await disk.pool.run(export.require_slots)
                 batches = [one.batch for one in found.unreadable]
@@ -203,7 +209,7 @@ class LeaderSession:
                     if batch.lsn in copies:
                         page.entries.insert(position, copies[batch.lsn])
         entries = await disk.pool.run(partial(export.trim, page.entries))
-        return BatchPage(entries, page.missing, export.take_raised_watermarks())
+        return BatchPage(entries, page.missing, export.take_raised_watermarks(), page.has_more)
 
     def _known_losses(self) -> list[Batch]:
         """List a standalone log's corrupt offsets. Recovery leaves those it finds out of the index."""

@@ -1,4 +1,4 @@
-"""Write a log as the files of backup format 2, and load them into a new store.
+"""Write a log as the files of a backup, and load them into a new store.
 
 The files hold state records and log entries, but no index and nothing of how a node stores
 payloads. Each file of entries becomes one window. See docs/design/formats.md.
@@ -10,12 +10,13 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from sprawl._native import build_window
-from sprawl.backup.archive import ENTRIES_PREFIX, STATES_FILE, Manifest, write_file
+from sprawl._native import EntryMerger, build_window
+from sprawl.backup.archive import ENTRIES_PREFIX, FORMAT, STATES_FILE, Digest, Manifest, write_file
 from sprawl.backup.producer_fencing import fence_producers
-from sprawl.backup.progress import Progress
+from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import STATES_PUT_MAX
+from sprawl.log.checkpoint.records import last_deleted_sequences
 from sprawl.log.checkpoint.transactions import (
     TRANSACTION_STATE,
     advanced_states,
@@ -31,18 +32,10 @@ CONSISTENT_CUT_STATE: Final = b"consistent-cut"
 _STATE_HEADER: Final = struct.Struct("<HI")
 
 
-def write_entries(folder: Path, first_lsn: int, parts: Iterable[bytes]) -> str:
-    """Write the entries of one window below ``folder``, and return the file's name."""
-    name = f"{ENTRIES_PREFIX}{first_lsn:020}"
-    write_file(folder / name, parts)
-    return name
-
-
-def write_states(folder: Path, states: Iterable[tuple[bytes, bytes]]) -> str:
-    """Write all state records below ``folder``, and return the file's name."""
+def write_states(folder: Path, states: Iterable[tuple[bytes, bytes]]) -> Digest:
+    """Write all state records below ``folder``, and return the file's digest."""
     records = (_STATE_HEADER.pack(len(key), len(value)) + key + value for key, value in states)
-    write_file(folder / STATES_FILE, records)
-    return STATES_FILE
+    return write_file(folder / STATES_FILE, records)
 
 
 def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progress) -> bool:
@@ -56,10 +49,14 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
         store.state.put(page)
     progress.advance(manifest.files[STATES_FILE].size_bytes)
     lsn = store.start_lsn()
-    for name in sorted(set(manifest.log_files) - {STATES_FILE}):
+    merger = EntryMerger({slot: last for slot, last, _ in last_deleted_sequences(store.state)})
+    for name in manifest.entry_files:
         if int(name.removeprefix(ENTRIES_PREFIX)) != lsn:
             break
         data = (backup / name).read_bytes()
+        if manifest.format == FORMAT:
+            # A reused file has the slot sequences of the backup that wrote it.
+            data = merger.renumber(data)
         _, index = build_window(lsn, [data], True)
         store.environment.grow_map_if_needed()
         store.payloads.append(lsn, [data])

@@ -5,8 +5,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from sprawl._native import EntryMerger
-from sprawl.backup.log_archive import write_entries, write_states
+from msgspec import msgpack
+
+from sprawl._native import EntryMerger, StartOffsets, summarize_entries
+from sprawl.backup.archive import ENTRIES_PREFIX, STATES_FILE, Digest, summary_name, write_file
+from sprawl.backup.base import BaseBackup
+from sprawl.backup.log_archive import write_states
 from sprawl.limits import MIB, SLOTS_COUNT, WINDOW_BYTES
 from sprawl.log.checkpoint.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
 from sprawl.log.checkpoint.records import DEDUP_STATE, sequence_states, subscriptions_state
@@ -29,8 +33,15 @@ class MergedLog:
     """
 
     def __init__(
-        self, folder: Path, store: LogStore, watermarks: Mapping[int, int], estimated_bytes: int
+        self,
+        folder: Path,
+        store: LogStore,
+        watermarks: Mapping[int, int],
+        estimated_bytes: int,
+        *,
+        has_summaries: bool = False,
     ) -> None:
+        self._has_summaries: Final = has_summaries
         self._window_bytes: Final = min(
             WINDOW_BYTES, max(MIB, estimated_bytes // _WINDOWS_COUNT_MIN)
         )
@@ -40,14 +51,14 @@ class MergedLog:
         self._excluded_states: Final = frozenset(store.state.names(b""))
         self._watermarks: Final[dict[int, int]] = {}
         self._window_numbers: Final[dict[tuple[str, bytes, int], int]] = {}
-        self._files: Final[list[str]] = []
+        self._files: Final[dict[str, Digest]] = {}
         self._unwritten_entries: Final[list[bytes]] = []
         self.restart(watermarks)
 
     def restart(self, watermarks: Mapping[int, int]) -> None:
         """Delete all entries merged so far, and continue above these upload watermarks."""
         while self._files:
-            (self._folder / self._files.pop()).unlink()
+            (self._folder / self._files.popitem()[0]).unlink()
         self._unwritten_entries.clear()
         self._window_lsn = self._end_lsn = _FIRST_LSN
         self._watermarks.update(watermarks)
@@ -77,6 +88,17 @@ class MergedLog:
                 )
         return name
 
+    def reuse(self, base: BaseBackup, name: str, starts: StartOffsets) -> None:
+        """Append the records from ``starts`` on in one of the base's files. Call before ``merge``."""
+        if (entries := base.filter_entries(name, starts)) is not None:
+            self._append(entries)
+            return
+        self._write_window()
+        new_name = self._next_file_name()
+        for source, target in (name, new_name), (summary_name(name), summary_name(new_name)):
+            self._files[target] = base.link(source, self._folder / target)
+        self._window_lsn = self._end_lsn = self._end_lsn + base.files[name].size_bytes
+
     def merge(self, leaders: Sequence[Iterator[bytes]]) -> None:
         """Merge the leaders' pages of entries by append time. Raises LogDamaged."""
         pages = {leader: memoryview(b"") for leader in leaders}
@@ -85,25 +107,36 @@ class MergedLog:
             merged, consumed = self._merger.merge(list(pages.values()), wanted_bytes)
             for leader, size in zip(pages, consumed, strict=True):
                 pages[leader] = pages[leader][size:]
-            self._unwritten_entries.append(merged)
-            self._end_lsn += len(merged)
-            if len(merged) >= wanted_bytes:
-                self._write_window()
+            self._append(merged)
 
-    def finish(self) -> tuple[list[str], int]:
-        """Write the last window and the states. Return the files' names and the end of the log."""
-        if self._window_lsn < self._end_lsn:
-            self._write_window()
+    def finish(self) -> tuple[dict[str, Digest], int]:
+        """Write the last window and the states. Return the files and the end of the log."""
+        self._write_window()
         state = self._store.state
         state.put(
             subscriptions_state(self._end_lsn) | {LOG_START_STATE: encode_counter(_FIRST_LSN)}
         )
         states = (record for record in state.items() if record[0] not in self._excluded_states)
-        return [write_states(self._folder, states), *self._files], self._end_lsn
+        return {STATES_FILE: write_states(self._folder, states)} | self._files, self._end_lsn
+
+    def _append(self, entries: bytes) -> None:
+        self._unwritten_entries.append(entries)
+        self._end_lsn += len(entries)
+        if self._end_lsn - self._window_lsn >= self._window_bytes:
+            self._write_window()
+
+    def _next_file_name(self) -> str:
+        return f"{ENTRIES_PREFIX}{self._window_lsn:020}"
 
     def _write_window(self) -> None:
-        self._files.append(write_entries(self._folder, self._window_lsn, self._unwritten_entries))
+        name, entries = self._next_file_name(), b"".join(self._unwritten_entries)
         self._unwritten_entries.clear()
+        if not entries:
+            return
+        self._files[name] = write_file(self._folder / name, [entries])
+        if self._has_summaries:
+            name, summary = summary_name(name), msgpack.encode(summarize_entries(entries))
+            self._files[name] = write_file(self._folder / name, [summary])
         self._window_lsn = self._end_lsn
 
 

@@ -6,10 +6,13 @@ these steps then goes to all leaders before the next: ``pause``, ``begin``, ``se
 a session early. No upload or transaction commits between ``pause`` and the first ``keep_alive``.
 Versions up to 0.3.0 lack ``pause``; a session that starts with ``begin`` pauses only uploads.
 
+An incremental backup adds two steps before the log. ``offer`` sends pages of the offset ranges that
+its base has, and ``compare`` is repeated until the leader says which of them are unchanged.
+
 ``list_objects`` and ``read_object`` need no session because cloud objects are immutable.
 """
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 from msgspec import Meta, Struct
 
@@ -20,8 +23,43 @@ MEDIA_TYPE: Final = "application/vnd.msgpack"
 
 Database = Literal["log", "index", "state"]
 Step = Literal[
-    "begin", "entries", "seal", "keep_alive", "end", "abort", "list_objects", "read_object", "pause"
+    "begin",
+    "entries",
+    "seal",
+    "keep_alive",
+    "end",
+    "abort",
+    "list_objects",
+    "read_object",
+    "pause",
+    "offer",
+    "compare",
 ]
+
+OFFERED_RANGES_MAX: Final = 8_192
+"""The ranges in one request."""
+
+COMPARED_RANGES_MAX: Final = 1_000_000
+"""The ranges that one leader compares. It exports any further partitions in full."""
+
+_U16 = Annotated[int, Meta(ge=0, le=0xFFFF)]
+_Unsigned = Annotated[int, Meta(ge=0)]
+
+
+class RangeSummary(NamedTuple):
+    """The offsets ``[first, end)`` of a partition, and the checksum of their batches."""
+
+    topic_id: _Unsigned
+    partition: _U16
+    slot: _U16
+    first: _Unsigned
+    end: _Unsigned
+    checksum: _Unsigned
+
+    @property
+    def partition_id(self) -> tuple[int, int]:
+        """The topic id and the partition."""
+        return self.topic_id, self.partition
 
 
 class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -30,7 +68,8 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     ``after`` is the last database key received. ``key`` is the last object listed, or the object to
     read. ``position`` is a byte offset in that object. ``node`` is the leader to relay the step to.
     ``accepts_ranges`` lets the leader join entries. Send it only if that leader and the relaying node
-    both have ``serves_ranges``, because 0.2.0 rejects unknown fields.
+    both have ``serves_ranges``, because 0.2.0 rejects unknown fields. ``offered`` is a list of
+    ``RangeSummary`` as MessagePack.
     """
 
     step: Step
@@ -41,6 +80,7 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     position: Annotated[int, Meta(ge=0, le=2**62)] = 0
     node: Annotated[str, Meta(max_length=255)] = ""
     accepts_ranges: bool = False
+    offered: bytes = b""
 
 
 class RelayedRequest(BackupRequest, frozen=True, forbid_unknown_fields=False):
@@ -65,6 +105,7 @@ class Started(Struct, frozen=True):
 
     Only a 0.2.0 node without peers has no ``leaders`` and a nonzero ``subscriptions_lsn``.
     ``can_pause`` means that all leaders support ``pause``, and that the coordinator is the first.
+    ``can_compare`` means that they support ``offer`` and ``compare``.
     """
 
     origin: Origin
@@ -76,6 +117,7 @@ class Started(Struct, frozen=True):
     leaders: list[str] = []
     serves_ranges: bool = False
     can_pause: bool = False
+    can_compare: bool = False
 
 
 class LedSlots(Struct, frozen=True):
@@ -93,8 +135,11 @@ class BatchPage(Struct, frozen=True, omit_defaults=True):
 
     A node without peers sets ``watermarks`` after it uploaded and deleted unread windows. The bucket
     then has the live entries of all earlier pages, and the last state records have the manifests.
+
+    ``has_more`` marks an empty page that is not the last. Only an incremental backup gets one.
     """
 
     entries: list[bytes]
     missing: list[Batch]
     watermarks: dict[int, int] = {}
+    has_more: bool = False

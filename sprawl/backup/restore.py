@@ -14,13 +14,14 @@ import msgspec
 from sprawl.backup import archive
 from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, OBJECTS_PREFIX, Manifest
 from sprawl.backup.log_archive import load_log
-from sprawl.backup.progress import Progress
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import History
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
+from sprawl.cloud.tools.concurrency import run_concurrently
+from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S
 from sprawl.log.catalogue.bucket_identity import (
@@ -120,6 +121,10 @@ def _upload_objects(
             progress.advance(len(data))
 
         store.prepare(Deadline(clock, BUCKET_CALL_TIMEOUT_S))
-        for key in manifest.object_keys:
-            put(key, (backup / OBJECTS_PREFIX / key).read_bytes())
+        for _, upload in run_concurrently(
+            lambda key: put(key, (backup / OBJECTS_PREFIX / key).read_bytes()),
+            manifest.object_keys,
+            lambda key: manifest.files[OBJECTS_PREFIX + key].size_bytes,
+        ):
+            upload.result()
         put(HISTORY_KEY, msgspec.json.encode(owner))

@@ -3,13 +3,14 @@
 A segment keeps its key, because a restore uploads it under a new prefix.
 """
 
+import hashlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from sprawl._native import Engine, SegmentManifest
-from sprawl.backup.archive import OBJECTS_PREFIX, STATES_FILE, write_file
+from sprawl.backup.archive import OBJECTS_PREFIX, STATES_FILE, Digest, write_file
 from sprawl.backup.log_archive import read_states, write_states
 from sprawl.cloud.store.layout import manifest_key
 from sprawl.limits import CHUNK_BYTES, MANIFEST_PART_BYTES, MIB, TOPICS_MAX
@@ -49,31 +50,44 @@ class SegmentTrimmer:
             elif name.startswith(START_OFFSET_STATE):
                 self._start_offsets[name] = decode_counter(name, value)
 
-    def trim(self, key: str) -> list[str]:
+    def fingerprint(self, source: Digest, manifest: SegmentManifest) -> str:
+        """Hash what determines the result of ``trim``. ``manifest`` may be that of the result."""
+        starts = [
+            min(max(self._start_offset(*span.partition_id), span.first), span.last + 1)
+            for span in manifest.partitions
+        ]
+        return hashlib.sha256(f"{source.sha256} {starts}".encode()).hexdigest()
+
+    def trim(self, key: str) -> dict[str, Digest]:
         """Rewrite a segment if it has removed rows. Return the changed files. Raises LogDamaged."""
         names = [OBJECTS_PREFIX + manifest_key(key), OBJECTS_PREFIX + key]
         old = SegmentManifest((self._folder / names[0]).read_bytes())
         partitions = [span.partition_id for span in old.partitions]
         _, removals = old.usage([(*one, self._start_offset(*one), 0) for one in partitions])
         if not removals:
-            return []
+            return {}
         topics = self._engine.topics_for_segment(sorted({topic_id for topic_id, _ in partitions}))
         contents = old.rewrite((self._folder / names[1]).read_bytes(), topics, [], key, removals)
-        new = SegmentManifest(contents[0])
-        for slot, parts in new.slots(MANIFEST_PART_BYTES):
-            self._new_parts[key, slot] = parts or [new.empty_part(slot)]
+        self.record_trimmed(SegmentManifest(contents[0]))
+        files = {}
         for name, content in zip(names, contents, strict=True):
+            # The file may be a hard link into another backup.
             (self._folder / name).unlink()
-            write_file(self._folder / name, [content])
-        return names
+            files[name] = write_file(self._folder / name, [content])
+        return files
 
-    def finish(self) -> list[str]:
+    def record_trimmed(self, manifest: SegmentManifest) -> None:
+        """Have ``finish`` store the manifest of a rewritten segment."""
+        for slot, parts in manifest.slots(MANIFEST_PART_BYTES):
+            self._new_parts[manifest.key, slot] = parts or [manifest.empty_part(slot)]
+
+    def finish(self) -> dict[str, Digest]:
         """Store the new manifests in the state records. Return the changed files."""
         if not self._new_parts:
-            return []
+            return {}
         with TemporaryDirectory(dir=self._folder) as scratch:
             old = (self._folder / STATES_FILE).rename(Path(scratch, "states"))
-            return [write_states(self._folder, self._with_new_parts(read_states(old)))]
+            return {STATES_FILE: write_states(self._folder, self._with_new_parts(read_states(old)))}
 
     def _start_offset(self, topic_id: int, partition: int) -> int:
         if not self._engine.is_known(topic_id):

@@ -51,7 +51,7 @@ class BackupServer:
         if cloud is not None:
             cloud.revisions.is_backup_running = disk.pins.is_backup_running
 
-    async def begin(self, session: str, origin: Origin) -> Started:
+    async def begin(self, session: str, origin: Origin, *, can_compare: bool = False) -> Started:
         """Name the slot leaders. ``session`` is an id chosen by the client.
 
         Raises Unavailable if a slot has no leader, or this replica has not joined its cluster yet.
@@ -73,6 +73,7 @@ class BackupServer:
             leaders=leaders or [origin.node_id],
             serves_ranges=True,
             can_pause=self.leader.commit_gate is not None and self.leader.commit_gate.is_supported,
+            can_compare=can_compare,
         )
 
     async def advance(self, request: BackupRequest) -> bytes:

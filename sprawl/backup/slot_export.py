@@ -5,10 +5,11 @@ so call them on pool threads.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, takewhile
+from itertools import chain, compress, takewhile
 from typing import Final
 
 from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
+from sprawl.backup.range_comparison import RangeComparison
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
@@ -63,11 +64,13 @@ class SlotExport:
     """
 
     # Set by ``freeze``.
-    _starts: StartOffsets
     _range_reader: RangeReader
     _batch_reader: BatchReader
 
     def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
+        self.comparison = RangeComparison(disk, ())
+        self._starts = StartOffsets.from_dict({})
+        self._disk: Final = disk
         self._store: Final = disk.store
         self._windows: Final = disk.windows
         self._has_cloud: Final = disk.catalogue is not None
@@ -99,9 +102,9 @@ class SlotExport:
         """Limit the export to the sealed log. Return the upload watermarks. Raises Unavailable."""
         self._frozen_windows = self._windows.all
         # Records below these offsets are omitted, so the exported offsets must not be lower.
-        starts = self._starts = StartOffsets(self._engine)
-        self._range_reader = RangeReader(self._store, self._windows, self._slot_bits, starts)
-        self._batch_reader = BatchReader(self._store, self._windows, starts.is_needed)
+        self._starts = StartOffsets(self._engine)
+        self._create_readers(self._starts)
+        self.comparison = RangeComparison(self._disk, self._frozen_windows)
         if any(w.cleaned_bytes for w in self._frozen_windows if w.end_lsn > self._checkpointed_lsn):
             # Compaction may have removed markers that the transaction checkpoint lacks.
             raise _log_changed_error()
@@ -120,6 +123,13 @@ class SlotExport:
             self._omitted_sequences[slot] = max(last, self._watermarks.get(slot, -1))
         self._states = self._all_states()
         return self._watermarks
+
+    def compare(self) -> list[bool] | None:
+        """Advance the comparison. Once it ends, omit the matching ranges from the export."""
+        if matches := self.comparison.advance():
+            ends = {one.partition_id: one.end for one in compress(self.comparison.ranges, matches)}
+            self._create_readers(self._starts.raised_to(ends))
+        return matches
 
     def next_states(self) -> list[_State]:
         """Return the next page of state records, or [] at the end."""
@@ -186,6 +196,10 @@ class SlotExport:
         self.require_slots()
         if self._has_unsent_states:
             raise _log_changed_error()
+
+    def _create_readers(self, starts: StartOffsets) -> None:
+        self._range_reader = RangeReader(self._store, self._windows, self._slot_bits, starts)
+        self._batch_reader = BatchReader(self._store, self._windows, starts.is_needed)
 
     def _find_transactions_lsn(self) -> int | None:
         """Return the start of the first window that a restore needs to decide a transaction."""

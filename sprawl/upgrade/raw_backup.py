@@ -11,12 +11,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT
+from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, digest_of
 from sprawl.backup.client import BackupClient
 from sprawl.backup.create import CopiedLog, list_segments
-from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import Database, Started
 from sprawl.clock import Clock
+from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue.conversion import convert_manifest_states
 from sprawl.log.catalogue.segments import Catalogue
@@ -72,7 +72,8 @@ def copy_raw_log(
                 report_corruption(f"log positions {found.lsn} to {found.end_lsn} are corrupt")
             segments = list_segments(one.manifest for one in catalogue.segments())
             open_build = catalogue.open_build()
-    return CopiedLog(LMDB_FORMAT, [LMDB_FILE], log.end_lsn, segments, open_build)
+    files = {LMDB_FILE: digest_of(folder / LMDB_FILE, progress)}
+    return CopiedLog(LMDB_FORMAT, files, log.end_lsn, segments, open_build)
 
 
 def _download(

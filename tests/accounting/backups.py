@@ -19,7 +19,11 @@ def check_backup(context: Context) -> None:
     deployment = context.deployment
     node = deployment.make_separate_node(f"restored-{len(context.steps)}")
     backup = node.directory.with_suffix(".backup")
-    create_backup(context.choose(deployment.running), backup)
+    # Each backup but the first is incremental, and outlives its base.
+    base = next(backup.parent.glob("*.backup"), None)
+    create_backup(context.choose(deployment.running), backup, *(["--base", base] if base else []))
+    if base:
+        shutil.rmtree(base)
     endpoint = node.settings.get("SPRAWL_S3_ENDPOINT")
     restore_and_start(node, backup, *(["--s3-endpoint", endpoint] if endpoint else []))
     _check_restored(context.model, node)

@@ -42,6 +42,18 @@ def test_failover_on_four_nodes(nodes: Nodes) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.parametrize("has_bucket", [False, True], ids=["disk", "bucket"])
+def test_incremental_backups(nodes, tmp_path, has_bucket):
+    steps = [
+        *(op.commit_transaction, op.abort_transaction, op.back_up, op.publish, op.back_up),
+        *(op.compact, op.lower_retention, op.commit_transaction, op.back_up),
+        *(op.purge_topic, op.restart, op.erase, op.back_up),
+    ]
+    run(nodes, 1, tmp_path / "bucket" if has_bucket else None, 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_restore_from_the_bucket(nodes, tmp_path, count):
     steps = [

@@ -11,9 +11,9 @@ import pytest
 from sprawl._native import SegmentManifest
 from sprawl.backup.client import BackupClient
 from sprawl.backup.create import create_backup
-from sprawl.backup.progress import Progress
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX
+from sprawl.cloud.tools.progress import Progress
 from sprawl.limits import CLOUD_GROWTH_PERIOD_S
 from sprawl.upgrade.raw_backup import copy_raw_log
 from tests.cluster.backup_workload import bucket_options

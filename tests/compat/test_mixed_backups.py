@@ -66,7 +66,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         assert is_old_format == (versions == "old")
         words = ("restore", tmp_path / "by-new", "--path", tmp_path / "downgraded")
         errors = _backup_command(release, *words, status=0 if is_old_format else 1)
-        assert is_old_format or "backup format 2" in errors
+        assert is_old_format or f"backup format {3 if versions == 'new' else 2}" in errors
 
         for name in ("by-new", "by-old"):
             restored = restore_and_start(nodes.make(f"from-{name}"), tmp_path / name)

@@ -6,7 +6,6 @@ lists the exceptions.
 
 import re
 from collections.abc import Iterator
-from itertools import groupby
 from typing import Final
 
 import msgspec
@@ -16,7 +15,6 @@ from sprawl.cloud.store.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
-from sprawl.log.catalogue.manifest_records import original_key
 
 _MANIFEST_KEY: Final = re.compile(
     MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"
@@ -77,9 +75,9 @@ class Bucket:
         self._clock = clock
         self._prefix = cluster_prefix(cluster_id)
 
-    def objects(self, prefix: str) -> Iterator[ObjectInfo]:
-        """Yield the objects under a prefix, in key order."""
-        after = ""
+    def objects(self, prefix: str, after: str = "") -> Iterator[ObjectInfo]:
+        """Yield the objects under a prefix whose keys sort after ``after``, in key order."""
+        after = after and self._prefix + after
         while True:
             page = self._object_store.page(
                 self._prefix + prefix, _deadline(self._clock), after=after
@@ -94,13 +92,6 @@ class Bucket:
             if len(page) < OBJECTS_PAGE_MAX:
                 return
             after = page[-1].key
-
-    def manifests(self) -> Iterator[ObjectInfo]:
-        """Yield the manifest objects in key order, omitting those that compaction has replaced."""
-        for _, revisions in groupby(
-            self.objects(MANIFESTS_PREFIX), lambda info: original_key(info.key)
-        ):
-            yield list(revisions)[-1]
 
     def read(self, key: str) -> bytes:
         """Download a whole object."""

@@ -4,16 +4,37 @@ Segments keep their rows after a purge, a topic deletion or retention. The metad
 the topic records of later uploads say which rows those are.
 """
 
+import logging
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from sprawl._native import SegmentManifest, state_entries
+from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
-from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
-from sprawl.cloud.store.layout import DATA_PREFIX, TOPICS_PREFIX, object_name, unpack_values
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.layout import (
+    first_part,
+    is_merge_record_key,
+    manifest_key,
+    object_day,
+    object_name,
+)
 from sprawl.cloud.store.objects import ObjectInfo
+from sprawl.cloud.tools.concurrency import read_concurrently
+from sprawl.cloud.tools.listing import (
+    ALL_DAYS,
+    DayRange,
+    Listing,
+    list_manifests,
+    list_segments,
+)
+from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
+from sprawl.cloud.tools.restore import read_state_objects
 from sprawl.cloud.tools.restore_topics import latest_topics
+from sprawl.errors import ObjectDamaged, ObjectNotFound
 
+_log: Final = logging.getLogger("sprawl.cloud")
 _PRIVATE_PREFIX: Final = b"~redrive."
 # An upload that finished this long before the object was stored is assumed to be covered by it.
 _COMMIT_DELAY_NS: Final = 3600 * SECOND_NS
@@ -34,31 +55,23 @@ class ReadableRows(NamedTuple):
     """The newest append time in the latest uploads, or 0 if there are none."""
 
 
-def find_readable(bucket: Bucket) -> ReadableRows:
-    """Read a bucket's metadata. Raises ObjectDamaged or LogDamaged if it is corrupt."""
-    builds = {object_name(info.key): info for info in bucket.objects(TOPICS_PREFIX)}
-    stored = {object_name(info.key): info for info in bucket.objects(DATA_PREFIX)}
-    segments: list[ObjectInfo] = []
-    manifests: dict[str, str] = {}
-    by_recency: list[tuple[str, int, str]] = []
-    for info in bucket.manifests():
-        parsed, name = parse_manifest_key(info.key), object_name(info.key)
-        if parsed is not None and parsed[0] in builds and name in stored:
-            segments.append(stored[name])
-            manifests[parsed[0]] = info.key
-            day_prefix = info.key.rpartition("/")[0]
-            by_recency.append((day_prefix, builds[parsed[0]].modified_ns, info.key))
+def find_readable(
+    bucket: Bucket, days: DayRange = ALL_DAYS, progress: Progress = NO_PROGRESS
+) -> ReadableRows:
+    """Read a bucket's metadata. Raises ObjectDamaged or LogDamaged if it is corrupt.
+
+    If ``days`` have no segment, the result has one of another day, which provides the schema.
+    """
+    listing = list_segments(bucket, _raise_fault, progress, days)
+    if not (segments := _complete_segments(listing)) and days != ALL_DAYS:
+        segments = _complete_segments(list_segments(bucket, _raise_fault, progress))[-1:]
+    builds = listing.topics
     metadata, stored_ns = _read_metadata(bucket)
-    uncovered = []
-    for name in sorted(manifests, key=lambda name: builds[name].modified_ns):
-        if builds[name].modified_ns >= stored_ns - _COMMIT_DELAY_NS:
-            covers = SegmentManifest(bucket.read(manifests[name])).covers
-            if any(last > metadata.covers.get(slot, -1) for slot, _, _, last in covers):
-                uncovered.append(name)
+    uncovered, newest_ns = _read_latest_uploads(bucket, builds, metadata, stored_ns)
     latest = latest_topics(
         metadata,
         uncovered,
-        lambda name: _topic_records(bucket, builds[name]),
+        lambda names: read_state_objects(bucket, (builds[name] for name in names), _raise_fault),
         max(1, metadata.taken_ns),
     )
     topics = {
@@ -74,13 +87,63 @@ def find_readable(bucket: Bucket) -> ReadableRows:
         segments,
         {topic_id: topic.name.decode() for topic_id, topic in topics.items()},
         {partition: start for partition, start in starts.items() if start},
-        _newest_append_ns(bucket, [key for *_, key in sorted(by_recency)]),
+        newest_ns or _newest_append_ns(bucket, segments[-1:]),
     )
 
 
-def _newest_append_ns(bucket: Bucket, manifest_keys: list[str]) -> int:
-    latest = manifest_keys[-_LATEST_MANIFESTS_COUNT:]
-    return max((SegmentManifest(bucket.read(key)).newest_ns for key in latest), default=0)
+def _raise_fault(key: str, why: str) -> None:
+    raise ObjectDamaged(f"{key}: {why}")
+
+
+def _complete_segments(listing: Listing) -> list[ObjectInfo]:
+    segments = []
+    for one in listing.segments:
+        if one.topics is None:
+            continue
+        if one.size_bytes is None:
+            _log.warning("warning: the result omits %s, which is missing from the bucket", one.key)
+        else:
+            segments.append(ObjectInfo(one.key, one.size_bytes, "", one.topics.modified_ns))
+    return segments
+
+
+def _read_latest_uploads(
+    bucket: Bucket, builds: Mapping[str, ObjectInfo], metadata: BucketMetadata, stored_ns: int
+) -> tuple[list[str], int]:
+    """Return the builds that the metadata object does not cover, and the newest append time."""
+    # Only covered builds are merged.
+    recent = {
+        name
+        for name, info in builds.items()
+        if info.modified_ns >= stored_ns - _COMMIT_DELAY_NS and not (stored_ns and first_part(name))
+    }
+    last_day = max((object_day(info.key) for info in builds.values()), default=ALL_DAYS[0])
+    first_day = min((object_day(builds[name].key) for name in recent), default=last_day)
+    build_of = {
+        info: name
+        for info in list_manifests(bucket, (first_day, ALL_DAYS[1]))
+        if (name := object_name(info.key).partition("-")[0]) in builds
+        and not is_merge_record_key(info.key)
+    }
+    by_recency = sorted(
+        build_of, key=lambda one: (object_day(one.key), builds[build_of[one]].modified_ns)
+    )
+    one_per_build = {name: info for info, name in build_of.items() if name in recent}
+    uncovered, newest_ns = set(), 0
+    for info, data in read_concurrently(
+        bucket, {*by_recency[-_LATEST_MANIFESTS_COUNT:], *one_per_build.values()}
+    ):
+        with suppress(ObjectNotFound):
+            manifest = SegmentManifest(data.result())
+            newest_ns = max(newest_ns, manifest.newest_ns)
+            if any(last > metadata.covers.get(slot, -1) for slot, _, _, last in manifest.covers):
+                uncovered.add(build_of[info])
+    return sorted(uncovered & recent, key=lambda name: (builds[name].modified_ns, name)), newest_ns
+
+
+def _newest_append_ns(bucket: Bucket, segments: Iterable[ObjectInfo]) -> int:
+    manifests = (SegmentManifest(bucket.read(manifest_key(info.key))) for info in segments)
+    return max((manifest.newest_ns for manifest in manifests), default=0)
 
 
 def _read_metadata(bucket: Bucket) -> tuple[BucketMetadata, int]:
@@ -89,12 +152,3 @@ def _read_metadata(bucket: Bucket) -> tuple[BucketMetadata, int]:
         if info.key == METADATA_KEY:
             return decode_metadata(bucket.read(METADATA_KEY)), info.modified_ns
     return BucketMetadata(covers={}, topics={}, offsets=[], subscriptions={}, taken_ns=0), 0
-
-
-def _topic_records(bucket: Bucket, topics_object: ObjectInfo) -> dict[bytes, bytes]:
-    return {
-        key: record
-        for value in unpack_values(bucket.read(topics_object.key))
-        for key, record in state_entries(value)
-        if record is not None
-    }

@@ -10,36 +10,41 @@ The bucket is not modified. The restored log takes it over when a node starts.
 import hashlib
 import math
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import SegmentManifest, state_entries
 from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
-from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
+from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import (
-    DATA_PREFIX,
     RECEIPTS_PREFIX,
     SUBSCRIPTIONS_KEY,
-    TOPICS_PREFIX,
     manifest_key,
     receipts_expiry_ns,
     unpack_values,
 )
+from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.transaction_index import BuildTransactions, decode_index
+from sprawl.cloud.tools.concurrency import read_concurrently, run_concurrently
+from sprawl.cloud.tools.listing import (
+    Fault,
+    ListedSegment,
+    list_segments,
+)
+from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offsets
 from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
 from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
 from sprawl.errors import LogDamaged, ObjectDamaged
-from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
+from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, MIB, SLOTS_COUNT, STATES_PUT_MAX
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
     WATERMARK_STATE,
-    slot_records,
-    states_of_records,
 )
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.checkpoint.records import (
     sequence_states,
@@ -63,9 +68,6 @@ _JUMP_OFFSETS: Final = 1 << 24
 _JUMPS_MAX: Final = 64
 # The window end recorded for restored segments. It precedes all future appends.
 _RESTORED_WINDOW_END_LSN: Final = 0
-
-Fault = Callable[[str, str], None]
-"""Called with an object's key and the reason to skip it. Raises to abort the restore."""
 
 
 @dataclass(slots=True)
@@ -103,6 +105,7 @@ def restore_states(
     fault: Fault,
     *,
     keeps_partial_transactions: bool = False,
+    progress: Progress = NO_PROGRESS,
 ) -> RestoreSummary:
     """Write the metadata from a bucket into a new log, so that it can serve those messages.
 
@@ -113,7 +116,6 @@ def restore_states(
     history = bucket.history()
     found = RestoreSummary(bucket.cluster_id, history.history)
     states, totals = _StateWriter(store), _UploadedRanges(read_metadata(bucket, fault))
-    topics = {info.key.rpartition("/")[2]: info.key for info in bucket.objects(TOPICS_PREFIX)}
     unfinished: set[str] = set()
     skipped: list[str] = []
 
@@ -121,19 +123,22 @@ def restore_states(
         skipped.append(key)
         fault(key, why)
 
-    for cover, manifest in _valid_manifests(bucket, skip):
+    segments = list_segments(bucket, skip, progress).segments
+    topics = {one.build: one.topics for one in segments if one.topics is not None}
+    for cover, manifest in _valid_manifests(bucket, segments, skip, progress):
         if cover not in topics:
             unfinished.add(cover)
         elif totals.add(cover, manifest):
             _add_to_summary(found, manifest)
-            states.put(_manifest_part_states(manifest))
+            states.put_manifest(manifest)
         else:
             skip(manifest.key, "the manifests of its build contradict each other")
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
+    progress.start("Restoring topics, transactions and subscriptions")
     offset_history = read_offset_history(totals.metadata.subscriptions)
     totals.hidden = find_partial_transactions(
         totals.newest_ns_by_build(),
-        lambda build: _read_transaction_index(bucket, topics[build]),
+        lambda builds: _read_transaction_indexes(bucket, (topics[build] for build in builds)),
         totals.metadata.transaction_recovery_point_ns,
         [commit for commits in offset_history.values() for commit in commits],
     )
@@ -169,7 +174,19 @@ class _StateWriter:
     def __init__(self, store: LogStore) -> None:
         self._log_store = store
         self._buffered_states: dict[bytes, bytes] = {}
+        self._buffered_parts: list[tuple[bytes, bytes, int]] = []
         self._buffered_bytes = 0
+
+    def put_manifest(self, manifest: SegmentManifest) -> None:
+        """Buffer a segment's entries of the catalogue, flushing when the buffer is full."""
+        lasts = {slot: last for slot, _, _, last in manifest.covers}
+        for slot, parts in manifest.slots(MANIFEST_PART_BYTES):
+            for number, part in enumerate(parts):
+                key = MANIFEST_PART_KEY.pack(slot, lasts[slot], manifest.part[0], number)
+                self._buffered_parts.append((key, part, _RESTORED_WINDOW_END_LSN))
+                self._buffered_bytes += len(part)
+        if self._buffered_bytes >= _PUT_BYTES_MAX:
+            self.flush()
 
     def put(self, states: Mapping[bytes, bytes]) -> None:
         """Buffer state entries, flushing when the buffer is full."""
@@ -186,7 +203,9 @@ class _StateWriter:
         """Write and fsync the buffered entries."""
         self._log_store.environment.grow_map_if_needed()
         self._log_store.state.put(self._buffered_states)
-        self._buffered_states, self._buffered_bytes = {}, 0
+        with Catalogue(self._log_store).writing() as writer:
+            writer.put_parts(sorted(self._buffered_parts))
+        self._buffered_states, self._buffered_parts, self._buffered_bytes = {}, [], 0
 
 
 class _UploadedRanges:
@@ -257,20 +276,20 @@ def _restore_metadata(
     bucket: Bucket,
     states: _StateWriter,
     totals: _UploadedRanges,
-    topic_keys: Mapping[str, str],
+    topics_objects: Mapping[str, ObjectInfo],
     found: RestoreSummary,
     fault: Fault,
 ) -> None:
     """Restore topics, subscriptions and offsets from the metadata object and later uploads.
 
-    ``topic_keys`` maps each upload's name to its topics object. Updates the counts in ``found``.
+    ``topics_objects`` maps each upload's name to its topics object. Updates the counts in ``found``.
     """
     metadata = totals.metadata
     now_ns = found.newest_ns or metadata.taken_ns
     topics = latest_topics(
         metadata,
         [build for build in totals.covers() if build in totals.newer],
-        lambda build: _read_state_object(bucket, topic_keys[build], fault)[0],
+        lambda builds: read_state_objects(bucket, (topics_objects[one] for one in builds), fault),
         now_ns,
     )
     states.put(topic_states({key: topic.record for key, topic in topics.items()}))
@@ -304,11 +323,11 @@ def _restore_metadata(
     states.put(subscription_states(without_lost_receipts(subscriptions, is_uploaded)))
     # The objects of other histories can have receipts that an earlier restore has dropped.
     receipts = (
-        _read_state_object(bucket, info.key, fault)[0]
+        info
         for info in bucket.objects(f"{RECEIPTS_PREFIX}{found.history}/")
         if receipts_expiry_ns(info.key) > metadata.taken_ns
     )
-    for records in merge_receipts(receipts, is_uploaded):
+    for records in merge_receipts(read_state_objects(bucket, receipts, fault), is_uploaded):
         states.put(subscription_states(records))
     # Jump past offsets that are known to have been assigned, for example after an earlier restore.
     jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
@@ -319,43 +338,28 @@ def _restore_metadata(
     states.put(time_state(now_ns))
 
 
-def _valid_manifests(bucket: Bucket, fault: Fault) -> Iterator[tuple[str, SegmentManifest]]:
+def _valid_manifests(
+    bucket: Bucket, segments: Sequence[ListedSegment], fault: Fault, progress: Progress
+) -> Iterator[tuple[str, SegmentManifest]]:
     """Yield (build name, manifest) for each valid manifest whose segment has the expected size."""
-    sizes = _SegmentSizes(bucket)
-    for info in bucket.manifests():
-        build = parse_manifest_key(info.key)
-        if build is None:
-            continue  # A foreign object.
+    progress.start("Restoring manifests", len(segments), "segments")
+    for segment, data in run_concurrently(
+        lambda one: bucket.read(one.manifest_key), segments, lambda one: one.manifest_bytes
+    ):
+        progress.advance(1)
         try:
-            manifest = SegmentManifest(bucket.read(info.key))
-            matches_key = manifest_key(manifest.key) == info.key
+            manifest = SegmentManifest(data.result())
+            matches_key = manifest_key(manifest.key) == segment.manifest_key
         except (LogDamaged, ObjectDamaged) as error:
-            fault(info.key, error.detail)
+            fault(segment.manifest_key, error.detail)
             continue
         if not matches_key:
-            fault(info.key, f"it describes {manifest.key}")
-        elif (size := sizes.of(manifest.key)) != manifest.size:
+            fault(segment.manifest_key, f"it describes {manifest.key}")
+        elif (size := segment.size_bytes) != manifest.size:
             has = "is missing" if size is None else f"has {size} bytes"
             fault(manifest.key, f"it {has}, its manifest says {manifest.size}")
         else:
-            yield build[0], manifest
-
-
-class _SegmentSizes:
-    """Looks up segment sizes in one pass over their listing, which sorts like the manifests."""
-
-    def __init__(self, bucket: Bucket) -> None:
-        self._objects = bucket.objects(DATA_PREFIX)
-        self._key, self._size = "", 0
-
-    def of(self, key: str) -> int | None:
-        """Return an object's size, or None if it is missing. Call with ascending keys."""
-        while self._key < key:
-            info = next(self._objects, None)
-            if info is None:
-                return None
-            self._key, self._size = info.key, info.size_bytes
-        return self._size if self._key == key else None
+            yield segment.build, manifest
 
 
 def _add_to_summary(found: RestoreSummary, manifest: SegmentManifest) -> None:
@@ -366,22 +370,28 @@ def _add_to_summary(found: RestoreSummary, manifest: SegmentManifest) -> None:
     found.newest_ns = max(found.newest_ns, manifest.newest_ns)
 
 
-def _manifest_part_states(manifest: SegmentManifest) -> dict[bytes, bytes]:
-    """Return the state entries that list a segment in the catalogue, without slot watermarks."""
-    states: dict[bytes, bytes] = {}
-    for _, records in slot_records(manifest.covers, [manifest]):
-        parts = [record for record in records if len(record[0]) == MANIFEST_PART_KEY.size]
-        states |= states_of_records(parts, _RESTORED_WINDOW_END_LSN)
-    return states
+def _read_transaction_indexes(
+    bucket: Bucket, objects: Iterable[ObjectInfo]
+) -> Iterator[BuildTransactions | None]:
+    """Yield the transaction index of each topics object, or None if it is absent or corrupt."""
+    for _, data in read_concurrently(bucket, objects):
+        try:
+            values = unpack_values(data.result())
+            yield decode_index(name for value in values for name, _ in state_entries(value))
+        except (LogDamaged, ObjectDamaged):
+            yield None
 
 
-def _read_transaction_index(bucket: Bucket, key: str) -> BuildTransactions | None:
-    """Return the transaction index of a topics object, or None if it is absent or corrupt."""
-    try:
-        values = unpack_values(bucket.read(key))
-        return decode_index(name for value in values for name, _ in state_entries(value))
-    except (LogDamaged, ObjectDamaged):
-        return None
+def read_state_objects(
+    bucket: Bucket, objects: Iterable[ObjectInfo], fault: Fault
+) -> Iterator[dict[bytes, bytes]]:
+    """Yield the records of each topics or receipts object."""
+    for _, result in run_concurrently(
+        lambda info: _read_state_object(bucket, info.key, fault),
+        objects,
+        lambda info: info.size_bytes,
+    ):
+        yield result.result()[0]
 
 
 def _read_state_object(bucket: Bucket, key: str, fault: Fault) -> tuple[dict[bytes, bytes], bytes]:

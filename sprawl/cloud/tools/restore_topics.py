@@ -45,13 +45,13 @@ class Topic(NamedTuple):
 def latest_topics(
     metadata: BucketMetadata,
     builds: Sequence[str],
-    read_records: Callable[[str], Mapping[bytes, bytes]],
+    read_records: Callable[[Sequence[str]], Iterable[Mapping[bytes, bytes]]],
     now_ns: int,
 ) -> dict[bytes, Topic]:
     """Merge the metadata object with the ``builds`` that it does not cover, given oldest first."""
     pending = set(metadata.pending_builds)
-    before = (read_records(build) for build in builds if build in pending)
-    after = (read_records(build) for build in builds if build not in pending)
+    before = read_records([build for build in builds if build in pending])
+    after = read_records([build for build in builds if build not in pending])
     return merge_topics(chain(before, [metadata.topics], after), now_ns)
 
 

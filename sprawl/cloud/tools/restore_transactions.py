@@ -65,7 +65,7 @@ class PartialTransactions:
 
 def find_partial_transactions(
     newest_ns_by_build: Mapping[str, int],
-    read_index: Callable[[str], BuildTransactions | None],
+    read_indexes: Callable[[Sequence[str]], Iterable[BuildTransactions | None]],
     point_ns: int,
     offset_commits: Sequence[OffsetCommit] = (),
 ) -> PartialTransactions:
@@ -75,11 +75,12 @@ def find_partial_transactions(
     )
     late: list[PartitionCommit] = []
     builds = []
-    for build in sorted(newest_ns_by_build, key=newest_ns_by_build.__getitem__, reverse=True):
-        is_old = newest_ns_by_build[build] < point_ns - _TRANSACTION_DURATION_NS_MAX
-        if is_old or not (point_ns or result.is_exhaustive):
+    since_ns = point_ns - _TRANSACTION_DURATION_NS_MAX
+    recent = [build for build, newest_ns in newest_ns_by_build.items() if newest_ns >= since_ns]
+    recent.sort(key=newest_ns_by_build.__getitem__, reverse=True)
+    for build, index in zip(recent, read_indexes(recent), strict=True):
+        if not (point_ns or result.is_exhaustive):
             break
-        index = read_index(build)
         if index is None or (index.commits and not point_ns):
             result.is_exhaustive = False
             continue
@@ -88,7 +89,7 @@ def find_partial_transactions(
             builds.append(build)
     all_late: list[_Commit] = [*late, *(one for one in offset_commits if one.marker_ns > point_ns)]
     # A second pass keeps only the late commits in memory.
-    indexes = filter(None, map(read_index, builds if all_late else ()))
+    indexes = filter(None, read_indexes(builds if all_late else ()))
     commits = chain[_Commit](offset_commits, (one for index in indexes for one in index.commits))
     result.last_marker_ns = _find_last_markers(all_late, commits, point_ns)
     for commit in late:

@@ -8,6 +8,7 @@ time. The packages of the ``sql`` extra are imported on first use.
 import contextlib
 import fnmatch
 import itertools
+import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
@@ -16,16 +17,20 @@ from typing import Any, Final
 from sprawl._native import topic_id_text
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.bucket_reader import Bucket
-from sprawl.cloud.store.layout import cluster_prefix
+from sprawl.cloud.store.layout import cluster_prefix, trash_key
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
+from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.readable_rows import ReadableRows, find_readable
-from sprawl.cloud.tools.sql_json import rewrite_json_operands
+from sprawl.cloud.tools.sql_blobs import rewrite_blob_operands
+from sprawl.cloud.tools.sql_days import find_days
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
 
 UPLOAD_ADVICE: Final = (
     "nodes upload messages after -diskToCloudAge, or on `sprawlctl tier move --to cloud`"
 )
+# Each of DuckDB's threads makes one request at a time.
+_THREADS_COUNT_MIN: Final = 16
 _URL_SCHEME: Final = "sprawl"
 _RESTORED_INFIX: Final = "~restored-"
 _TIMESTAMP_ADVICE: Final = (
@@ -53,7 +58,9 @@ class Result:
 
 
 @contextlib.contextmanager
-def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterator[Result]:
+def query(
+    store: ObjectStore, cluster_id: str, sql: str, clock: Clock, progress: Progress = NO_PROGRESS
+) -> Iterator[Result]:
     """Run one SELECT over the ``messages`` view, which has the segment columns and ``day``.
 
     The view has the messages that a reader could read, as of the bucket's metadata object.
@@ -68,17 +75,20 @@ def query(store: ObjectStore, cluster_id: str, sql: str, clock: Clock) -> Iterat
     except ImportError as error:
         raise NotAvailable(_MISSING_PACKAGES_MESSAGE, code="not_available") from error
     del fsspec, pytz  # Imported only to give a clearer error than DuckDB does.
-    readable = find_readable(Bucket(store, cluster_id, clock))
-    files, prefix = _Files(store, clock), cluster_prefix(cluster_id)
-    files.add(prefix, readable.segments)
-    if not readable.segments:
-        raise ObjectNotFound(f"cluster {cluster_id} has no segment yet; {UPLOAD_ADVICE}")
+    prefix = cluster_prefix(cluster_id)
+    files = _Files(store, prefix, clock, progress)
     with tempfile.TemporaryDirectory() as folder, duckdb.connect() as connection:
         try:
             _configure_connection(connection, folder, files)
-            _create_view(connection, prefix, readable, clock.now_ns())
             statement = _only_select(duckdb, sql)
-            if rewritten := rewrite_json_operands(connection, sql):
+            days = find_days(connection, sql)
+            readable = find_readable(Bucket(store, cluster_id, clock), days, progress)
+            if not readable.segments:
+                raise ObjectNotFound(f"cluster {cluster_id} has no segment yet; {UPLOAD_ADVICE}")
+            files.add(readable.segments)
+            progress.start("Reading segments")
+            _create_view(connection, prefix, readable, clock.now_ns())
+            if rewritten := rewrite_blob_operands(connection, sql):
                 # A column without an alias is named after the expression as the user wrote it.
                 names = connection.sql(sql).columns
                 connection.execute(rewritten)
@@ -109,6 +119,7 @@ def _configure_connection(connection: Any, folder: str, files: "_Files") -> None
     connection.register_filesystem(_file_system(files))
     connection.execute(
         f"set temp_directory = '{folder}'; set timezone = 'UTC';"
+        f"set threads = {max(_THREADS_COUNT_MIN, os.cpu_count() or 0)};"
         "set autoinstall_known_extensions = false; set autoload_known_extensions = false;"
     )
 
@@ -149,7 +160,9 @@ def _only_select(duckdb: Any, sql: str) -> Any:
 class _Files:
     """Object access for DuckDB. Caches listed metadata and remembers the last store error."""
 
-    def __init__(self, store: ObjectStore, clock: Clock) -> None:
+    def __init__(self, store: ObjectStore, prefix: str, clock: Clock, progress: Progress) -> None:
+        self._prefix = prefix
+        self._progress = progress
         self.failure: SprawlError | None = None
         self._object_store = store
         self._clock = clock
@@ -160,9 +173,9 @@ class _Files:
         """The keys of the known objects."""
         return self._object_infos.keys()
 
-    def add(self, prefix: str, listed: Iterable[ObjectInfo]) -> None:
-        """Cache the metadata of objects whose keys are relative to ``prefix``."""
-        self._object_infos |= {prefix + info.key: info for info in listed}
+    def add(self, listed: Iterable[ObjectInfo]) -> None:
+        """Cache the metadata of objects whose keys are relative to the cluster's prefix."""
+        self._object_infos |= {self._prefix + info.key: info for info in listed}
 
     def info(self, key: str) -> ObjectInfo:
         """Return an object's metadata."""
@@ -172,8 +185,19 @@ class _Files:
 
     def read(self, key: str, start: int, end: int) -> bytes:
         """Read the bytes ``[start, end)`` of an object."""
-        found: bytes = self._call(self._object_store.get, key, start=start, length=end - start)
+        found: bytes = self._call(self._get, key, start=start, length=end - start)
+        self._progress.advance(len(found))
         return found
+
+    def _get(self, key: str, deadline: Deadline, *, start: int, length: int) -> bytes:
+        try:
+            return self._object_store.get(key, deadline, start=start, length=length)
+        except ObjectNotFound:
+            # A merge or a revision can replace a segment during the query.
+            moved = self._prefix + trash_key(key.removeprefix(self._prefix))
+            with contextlib.suppress(ObjectNotFound):
+                return self._object_store.get(moved, deadline, start=start, length=length)
+            raise
 
     def _call(self, call: Callable[..., Any], key: str, **arguments: object) -> Any:
         try:
@@ -196,7 +220,9 @@ def _file_system(files: _Files) -> object:
         cachable = False
 
         def glob(self, path: str, **_: object) -> list[str]:
-            return fnmatch.filter(files.keys, self._strip_protocol(path))
+            # DuckDB expands each path, and matching all of them would take quadratic time.
+            key = self._strip_protocol(path)
+            return [key] if key in files.keys else fnmatch.filter(files.keys, key)
 
         def info(self, path: str, **_: object) -> dict[str, object]:
             key = self._strip_protocol(path)

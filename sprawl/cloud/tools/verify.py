@@ -8,7 +8,7 @@ node may upload or delete concurrently, so differences between listings are rech
 import hashlib
 import sqlite3
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
@@ -28,12 +28,22 @@ from sprawl.cloud.store.layout import (
     RECEIPTS_PREFIX,
     TOPICS_PREFIX,
     build_name,
+    first_part,
     manifest_key,
+    topics_key,
     unpack_values,
 )
 from sprawl.cloud.store.transaction_index import INDEX_KEY_PREFIX
+from sprawl.cloud.tools.concurrency import read_concurrently, run_concurrently
+from sprawl.cloud.tools.listing import (
+    Fault,
+    ListedSegment,
+    Listing,
+    list_segments,
+)
+from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
-from sprawl.limits import MANIFEST_BYTES_MAX
+from sprawl.limits import BUCKET_CHUNK_BYTES, MANIFEST_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
 
 _PARTITION_KEY: Final = struct.Struct(">QH")
@@ -49,16 +59,13 @@ _CREATE_TABLES_SQL: Final = """
     create table topics (id blob primary key) without rowid;
 """
 
-Fault = Callable[[str, str], None]
-"""Called with an object's key and a description of its fault."""
-
 
 @dataclass(slots=True)
 class VerificationSummary:
     """A verification summary.
 
     ``unfinished_builds`` and ``unnamed_objects`` (segments without a manifest) come from running or
-    aborted uploads. ``removed_segments`` were deleted because they had no readable records left.
+    aborted uploads or merges. ``removed_segments`` were deleted when no record was readable.
     ``missing_segments`` are in the inventory, but gone together with their manifests.
     """
 
@@ -79,7 +86,7 @@ class VerificationSummary:
     newest_ns: int = 0
 
 
-def verify(bucket: Bucket, fault: Fault) -> VerificationSummary:
+def verify(bucket: Bucket, fault: Fault, progress: Progress = NO_PROGRESS) -> VerificationSummary:
     """Verify everything under the cluster's prefix, calling ``fault`` for each problem."""
     found = VerificationSummary(bucket.cluster_id)
 
@@ -89,12 +96,12 @@ def verify(bucket: Bucket, fault: Fault) -> VerificationSummary:
 
     with closing(_ManifestDatabase()) as ledger:
         found.history = _read_history(bucket, report)
-        for key, manifest in _verify_manifests(bucket, ledger, report):
+        listing = list_segments(bucket, report, progress)
+        for key, manifest in _verify_segments(bucket, listing.segments, ledger, report, progress):
             ledger.add(key, manifest)
             _add_to_summary(found, manifest)
-            for why in _object_faults(bucket, manifest):
-                report(manifest.key, why)
-        _check_topic_objects(bucket, ledger, report)
+        _check_topic_objects(bucket, listing, ledger, report, progress)
+        progress.start("Checking receipts, offsets and the inventory")
         _check_receipts(bucket, report)
         for key, why in ledger.faults():
             report(key, why)
@@ -113,28 +120,42 @@ def _read_history(bucket: Bucket, report: Fault) -> str:
         return ""
 
 
-def _verify_manifests(
-    bucket: Bucket, ledger: "_ManifestDatabase", report: Fault
+def _verify_segments(
+    bucket: Bucket,
+    segments: Sequence[ListedSegment],
+    ledger: "_ManifestDatabase",
+    report: Fault,
+    progress: Progress,
 ) -> Iterator[tuple[str, SegmentManifest]]:
-    for info in bucket.manifests():
-        if parse_manifest_key(info.key) is None:
-            continue  # A foreign object.
-        ledger.record_listed_key(info.key)
-        if info.size_bytes > MANIFEST_BYTES_MAX:
-            report(info.key, f"{info.size_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
-            continue
+    """Report the faults of each segment and its manifest. Yield the valid manifests with their keys."""
+
+    def check(segment: ListedSegment) -> tuple[SegmentManifest, list[str]]:
+        if segment.manifest_bytes > MANIFEST_BYTES_MAX:
+            raise ObjectDamaged(f"{segment.manifest_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
+        manifest = SegmentManifest(bucket.read(segment.manifest_key))
+        if manifest_key(manifest.key) != segment.manifest_key:
+            raise ObjectDamaged(f"it describes {manifest.key}")
+        return manifest, list(_object_faults(bucket, manifest))
+
+    progress.start("Verifying segments", sum(one.size_bytes or 0 for one in segments))
+    for segment, result in run_concurrently(
+        # The next chunk arrives before the last one is released.
+        check,
+        segments,
+        lambda one: one.manifest_bytes + min(one.size_bytes or 0, 2 * BUCKET_CHUNK_BYTES),
+    ):
+        ledger.record_listed_key(segment.manifest_key)
         try:
-            manifest = SegmentManifest(bucket.read(info.key))
-            matches_key = manifest_key(manifest.key) == info.key
+            manifest, faults = result.result()
         except ObjectNotFound:
             continue  # Deleted since the listing.
         except (LogDamaged, ObjectDamaged) as error:
-            report(info.key, error.detail)
+            report(segment.manifest_key, error.detail)
             continue
-        if not matches_key:
-            report(info.key, f"it describes {manifest.key}")
-            continue
-        yield info.key, manifest
+        for why in faults:
+            report(manifest.key, why)
+        progress.advance(manifest.size)
+        yield segment.manifest_key, manifest
 
 
 def _add_to_summary(found: VerificationSummary, manifest: SegmentManifest) -> None:
@@ -197,21 +218,30 @@ class _Checksums:
         self._stream_position = end
 
 
-def _check_topic_objects(bucket: Bucket, ledger: "_ManifestDatabase", report: Fault) -> None:
-    for info in bucket.objects(TOPICS_PREFIX):
-        ledger.finish(info.key.rpartition("/")[2])
+def _check_topic_objects(
+    bucket: Bucket, listing: Listing, ledger: "_ManifestDatabase", report: Fault, progress: Progress
+) -> None:
+    objects = [
+        info for build, info in listing.topics.items() if build not in listing.ignored_builds
+    ]
+    progress.start("Verifying topic configurations", len(objects), "objects")
+    for info, data in read_concurrently(bucket, objects):
+        progress.advance(1)
         try:
-            for value in unpack_values(bucket.read(info.key)):
+            for value in unpack_values(data.result()):
                 keys = (key for key, _ in state_entries(value))
                 ledger.add_topics(key for key in keys if not key.startswith(INDEX_KEY_PREFIX))
-        except (LogDamaged, ObjectDamaged, ObjectNotFound) as error:
+        except ObjectNotFound:
+            continue  # Merged since the listing.
+        except (LogDamaged, ObjectDamaged) as error:
             report(info.key, error.detail)
+        ledger.finish(info.key.rpartition("/")[2])
 
 
 def _check_receipts(bucket: Bucket, report: Fault) -> None:
-    for info in bucket.objects(RECEIPTS_PREFIX):
+    for info, data in read_concurrently(bucket, bucket.objects(RECEIPTS_PREFIX)):
         try:
-            for value in unpack_values(bucket.read(info.key)):
+            for value in unpack_values(data.result()):
                 state_entries(value)
         except ObjectNotFound:
             continue  # Deleted since the listing.
@@ -222,11 +252,11 @@ def _check_receipts(bucket: Bucket, report: Fault) -> None:
 def _check_inventory(bucket: Bucket, ledger: "_ManifestDatabase", report: Fault) -> int:
     """Report committed segments that a restore would miss. Return how many are gone entirely."""
     count = 0
-    for info in bucket.objects(INVENTORY_PREFIX):
+    for info, data in read_concurrently(bucket, bucket.objects(INVENTORY_PREFIX)):
         try:
             losses = {
                 key: _describe_missing_objects(bucket, ledger, key)
-                for key in decode_inventory(bucket.read(info.key))
+                for key in decode_inventory(data.result())
             }
             # A running node unlists a segment before deleting it.
             listed = decode_inventory(bucket.read(info.key)) if any(losses.values()) else []
@@ -250,7 +280,7 @@ def _describe_missing_objects(bucket: Bucket, ledger: "_ManifestDatabase", key: 
     manifest, build = manifest_key(key), build_name(key)
     if not (ledger.has(manifest) or bucket.has(manifest) or bucket.has(key)):
         return _MISSING_SEGMENT_MESSAGE
-    if not ledger.is_finished(build):
+    if not (ledger.is_finished(build) or bucket.has(topics_key(key))):
         # The build may have been committed since the first listing.
         for info in bucket.objects(TOPICS_PREFIX):
             if info.key.endswith(build):
@@ -303,7 +333,7 @@ class _ManifestDatabase:
         covers = hashlib.sha256(repr(manifest.covers).encode()).digest()
         self._database.execute(
             "insert into parts values (?, ?, ?, ?, ?)",
-            (cover, part, manifest.part[1], covers, key),
+            (cover, part, manifest.part[1] - first_part(cover), covers, key),
         )
         self._database.executemany(
             "insert into ranges values (?, ?, ?, ?)",

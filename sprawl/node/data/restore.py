@@ -14,7 +14,11 @@ from typing import Final
 from sprawl.backup.producer_fencing import fence_producers
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
-from sprawl.cloud.tools.restore import Fault, RestoreSummary, read_metadata, restore_states
+from sprawl.cloud.tools.listing import (
+    Fault,
+)
+from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
+from sprawl.cloud.tools.restore import RestoreSummary, read_metadata, restore_states
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.log.store.environment import FOLDER_NAME
@@ -38,6 +42,7 @@ def restore_directory(
     clock: Clock,
     fault: Fault,
     keeps_partial_transactions: bool = False,
+    progress: Progress = NO_PROGRESS,
 ) -> RestoreSummary:
     """Create a data directory at ``path`` from a bucket's contents, and return a summary.
 
@@ -62,6 +67,7 @@ def restore_directory(
             identity.boot_counter,
             fault,
             keeps_partial_transactions=keeps_partial_transactions,
+            progress=progress,
         )
         fence_producers(store)
         return summary

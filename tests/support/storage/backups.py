@@ -8,13 +8,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from sprawl.backup.archive import FORMAT, Manifest, digest_of
+from sprawl.backup.archive import FORMAT, Manifest, commit, staging_directory
+from sprawl.backup.base import BaseBackup
 from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
 from sprawl.backup.log_archive import load_log
-from sprawl.backup.progress import Progress
 from sprawl.backup.protocol import BackupRequest, Origin, Step
 from sprawl.backup.server import BackupServer
+from sprawl.cloud.tools.progress import Progress
 from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
@@ -46,9 +47,13 @@ class DirectClient(BackupClient):
 
 
 async def restored(
-    source: Storage, directory: Path, before: Hook = no_hook, skipped: list[str] | None = None
+    source: Storage,
+    directory: Path,
+    before: Hook = no_hook,
+    skipped: list[str] | None = None,
+    base: Path | None = None,
 ) -> Storage:
-    """Back up ``source`` into ``directory``, and open the result."""
+    """Back up ``source`` into ``directory``, and open the result. ``base`` is an earlier one."""
     clock = source.tier.clock
     client = DirectClient(
         BackupServer(source.engine, source.tier, None, split_into_entries), before
@@ -57,11 +62,15 @@ async def restored(
 
     def download() -> None:
         backup, progress = directory / "archive", Progress(len, clock)
-        backup.mkdir(parents=True)
-        with LogStore(backup, disk_bytes_max=0, is_new=True, clock=clock, name="scratch") as store:
-            names, end_lsn = SlotDownload([client], backup, store, progress, report).run(0)
-        files = {name: digest_of(backup / name, progress) for name in names}
-        manifest = Manifest(FORMAT, Origin("", "", ""), "", False, end_lsn, files, [])
+        earlier = base and BaseBackup(base / "archive", progress)
+        with (
+            staging_directory(backup) as staging,
+            LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock, name="scratch") as store,
+        ):
+            slots = SlotDownload([client], staging, store, progress, report)
+            files, end_lsn = slots.run(0, can_compare=True, base=earlier)
+            manifest = Manifest(FORMAT, Origin("", "", ""), "", False, end_lsn, files, [])
+            commit(staging, manifest)
         with LogStore(directory, disk_bytes_max=0, is_new=True, clock=clock) as store:
             load_log(backup, manifest, store, progress)
             make_journal(store.path / JOURNAL_NAME, 1)

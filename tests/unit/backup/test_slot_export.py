@@ -150,3 +150,29 @@ async def test_step_without_a_session_is_rejected(source) -> None:
     for node in ("", "n"):
         with pytest.raises(NotFound, match="backup session"):
             await server.advance(BackupRequest("entries", "session", node=node))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_chain_of_incremental_backups_matches_the_source(tmp_path, monkeypatch, seed):
+    monkeypatch.setattr("sprawl.backup.merged_log.MIB", 50_000)
+    monkeypatch.setattr("sprawl.backup.range_comparison._STEP_S", 0)
+    monkeypatch.setattr("sprawl.backup.client.OFFERED_RANGES_MAX", 1)
+    monkeypatch.setattr("sprawl.log.export.ranges._PAGE_WINDOWS_MAX", 1)
+    rng, base = Random(seed), None
+    (tmp_path / "source").mkdir()
+    source = await lived(tmp_path / "source", rng)
+    for day in range(4):
+        for topic in rng.sample(TOPICS, len(TOPICS)):
+            await source.publish(topic, rng.randrange(1, 40))
+        source.now_ns += 40 * SECOND
+        await source.tier.evict_memory()
+        await source.tier.compact(60)
+        hook = before_first_batch(lambda: delete_oldest_window(source)) if day == 2 else no_hook
+        twin = await restored(source, tmp_path / str(day), hook, base=base)
+        assert described(twin) == described(source)
+        assert await twin.messages(*TOPICS) == await source.messages(*TOPICS)
+        await twin.assert_intact()
+        await twin.tier.stop()
+        base = tmp_path / str(day)
+    await source.tier.stop()

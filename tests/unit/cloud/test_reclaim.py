@@ -9,6 +9,7 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
 from sprawl.cloud.cleanup import reclaimer
 from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.tools.listing import list_segments
 from sprawl.cloud.tools.verify import verify
 from sprawl.cloud.upload.builder import BuildLost
 from sprawl.errors import Unavailable
@@ -48,7 +49,10 @@ def row_counts(place):
     """Verify the bucket, and return the number of rows in each segment."""
     bucket = Bucket(new_store(place), "0" * 32, SystemClock())
     verify(bucket, lambda key, why: pytest.fail(f"{key}: {why}"))
-    counts = [SegmentManifest(bucket.read(info.key)).records for info in bucket.manifests()]
+    counts = [
+        SegmentManifest(bucket.read(one.manifest_key)).records
+        for one in list_segments(bucket, pytest.fail).segments
+    ]
     assert len(counts) == len(segments(place))
     return sorted(counts)
 

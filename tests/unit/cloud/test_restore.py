@@ -15,6 +15,7 @@ from sprawl.cloud.tools import restore as module
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StartError
 from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, SLOTS_COUNT
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE
+from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.boot_records import BOOT_STATE
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
@@ -64,7 +65,12 @@ def test_restored_state_matches_the_bucket(tmp_path: Path) -> None:
 def test_restored_parts_match_the_manifests(tmp_path: Path) -> None:
     made = filled(tmp_path)
     restored(made, tmp_path / "data")
-    pieces = named(states(tmp_path / "data"), b"cold:")
+    with LogStore(tmp_path / "data", disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
+        catalogue = Catalogue(store)
+        keys = [key for key, _ in catalogue.manifest_parts()]
+        with catalogue.reading() as reader:
+            rows = map(reader.part, keys)
+            pieces = {row.key: row.end_lsn.to_bytes(8) + reader.encoded(row) for row in rows}
     expected = {}
     for copy in made.top.glob("_sprawl/manifest/*/*"):
         manifest = SegmentManifest(copy.read_bytes())

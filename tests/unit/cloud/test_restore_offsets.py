@@ -39,7 +39,9 @@ def test_offset_counts_the_restored_transactions(
             store.state.put({}, subscription_states(obsolete))
             at_point = load_bucket_records(store, [0], point_ns)
             (commits,) = read_offset_history(at_point).values()
-            hidden = find_partial_transactions({"build": 0}, lambda _: index, point_ns, commits)
+            hidden = find_partial_transactions(
+                {"build": 0}, lambda builds: [index] * len(builds), point_ns, commits
+            )
             restored, _ = rewind_offsets(at_point | {OFFSET_KEY: b"newer"}, at_point, hidden)
             assert restored == {OFFSET_KEY: bytes([COUNT - hidden.records_count])}
             assert rewind_offsets({}, at_point, hidden) == ({}, 0)

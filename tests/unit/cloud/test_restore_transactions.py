@@ -1,5 +1,6 @@
 """A restore from the bucket keeps all of a transaction's rows or none, wherever uploads stopped."""
 
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -56,7 +57,9 @@ def test_transactions_are_whole_or_hidden():
             commits = find_commits(b"".join(ENTRY.pack(*one) for one in entries), {0})
             indexes[len(indexes)] = decode_index(encode_index(BuildTransactions(commits)))
         lost = [ns for rows, _ in transactions for at, offset, ns in rows if offset >= ends[at]]
-        hidden = find_partial_transactions(dict.fromkeys(indexes, 0), indexes.get, min(lost))
+        hidden = find_partial_transactions(
+            dict.fromkeys(indexes, 0), partial(map, indexes.get), min(lost)
+        )
         assert hidden.is_exhaustive
         for rows, ended_ns in transactions:
             (is_restored,) = {
@@ -76,7 +79,7 @@ def test_transactions_are_whole_or_hidden():
     ],
 )
 def test_nothing_is_hidden_without_an_index_or_a_recovery_point(index, point_ns, is_exhaustive):
-    hidden = find_partial_transactions({"build": 9}, lambda _: index, point_ns)
+    hidden = find_partial_transactions({"build": 9}, lambda builds: [index] * len(builds), point_ns)
     assert (hidden.records_count, hidden.is_exhaustive) == (0, is_exhaustive)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sprawl.cloud.store.folder import FolderStore
-from sprawl.cloud.store.layout import topics_key
+from sprawl.cloud.store.layout import object_day, topics_key, trash_key
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.tools import sql
@@ -97,6 +97,41 @@ def test_query_downloads_only_the_needed_ranges(tmp_path: Path) -> None:
         assert rows == [(1024,)]
     # One row group of four.
     assert sum(count for *_, count in store.ranges) < manifest.size / 2
+
+
+@needs_duckdb
+@pytest.mark.medium
+def test_a_query_for_one_day_reads_only_its_files(tmp_path: Path) -> None:
+    store = CountingStore(filled(tmp_path, [segment.window(step_ns=DAY_NS)]))
+    with run_query(
+        store, "select topic, day, count(value) from messages group by all order by day"
+    ) as rows:
+        topic, day, count = rows[2]
+    query = f"select count(value) from messages where topic = '{topic}' and "
+    for condition in (f"day = '{day}'", f"append_time between '{day}' and '{day} 23:59'"):
+        store.ranges.clear()
+        with run_query(store, query + condition) as rows:
+            assert rows == [(count,)]
+        keys = [key.split("/", 2)[2] for key, *_ in store.ranges if key.endswith(".parquet")]
+        assert set(map(object_day, keys)) == {str(day)}
+    with run_query(store, query + "day = '2001-01-01'") as rows:
+        assert rows == [(0,)]
+
+
+@needs_duckdb
+def test_a_segment_that_is_replaced_during_a_query_is_read_from_the_trash(tmp_path, monkeypatch):
+    made, find_readable = filled(tmp_path), sql.find_readable
+
+    def find_and_replace(*arguments):
+        readable = find_readable(*arguments)
+        for info in readable.segments:
+            made.put(trash_key(info.key), made.read(info.key))
+            (made.top / info.key).unlink()
+        return readable
+
+    monkeypatch.setattr(sql, "find_readable", find_and_replace)
+    with run_query(CountingStore(made), "select count(*) from messages") as rows:
+        assert rows == [(36,)]
 
 
 @needs_duckdb

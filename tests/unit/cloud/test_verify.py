@@ -183,7 +183,8 @@ def test_concurrent_upload_is_not_a_fault(tmp_path: Path, listed: str) -> None:
     later = segment.window(start=6, step_ns=DAY_NS // 5)
     found, faults = verified(made, RacingStore(made, listed, lambda: made.move(later)))
     assert faults == []
-    assert (found.manifests, found.builds) == (1, 1)
+    # Only the topics objects are listed before the manifests.
+    assert (found.manifests, found.builds) == ((3, 2) if "topics" in listed else (1, 1))
     assert verified(made)[0].manifests == 3
 
 

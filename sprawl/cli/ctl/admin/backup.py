@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from sprawl.cli.ctl.admin.bucket_options import bucket_options, print_start_command, target_options
+from sprawl.cli.ctl.admin.bucket_options import (
+    bucket_options,
+    print_start_command,
+    quiet_option,
+    target_options,
+)
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
@@ -23,12 +28,11 @@ from sprawl.errors import DiskFailed
 
 if TYPE_CHECKING:
     from sprawl.backup.archive import Manifest
-    from sprawl.backup.progress import Progress
+    from sprawl.cloud.tools.progress import Progress
 
 _directory_argument: Final = click.argument(
     "directory", type=click.Path(file_okay=False, path_type=Path)
 )
-_quiet_option: Final = click.option("--quiet", is_flag=True, help="Do not print progress.")
 
 
 @click.group()
@@ -38,22 +42,34 @@ def backup() -> None:
 
 @backup.command("create")
 @_directory_argument
+@click.option(
+    "--base",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="An earlier backup whose unchanged files are reused. It can be deleted afterwards.",
+)
 @click.option("--skip-damaged", is_flag=True, help="Continue if the node has corrupt data.")
-@_quiet_option
+@quiet_option
 @nodes_option
 @output_option
 def create(
-    directory: Path, skip_damaged: bool, quiet: bool, nodes: tuple[str, ...], output: str
+    directory: Path,
+    base: Path | None,
+    skip_damaged: bool,
+    quiet: bool,
+    nodes: tuple[str, ...],
+    output: str,
 ) -> None:
     """Back up a running node or cluster into DIRECTORY, which must be new or empty.
 
     Run this on the host of any storage node. The backup holds the whole cluster's messages, topics
     and subscriptions, including messages in the cloud tier. Of several --nodes, the first is used.
     """
+    from sprawl.backup.base import BaseBackup
     from sprawl.backup.create import create_backup
     from sprawl.upgrade.raw_backup import copy_raw_log
 
     with _operation_with_progress(quiet=quiet) as progress:
+        earlier = None if base is None else BaseBackup(base, progress)
         manifest = create_backup(
             nodes[0],
             directory,
@@ -61,13 +77,22 @@ def create(
             SystemClock(),
             skip_damaged=skip_damaged,
             copy_raw_log=copy_raw_log,
+            base=earlier,
         )
-    _print_summary({"backup": str(directory)}, manifest, output)
+        row: dict[str, object] = {"backup": str(directory)}
+        if earlier is not None:
+            files = ((directory / name).stat() for name in manifest.files)
+            row["added_bytes"] = sum(file.st_size for file in files if file.st_nlink == 1)
+            if earlier.link_error:
+                out.print_stderr(
+                    f"warning: copied files of {base}, because hard links failed: {earlier.link_error}"
+                )
+    _print_summary(row, manifest, output)
 
 
 @backup.command("verify")
 @_directory_argument
-@_quiet_option
+@quiet_option
 @output_option
 def verify(directory: Path, quiet: bool, output: str) -> None:
     """Check every file of the backup in DIRECTORY; exit 1 if one is missing or corrupt."""
@@ -87,7 +112,7 @@ def verify(directory: Path, quiet: bool, output: str) -> None:
 @_directory_argument
 @target_options
 @bucket_options
-@_quiet_option
+@quiet_option
 @output_option
 def restore(
     directory: Path, path: str, bind_port: int, node_id: str, quiet: bool, output: str, **store: Any
@@ -143,7 +168,7 @@ def restore(
 @contextmanager
 def _operation_with_progress(*, quiet: bool) -> Iterator["Progress"]:
     """Yield a progress reporter, clean up on SIGTERM, and report file errors in one line."""
-    from sprawl.backup.progress import Progress
+    from sprawl.cloud.tools.progress import Progress
 
     previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 from urllib.parse import unquote
 from uuid import UUID
 
@@ -27,9 +27,12 @@ from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.store.objects import Store
 from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools import sql, verify
+from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_LISTED_MAX
 from sprawl.node.data.restore import restore_directory
+
+_PROGRESS_DELAY_S: Final = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,6 +49,13 @@ class Source:
     s3_session_token: str
     s3_credentials: str
     s3_credentials_endpoint: str
+    quiet: bool = False
+
+    def new_progress(self) -> Progress:
+        """Return a reporter that stays silent if the command finishes quickly."""
+        if self.quiet:
+            return NO_PROGRESS
+        return Progress(out.print_stderr, SystemClock(), delay_s=_PROGRESS_DELAY_S)
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Store, Bucket]]:
@@ -97,7 +107,7 @@ def show_verified(source: Source, output: str) -> None:
             faults.append({"key": key, "fault": why})
 
     with source.opened() as (_, bucket):
-        row = _format_times(asdict(verify.verify(bucket, fault)))
+        row = _format_times(asdict(verify.verify(bucket, fault, source.new_progress())))
     if output in ("json", "ndjson"):
         out.record(row | {"first_faults": faults}, output)
     else:
@@ -132,6 +142,7 @@ def show_restored(
             version=__version__,
             clock=SystemClock(),
             fault=fault,
+            progress=source.new_progress(),
             keeps_partial_transactions=keeps_partial_transactions,
         )
     if found.hidden_records:
@@ -152,7 +163,7 @@ def show_rows(source: Source, query: str, output: str) -> None:
     """Run a query and print its rows, streaming them if the output format allows."""
     with (
         source.opened() as (store, bucket),
-        sql.query(store, bucket.cluster_id, query, SystemClock()) as found,
+        sql.query(store, bucket.cluster_id, query, SystemClock(), source.new_progress()) as found,
     ):
         names = found.columns
         rows = (dict(zip(names, map(_to_json, row), strict=True)) for row in found.rows())

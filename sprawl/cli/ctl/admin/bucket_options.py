@@ -30,6 +30,8 @@ SETTINGS: Final = {
 }  # fmt: skip
 """Maps each setting to its environment variables, default and help text."""
 
+quiet_option: Final = click.option("--quiet", is_flag=True, help="Do not print progress.")
+
 
 class _Location(ParamType[str]):
     """``s3://BUCKET[/CLUSTER_ID]`` or ``file:///PATH/BUCKET``."""
@@ -65,7 +67,7 @@ def bucket_options(command: _Command) -> _Command:
 
 def source_options(command: _Command) -> _Command:
     """Add the options that make up an ``offline.Source``."""
-    command = bucket_options(command)
+    command = bucket_options(quiet_option(command))
     command = click.option(
         "--cluster", "cluster_id", default="", help="Cluster id, if the bucket holds several."
     )(command)

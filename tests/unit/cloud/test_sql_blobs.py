@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.cloud.tools import sql_json
-from sprawl.cloud.tools.sql_json import rewrite_json_operands
+from sprawl.cloud.tools import sql_blobs
+from sprawl.cloud.tools.sql_blobs import rewrite_blob_operands
 
 pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.medium]
 
@@ -67,7 +67,7 @@ def test_blobs_are_parsed_as_json(query, expected):
             "create table m as select unnest(?::blob[]) as value, unnest(range(5)) as n",
             [[EVENT, b"\xff", b"text", b"", None]],
         )
-        rows = connection.execute(rewrite_json_operands(connection, query)).fetchall()
+        rows = connection.execute(rewrite_blob_operands(connection, query)).fetchall()
     assert [row[0] for row in rows if row[0] is not None] == expected
 
 
@@ -75,13 +75,47 @@ def test_blobs_are_parsed_as_json(query, expected):
 def test_an_unknown_syntax_tree_causes_a_warning(field, monkeypatch):
     import duckdb
 
-    parse, log = sql_json._parse, Mock()
+    parse, log = sql_blobs.parse, Mock()
 
     def parse_with_renamed_field(connection, sql):
         return json.loads(json.dumps(parse(connection, sql)).replace(f'"{field}"', '"renamed"'))
 
-    monkeypatch.setattr(sql_json, "_parse", parse_with_renamed_field)
-    monkeypatch.setattr(sql_json, "_log", log)
+    monkeypatch.setattr(sql_blobs, "parse", parse_with_renamed_field)
+    monkeypatch.setattr(sql_blobs, "_log", log)
     with duckdb.connect() as connection:
-        assert rewrite_json_operands(connection, "select value->>'a' from m") is None
+        assert rewrite_blob_operands(connection, "select value->>'a' from m") is None
     log.warning.assert_called_once()
+
+
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        ("value::text like '%Köln%'", [0]),
+        ("""cast(value as varchar) like '%"city":"Köln"%'""", [0]),
+        ("value ilike '%KÖLN%'", [0, 2]),
+        ("value not like '%Köln%'", [1]),
+        ("contains(value, 'O''Neil')", [1]),
+        ('regexp_matches(lower(value), \'^."city":"köln\')', [0]),
+        ("key = 'José'", [0]),
+        ("'José' <> key", [1, 2]),
+        (r"key in ('José', 'corp\ann')", [0, 1]),
+        (r"key = '\xFF' and key::text = '\xFF'", [2]),
+        ("value->>'city' = 'Köln'", [0]),
+        ("key::text = (select min(key)::text from m)", [0]),
+        ("contains([n], 1) and n::text = '1' and [n]::text = '[1]'", [1]),
+        ("key::text collate nocase = 'josé'", [0]),
+    ],
+)
+def test_blobs_are_searched_as_text(condition, expected):
+    import duckdb
+
+    keys = ["José".encode(), rb"corp\ann", b"\xff", None]
+    values = ['{"city":"Köln"}'.encode(), b"O'Neil", b"\xff" + "Köln".encode(), None]
+    with duckdb.connect() as connection:
+        connection.execute(
+            "create table m as select unnest(?::blob[]) as key, unnest(?::blob[]) as value,"
+            " unnest(range(4)) as n",
+            [keys, values],
+        )
+        query = rewrite_blob_operands(connection, f"select n from m where {condition} order by n")
+        assert [n for (n,) in connection.execute(query).fetchall()] == expected

@@ -1,7 +1,10 @@
 //! The per-entry work of a backup. See `docs/design/backup.md`.
 //!
 //! A leader finds the log ranges of its client batches with [`batch_ranges`], and `sprawlctl`
-//! combines the ranges of all leaders with an [`EntryMerger`].
+//! combines the ranges of all leaders with an [`EntryMerger`]. [`checksums`] finds the batches that
+//! an incremental backup can reuse.
+pub mod checksums;
+
 use crate::batch;
 use crate::compaction::erase_entry;
 use crate::disk::{has_slot, PartitionEntries, SlotBits};
@@ -11,9 +14,16 @@ use crate::limits::SLOTS_COUNT;
 use crate::log::INTERNAL_ID_MAX;
 use crate::problem::{Code, Problem};
 use hashbrown::HashMap;
+use std::ops::Range;
 
 /// The log start offsets of a backup, by topic id and partition.
 pub struct StartOffsets(pub(crate) HashMap<(u64, u16), u64>);
+
+impl FromIterator<((u64, u16), u64)> for StartOffsets {
+    fn from_iter<T: IntoIterator<Item = ((u64, u16), u64)>>(offsets: T) -> Self {
+        Self(offsets.into_iter().collect())
+    }
+}
 
 impl StartOffsets {
     /// Returns a partition's start offset, or `None` if its topic did not exist.
@@ -26,6 +36,27 @@ impl StartOffsets {
     #[must_use]
     pub fn is_needed(&self, topic_id: u64, partition: u16, end: u64) -> bool {
         self.get(topic_id, partition).is_some_and(|start_offset| start_offset < end)
+    }
+
+    /// Returns a copy in which existing partitions start no lower than `offsets`.
+    #[must_use]
+    pub fn raised_to(&self, offsets: &Self) -> Self {
+        self.0
+            .iter()
+            .map(|(key, &start)| (*key, offsets.0.get(key).map_or(start, |&it| start.max(it))))
+            .collect()
+    }
+
+    /// Returns log entries without unknown partitions and without the records below a start offset.
+    pub fn filter(&self, mut entries: &[u8]) -> Result<Vec<u8>, Problem> {
+        let mut kept = Vec::new();
+        while !entries.is_empty() {
+            let (envelope, offsets, entry) = take_entry(&mut entries)?;
+            if self.is_needed(envelope.topic_id, envelope.partition, offsets.end) {
+                kept.extend_from_slice(entry);
+            }
+        }
+        Ok(self.trim(&kept)?.unwrap_or(kept))
     }
 
     /// Returns whether a value of a partition index lists records below a start offset.
@@ -140,7 +171,9 @@ impl EntryMerger {
         while let Some(oldest) = (0..heads.len()).min_by_key(|&at| heads[at].0.append_ns) {
             let (envelope, length) = heads[oldest];
             let (entry, rest) = inputs[oldest].split_at(length);
-            self.append(envelope, entry, &mut out);
+            if self.watermarks[usize::from(envelope.slot)].is_none_or(|last| envelope.sequence > last) {
+                self.append(envelope, entry, &mut out);
+            }
             inputs[oldest] = rest;
             if rest.is_empty() || out.len() >= bytes_min {
                 break;
@@ -150,15 +183,32 @@ impl EntryMerger {
         Ok(out)
     }
 
+    /// Returns `entries` with the next sequences of their slots. None is skipped.
+    pub fn renumber(&mut self, mut entries: &[u8]) -> Result<Vec<u8>, Problem> {
+        let mut out = Vec::with_capacity(entries.len());
+        while !entries.is_empty() {
+            let (envelope, _, entry) = take_entry(&mut entries)?;
+            self.append(envelope, entry, &mut out);
+        }
+        Ok(out)
+    }
+
     fn append(&mut self, mut envelope: Envelope, entry: &[u8], out: &mut Vec<u8>) {
         let slot = usize::from(envelope.slot);
-        if self.watermarks[slot].is_some_and(|watermark| envelope.sequence <= watermark) {
-            return;
-        }
         self.last_sequences[slot] += 1;
         envelope.sequence = self.last_sequences[slot];
         envelope.write_into(&entry[ENVELOPE_LEN..], out);
     }
+}
+
+/// Verifies and removes the first entry. Returns its envelope, offsets and bytes.
+fn take_entry<'a>(entries: &mut &'a [u8]) -> Result<(Envelope, Range<u64>, &'a [u8]), Problem> {
+    let (envelope, length) = first_entry(entries)?;
+    let (entry, rest) = entries.split_at(length);
+    *entries = rest;
+    let offsets = entry_offsets(&envelope, &entry[ENVELOPE_LEN..])
+        .ok_or_else(|| Problem::new(Code::LogDamaged, "a log entry has invalid offsets".to_owned()))?;
+    Ok((envelope, offsets, entry))
 }
 
 fn first_entry(bytes: &[u8]) -> Result<(Envelope, usize), Problem> {
