@@ -6,7 +6,7 @@ from pathlib import Path
 
 from sprawl._native import SegmentManifest, topic_id_text
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
-from sprawl.cloud.store.layout import MANIFESTS_PREFIX, topics_key
+from sprawl.cloud.store.layout import MANIFESTS_PREFIX, TOPICS_PREFIX, is_merge_record_key
 from tests.accounting.context import Context
 from tests.accounting.model import Model, Violation
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
@@ -76,10 +76,11 @@ def _is_up_to_date(model: Model, prefix: Path, since_ns: int) -> bool:
     if not (file := prefix / METADATA_KEY).exists():
         return False
     ends: dict[tuple[str, int], int] = {}
+    builds = {path.name for path in (prefix / TOPICS_PREFIX).glob("*/*")}
     for path in (prefix / MANIFESTS_PREFIX).glob("*/[!.]*"):
-        manifest = SegmentManifest(path.read_bytes())
-        if (prefix / topics_key(manifest.key)).exists():
-            for span in manifest.partitions:
+        is_manifest = not is_merge_record_key(str(path.relative_to(prefix)))
+        if is_manifest and path.name.partition("-")[0] in builds:
+            for span in SegmentManifest(path.read_bytes()).partitions:
                 partition = topic_id_text(span.partition_id[0]), span.partition_id[1]
                 ends[partition] = max(ends.get(partition, 0), span.last + 1)
     return decode_metadata(file.read_bytes()).transaction_recovery_point_ns > since_ns and all(
