@@ -180,6 +180,14 @@ def encode_extent(kind: int, offset: int, lsn: int, spans: Sequence[tuple[int, i
 def parse_extent(value: _Buffer) -> Extent | None:
     """Decode an extent header, or return None if it is corrupt."""
 
+def join_extents(
+    pairs: Iterable[tuple[_Buffer, _Buffer]], end_lsn: int
+) -> tuple[list[Extent], list[bytes]]:
+    """Return the valid extents from ``end_lsn`` on, and the other keys, among ``log`` pairs.
+
+    Extents that are adjacent in the log and in a file are joined, and keep the first ``value``.
+    """
+
 def extent_spans(value: _Buffer) -> list[tuple[int, int]]:
     """Return the (kind, length) of each span of an extent, or [] if its header is corrupt."""
 
@@ -491,6 +499,38 @@ def find_sequences(
 
 def last_sequences(value: _Buffer) -> list[tuple[int, int, int]]:
     """Return (slot, sequence, epoch) for each slot's last batch in a slot index value."""
+
+@final
+class SummaryBuilder:
+    """Summarizes the indexes of up to 64 consecutive windows."""
+
+    def __new__(cls) -> Self: ...
+    def add_window(self, index: Sequence[tuple[_Buffer, _Buffer]]) -> None:
+        """Add the complete index of the next window, in key order. Raises LogDamaged."""
+
+    def directory(self) -> bytes:
+        """Encode which windows have each partition and slot."""
+
+    def topics(self) -> list[tuple[bytes, bytes]]:
+        """Return the topic records, in log order."""
+
+    def totals(self) -> tuple[bytes, bytes, bytes] | None:
+        """Encode the arguments of ``restore_summary``, or return None if they are too large."""
+
+def restore_summary(engine: Engine, runs: bytes, ttls: bytes, sequences: bytes) -> None:
+    """Do the work of ``restore_batches`` and ``restore_sequences`` for all summarized windows."""
+
+def has_trimmed_run(runs: bytes, start_offsets: bytes) -> bool:
+    """Return whether an offset is inside a run, given sorted ``>QHQ`` rows by topic and partition."""
+
+def find_in_directory(directory: bytes, topic_id: int, partition: int) -> tuple[int | None, int]:
+    """Return a partition's first offset, and a bit for each of its windows. Topic 0 has the slots."""
+
+def windows_of_slots(directory: bytes, slots: Sequence[int]) -> int:
+    """Return a bit for each window with entries or topic records of ``slots``."""
+
+def record_kinds() -> list[tuple[str, bytes, int, str]]:
+    """Return the name, code, key length and scope of each kind in ``$sys.subscriptions``."""
 
 def state_entries(value: _Buffer) -> list[tuple[bytes, bytes | None]]:
     """Decode a value of the state section into sorted (key, state) pairs. Raises LogDamaged.

@@ -1011,8 +1011,18 @@ DISK_DROP_PERCENT: Final = 97
 DISK_AHEAD_PERCENT: Final = 50
 # Used share of the map at which it is doubled, where no bound is set.
 MAP_GROW_PERCENT: Final = 80
-# Bytes a second that are verified in the background, and seconds between two rounds.
+# Windows that one page of a snapshot or a backup may span.
+EXPORT_PAGE_WINDOWS_MAX: Final = 256
+# Windows in one index summary (at most 64), and the interval between checks for new ones.
+SUMMARY_WINDOWS_COUNT: Final = 64
+SUMMARY_INTERVAL_S: Final = 60
+# The scrubber's lowest and highest read rate. Between them, a round takes SCRUB_ROUND_S.
 SCRUB_BYTES_PER_S: Final = 8 * MIB
+SCRUB_BYTES_PER_S_MAX: Final = 64 * MIB
+SCRUB_ROUND_S: Final = 12 * 3_600
+# Bytes that the scrubber reads before it saves its position.
+SCRUB_CHECKPOINT_BYTES: Final = 1 * GIB
+# Seconds between two rounds.
 SCRUB_PAUSE_S: Final = 3_600.0
 # Seconds after the start at which the first round begins.
 SCRUB_START_S: Final = 60.0

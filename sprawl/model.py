@@ -13,27 +13,6 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""
 
-SLOTTED_MARKER_KEY: Final = b"u\0\0"
-"""Key of a layout marker in ``$sys.subscriptions``, written to the coordinator's slot.
-
-After the marker, each subscription's records are stored in that subscription's own slot.
-"""
-
-SHARDED_MARKER_KEY: Final = b"v\0\0"
-"""Key of the layout marker after which subscription progress is stored per partition."""
-
-KEY_CLAIMS_KIND: Final = b"K"
-RECEIPT_INDEX_KIND: Final = b"I"
-RECEIPTS_KIND: Final = b"R"
-"""The types of the ``$sys.subscriptions`` records that deduplicate HTTP transactions."""
-
-COMMITTED_OFFSET_KINDS: Final = (b"d", b"x", b"i", b"n", b"o")
-"""The types of the records that make up a group's offset. The offset itself comes last."""
-OFFSET_HISTORY_KIND: Final = b"U"
-"""The type of the records with the offsets that transactions have replaced."""
-DISK_ONLY_KINDS: Final = (RECEIPTS_KIND, OFFSET_HISTORY_KIND)
-"""The types of the records that a slot's leader does not load."""
-
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 

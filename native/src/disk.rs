@@ -260,6 +260,12 @@ fn state_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
 }
 
 #[pyfunction]
+fn record_kinds() -> Vec<(&'static str, Vec<u8>, usize, String)> {
+    let kinds = sprawl_core::log::RECORD_KINDS.iter();
+    kinds.map(|kind| (kind.name, vec![kind.code], kind.key_len, format!("{:?}", kind.scope))).collect()
+}
+
+#[pyfunction]
 fn state_pack(states: Vec<(View, Option<View>)>) -> PyResult<Vec<Slice>> {
     let states = states.iter().map(|(key, state)| (&**key, state.as_deref()));
     let values = disk::state_pack(states).map_err(corrupt)?;
@@ -288,5 +294,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(find_sequences, module)?)?;
     module.add_function(wrap_pyfunction!(last_sequences, module)?)?;
     module.add_function(wrap_pyfunction!(state_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(record_kinds, module)?)?;
     module.add_function(wrap_pyfunction!(state_pack, module)?)
 }

@@ -17,6 +17,7 @@ mod disk;
 mod dispatcher;
 mod engine;
 mod errors;
+mod index_summary;
 mod journal;
 mod kafka;
 mod kafka_list_offsets;
@@ -122,6 +123,7 @@ mod _native {
         super::named_tuples::import_classes(module.py())?;
         super::codec::register(module)?;
         super::disk::register(module)?;
+        super::index_summary::register(module)?;
         super::journal::register(module)?;
         super::log_files::register(module)?;
         super::routing::register(module)?;

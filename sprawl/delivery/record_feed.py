@@ -30,7 +30,8 @@ from sprawl.delivery.state.records import (
     try_decode_config,
 )
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
+from sprawl.log.checkpoint.kinds import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY, kind_code
+from sprawl.model import COORDINATOR_SLOT
 
 # Poll interval while waiting for this node to replicate all slots.
 _POLL_S: Final = 0.02
@@ -38,7 +39,7 @@ _POLL_S: Final = 0.02
 _TIME_SLICE_S: Final = 0.005
 _RECORDS_PER_STEP: Final = 64
 # Key types of the log start offsets and the released idempotency keys.
-_ENGINE_KEY_PREFIXES: Final = (b"t", b"r")
+_ENGINE_KEY_PREFIXES: Final = (kind_code("START_OFFSET"), kind_code("RELEASED_KEY"))
 
 CommittedRecords = Iterable[tuple[bytes, bytes | None]]
 """Committed keys and values in log order. None is a tombstone."""

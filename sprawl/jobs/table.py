@@ -96,6 +96,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "log.reclaim": Job(RETRY_UNAVAILABLE, "frees the space of dropped slots"),
     "log.relocate": Job(RETRY_EXPECTED, "moves the payloads of an imported log"),
     "log.scrub": Job(RETRY, "verifies the checksums of the log"),
+    "log.summarize": Job(RETRY, "summarizes the indexes of the log"),
     "log.tick": Job(FATAL, "seals windows and evicts them from memory"),
     "node.clock": Job(FATAL, "follows the wall clock"),
     "node.heap": Job(RETRY, "returns free memory to the operating system"),

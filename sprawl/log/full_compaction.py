@@ -170,7 +170,7 @@ class FullCompaction:
             except LogDamaged as error:
                 if isinstance(error, IndexCorrupted):
                     await self._disk.index_repair.rebuild(error.window)
-                    if error.window not in self._disk.windows.all:
+                    if error.window not in self._disk.windows:
                         raise _waiting_for("the rebuild of a corrupt index") from error
                 self.errors.append(f"cannot rewrite window {windows[0].first_lsn}: {error.detail}")
             self._next_lsn = windows[0].end_lsn

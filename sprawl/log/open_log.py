@@ -62,7 +62,7 @@ class OpenLog:
         store, engine = recovered.store, recovered.engine
         self.store: Final = store
         self.engine: Final = engine
-        self.windows: Final = Windows(store.index, recovered.windows)
+        self.windows: Final = Windows(store.index, recovered.windows, recovered.groups)
         self.key_sources: Final = recovered.key_sources
         self.catalogue: Final = recovered.catalogue
         self.has_cloud: Final = self.catalogue is not None

@@ -18,6 +18,7 @@ from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
 from sprawl.log.catalogue.manifest_records import WATERMARK_STATE
 from sprawl.log.catalogue.segments import dropped_slots_state
 from sprawl.log.checkpoint.dropped_partitions import dropped_partitions_state, removal_transactions
+from sprawl.log.checkpoint.kinds import BROADCAST_KINDS
 from sprawl.log.checkpoint.records import (
     sequence_states,
     start_offset_states,
@@ -44,9 +45,6 @@ from sprawl.log.store.state_store import StateChanges, StateStore
 from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
-# The types of subscription records that every node has: subscriptions, groups and migration
-# markers. Only a slot's replicas have the others. See `is_metadata_key` in the engine.
-_BROADCAST_TYPES: Final = b"sgm"
 
 
 class SlotDropper:
@@ -127,9 +125,9 @@ class SlotDropper:
                 removals = removal_transactions(log.store.state)
                 while changes := await log.pool.run(partial(next, removals, None)):
                     await self._put_states(*changes)
-                for at, window in enumerate(log.windows.all):
+                for window in await log.pool.run(lambda: [*log.windows.candidates_of_slots(slots)]):
                     if window.first_lsn < floor_lsn:
-                        await self._remove_slots_from_index(at, bitmap)
+                        await self._remove_slots_from_index(window.first_lsn, bitmap)
                 await self._put_states({}, [DROPPING_STATE])
                 await self._forget_corruption(partitions, floor_lsn)
             except SprawlError as error:
@@ -169,12 +167,13 @@ class SlotDropper:
         while catalogue is not None and await run(catalogue.has_dropped_slots):
             await self._write(catalogue.remove_dropped_slots)
 
-    async def _remove_slots_from_index(self, number: int, slots: Slots) -> None:
-        """Remove ``slots`` from the index of the window at position ``number`` in the list."""
+    async def _remove_slots_from_index(self, first_lsn: int, slots: Slots) -> None:
+        """Remove ``slots`` from the index of the window at ``first_lsn``."""
         log = self._log
         try:
             async with log.windows.rewriting:
-                window = log.windows.all[number]
+                window = log.windows.containing(first_lsn)
+                assert window is not None, "no window is deleted during a drop"
                 if index := await log.pool.run(
                     partial(filter_index, log.store.index, window, slots)
                 ):
@@ -183,7 +182,9 @@ class SlotDropper:
         except IndexCorrupted as error:
             # A rebuilt index omits dead entries.
             _log.warning("rebuilding the index of window %d", error.window.first_lsn)
-            await self._put_states({dead_bytes_key(error.window.first_lsn): b"1"})
+            # If this rebuild fails, recovery must not load the slots from a summary.
+            await self._write(partial(log.store.index.delete_summary, first_lsn))
+            await self._put_states({dead_bytes_key(first_lsn): b"1"})
             await log.index_repair.rebuild(error.window)
 
     async def _forget_corruption(self, partitions: set[tuple[int, int]], floor_lsn: int) -> None:
@@ -229,4 +230,6 @@ def _keys_of_slot(store: StateStore, slot: int) -> Iterator[bytes]:
     yield from store.names(SLOT_END_STATE + number)
     yield from store.names(slot_prefix(slot))
     (prefix,) = subscription_states({b"/" + number: b""})
-    yield from (name for name in store.names(prefix) if name[len(prefix)] not in _BROADCAST_TYPES)
+    yield from (
+        name for name in store.names(prefix) if not name.startswith(BROADCAST_KINDS, len(prefix))
+    )

@@ -6,6 +6,7 @@ from functools import partial
 from sprawl._native import Engine
 from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError
+from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.pruning import Pruning
 from sprawl.log.recovery.quarantine import quarantine_corrupt_log
 from sprawl.log.recovery.restore import RecoveryHooks, recover_log
@@ -43,12 +44,19 @@ def open_tier(
         clock=clock,
         is_volatile=location.is_volatile,
     )
+    uses_summaries = not has_cloud
     while True:
         store = open_store()
         try:
-            recovered = recover_log(store, location, hooks, has_cloud=has_cloud)
+            recovered = recover_log(
+                store, location, hooks, has_cloud=has_cloud, uses_summaries=uses_summaries
+            )
         except LogDamaged as error:
             store.close()
+            if uses_summaries and isinstance(error, IndexCorrupted):
+                # The next attempt verifies all indexes, and rebuilds this one.
+                uses_summaries = False
+                continue
             quarantine_corrupt_log(open_store(), location.boots, clock, error)
         except BaseException:
             store.close()

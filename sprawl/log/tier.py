@@ -29,6 +29,7 @@ from sprawl.log.read.page_reader import PageReader, ReadCloud, ReadDisk
 from sprawl.log.recovery.restore import RecoveredLog
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.seal.sealer import WindowSealer
+from sprawl.log.seal.summarizer import IndexSummarizer
 from sprawl.log.slot_drop import SlotDropper
 from sprawl.log.stats import DiskStats
 from sprawl.log.store.boot_records import boot_state
@@ -121,6 +122,7 @@ class DiskTier(OpenLog):
 
         self.pruning: Final[Pruning] = new_pruning(self, self.engine)
         self.sealer: Final = WindowSealer(self, limits.window_bytes, self._on_sealed)
+        self.summarizer: Final = IndexSummarizer(self)
         self.batch_repair: Final = BatchRepair(self)
         self.scrubber.is_pruned = self.pruning.is_pruned
         self.scrubber.repair_unindexed = self.batch_repair.repair_unindexed
@@ -301,14 +303,15 @@ class DiskTier(OpenLog):
         """Return the current statistics of the disk tier, without blocking."""
         commits, pruning, maintenance = self.committer.stats, self.pruning.stats(), self.maintenance
         windows, tail_lsn = self.windows.all, self.engine.tail_lsn()
-        evicted = [w for w in windows if w.first_lsn < tail_lsn and w.batches]
+        parts = list(self.windows.parts(0, tail_lsn))
+        evicted = [one for one in parts if one.batches]
         return DiskStats(
             path=str(self.store.path),
             state=self.state,
             used_bytes=maintenance.limit.used_bytes,
             bytes_max=maintenance.limit.bytes_max,
             cleaned_bytes=sum(
-                self.reclaimer.freed_bytes(w) for w in windows if w.end_lsn <= tail_lsn
+                self.reclaimer.freed_bytes(w) for w in parts if w.end_lsn <= tail_lsn
             ),
             windows_count=len(windows),
             # Without windows, the log starts at the first position in memory.

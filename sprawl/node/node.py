@@ -146,6 +146,7 @@ class Node:
             self.tasks.every("log.maintenance", 1, components.disk.maintain)
             self.tasks.every("log.files", 1, components.disk.verify_open_files)
             self.tasks.start("log.scrub", components.disk.scrubber.run())
+            self.tasks.start("log.summarize", components.disk.summarizer.run())
             self.tasks.start("log.relocate", relocate_payloads(components.disk))
         if components.cloud is not None:
             contact = await _run_until(self._stop_requested, components.cloud.open())

@@ -27,10 +27,10 @@ from sprawl.delivery.state.records import (
     parse_unsharded_progress_key,
     slot_of_subscription,
 )
-from sprawl.model import SHARDED_MARKER_KEY
+from sprawl.log.checkpoint.kinds import SHARDED_MARKER_KEY, kind_code
 
 # The key of the marker that a slot's unprefixed records have been copied.
-_COPIED_KEY: Final = b"m\0\0"
+_COPIED_KEY: Final = kind_code("COPIED_MARKER") + bytes(2)
 
 UNPREFIXED_KINDS: Final = (b"s", b"p", b"g", b"c", b"o", b"i", b"d", b"e")
 """The first key bytes of the records that are copied."""

@@ -9,7 +9,7 @@ import pytest
 from sprawl._native import state_entries
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from sprawl.cloud.store.layout import RECEIPTS_PREFIX, unpack_values
-from sprawl.model import RECEIPTS_KIND
+from sprawl.log.checkpoint.kinds import RECEIPTS_KIND
 from tests.cluster.uploads import move, request_move, restore
 from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable, store
 from tests.support.api.tiers import partition, to_disk

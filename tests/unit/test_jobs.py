@@ -1,5 +1,6 @@
 """The supervisor's failure policies, schedules and statistics, on a virtual clock."""
 
+import ast
 import asyncio
 import logging
 import selectors
@@ -19,8 +20,6 @@ from sprawl.node.tasks import Tasks
 
 SOURCE = Path(jobs.__file__).parents[1]
 OUTSIDE_THE_NODE = {"celery", "cli", "client", "operator", "testing"}
-# It serves one connection, and an error closes that connection.
-NOT_JOBS = ["edge/streams/subscription_socket.py:_process_commands"]
 
 
 class SkippingSelector(selectors.SelectSelector):
@@ -195,3 +194,17 @@ def node_sources():
 def test_every_declared_job_is_used():
     text = "".join(node_sources().values())
     assert [name for name in JOBS if f'"{name}"' not in text] == []
+
+
+def test_no_endless_loop_bypasses_the_supervisor():
+    endless = [
+        f"{path}:{function.name}"
+        for path, text in node_sources().items()
+        if "while True" in text
+        for function in ast.walk(ast.parse(text))
+        if isinstance(function, ast.AsyncFunctionDef)
+        for loop in ast.walk(function)
+        if isinstance(loop, ast.While) and isinstance(loop.test, ast.Constant)
+        if not any(isinstance(one, ast.Return | ast.Break | ast.Yield) for one in ast.walk(loop))
+    ]
+    assert endless == []

@@ -57,6 +57,33 @@ fn parse_extent(py: Python<'_>, value: View) -> Option<named_tuples::Extent> {
     })
 }
 
+/// Verifies pairs of the `log` database, and joins the extents that are adjacent in a file.
+#[pyfunction]
+fn join_extents(
+    pairs: &Bound<'_, PyAny>,
+    mut end_lsn: u64,
+) -> PyResult<(Vec<named_tuples::Extent>, Vec<Vec<u8>>)> {
+    let (mut joined, mut other_keys) = (Vec::<named_tuples::Extent>::new(), Vec::new());
+    for pair in pairs.try_iter()? {
+        let (key, value): (View, View) = pair?.extract()?;
+        let is_next = |extent: &Extent| *key == extent.lsn.to_be_bytes() && extent.lsn >= end_lsn;
+        let Some(extent) = parse_value(&value).filter(is_next) else {
+            other_keys.push(key.to_vec());
+            continue;
+        };
+        end_lsn = extent.end_lsn();
+        let start = (extent.lsn, extent.file, extent.offset);
+        match joined.last_mut() {
+            Some(last) if (last.end_lsn, last.file_number, last.offset + last.file_bytes) == start => {
+                last.end_lsn = end_lsn;
+                last.file_bytes += extent.file_len();
+            }
+            _ => joined.extend(parse_extent(pairs.py(), value)),
+        }
+    }
+    Ok((joined, other_keys))
+}
+
 #[pyfunction]
 fn extent_spans(value: View) -> Vec<(u8, u32)> {
     let spans = parse_value(&value).map(|extent| extent.spans).unwrap_or_default();
@@ -69,5 +96,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(parse_file_header, module)?)?;
     module.add_function(wrap_pyfunction!(encode_extent, module)?)?;
     module.add_function(wrap_pyfunction!(parse_extent, module)?)?;
+    module.add_function(wrap_pyfunction!(join_extents, module)?)?;
     module.add_function(wrap_pyfunction!(extent_spans, module)?)
 }

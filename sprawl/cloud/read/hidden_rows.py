@@ -16,6 +16,7 @@ from msgspec import msgpack
 from xxhash import xxh3_64_intdigest
 
 from sprawl._native import SegmentManifest
+from sprawl.log.checkpoint.kinds import kind_code
 from sprawl.log.checkpoint.records import subscription_states
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.store.state_store import StateStore
@@ -83,5 +84,7 @@ def hide_entries(page: bytes, ranges: Ranges) -> bytes:
 
 
 def _state_prefix(slot: int, topic_id: int, partition: int) -> bytes:
-    (prefix,) = subscription_states({_KEY_PREFIX.pack(b"/", slot, b"H", topic_id, partition): b""})
+    (prefix,) = subscription_states(
+        {_KEY_PREFIX.pack(b"/", slot, kind_code("HIDDEN_ROWS"), topic_id, partition): b""}
+    )
     return prefix

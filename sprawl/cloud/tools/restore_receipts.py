@@ -10,12 +10,12 @@ from typing import Final
 
 from msgspec import DecodeError, Raw, Struct, msgpack
 
+from sprawl.log.checkpoint.kinds import RECEIPTS_KIND, kind_code
 from sprawl.log.checkpoint.transaction_keys import RECEIPTS_HEADER
-from sprawl.model import RECEIPTS_KIND
 
 # A key has "/", the slot, the kind and an id, and ends with the position of the part.
 _KIND_AT: Final = 3
-_TRANSACTIONAL_ID_KIND: Final = b"y"
+_TRANSACTIONAL_ID_KIND: Final = kind_code("TRANSACTIONAL_ID")
 _POSITION_BYTES: Final = {RECEIPTS_KIND: 8, _TRANSACTIONAL_ID_KIND: 1}
 # The index of ``receipt`` in a ``TransactionRecord``, whose first field is the transactional id.
 _RECEIPT_FIELD: Final = 12

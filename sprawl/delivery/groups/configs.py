@@ -9,8 +9,9 @@ from msgspec import Struct, json
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
+from sprawl.log.checkpoint.kinds import kind_code
 
-_RECORD_KEY_PREFIX: Final = b"f"
+_RECORD_KEY_PREFIX: Final = kind_code("GROUP_CONFIG")
 
 
 class GroupConfig(Struct, frozen=True, omit_defaults=True):

@@ -13,10 +13,11 @@ import xxhash
 from msgspec import DecodeError, Struct, field, msgpack, structs
 
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
+from sprawl.log.checkpoint.kinds import kind_code
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
-_RECORD_KEY_PREFIX: Final = b"e"
+_RECORD_KEY_PREFIX: Final = kind_code("GROUP_MEMBERS")
 # Prefix, slot, hash of the group name, chunk number.
 _CHUNK_KEY_FORMAT: Final = struct.Struct(">cH13sB")
 # The log appends up to 1 MiB of records atomically.

@@ -42,19 +42,19 @@ from sprawl.limits import (
     GROUPS_MAX,
     SUBSCRIPTION_TOPICS_MAX,
 )
+from sprawl.log.checkpoint.kinds import COMMITTED_OFFSET_KINDS, OFFSET_HISTORY_KIND, kind_code
 from sprawl.log.checkpoint.offset_history import HISTORY_KEY, ReplacedOffset
 from sprawl.metrics.limit_usage import Usage
-from sprawl.model import COMMITTED_OFFSET_KINDS, OFFSET_HISTORY_KIND
 from sprawl.security.fair_share import FairShare, Owner
 
-_GROUP_KEY_PREFIX: Final = b"g"
-_OFFSET_KEY_PREFIX: Final = b"o"
+_GROUP_KEY_PREFIX: Final = kind_code("GROUP")
+_OFFSET_KEY_PREFIX: Final = kind_code("OFFSET")
 # The following are separate records, which older versions ignore.
-_COUNTS_KEY_PREFIX: Final = b"c"
-_NEGATIVE_OFFSET_KEY_PREFIX: Final = b"n"
-_LEADER_EPOCH_KEY_PREFIX: Final = b"x"
-_TOPIC_ID_KEY_PREFIX: Final = b"i"
-_METADATA_KEY_PREFIX: Final = b"d"
+_COUNTS_KEY_PREFIX: Final = kind_code("GROUP_PARTITION_COUNTS")
+_NEGATIVE_OFFSET_KEY_PREFIX: Final = kind_code("NEGATIVE_OFFSET")
+_LEADER_EPOCH_KEY_PREFIX: Final = kind_code("OFFSET_LEADER_EPOCH")
+_TOPIC_ID_KEY_PREFIX: Final = kind_code("OFFSET_TOPIC_ID")
+_METADATA_KEY_PREFIX: Final = kind_code("OFFSET_METADATA")
 _TOPIC_ID_VALUE_FORMAT: Final = struct.Struct(">Qq")
 _NO_TOPIC_ID_VALUE: Final = _TOPIC_ID_VALUE_FORMAT.pack(0, -1)
 _EPOCH_VALUE_FORMAT: Final = struct.Struct(">iq")

@@ -9,8 +9,9 @@ from msgspec import Struct, msgpack
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import RateLimited
 from sprawl.limits import TRANSACTION_PENDING_OFFSETS_MAX, TRANSACTIONS_STATE_BYTES_MAX
+from sprawl.log.checkpoint.kinds import kind_code
 
-_KEY_PREFIX: Final = b"w"
+_KEY_PREFIX: Final = kind_code("PENDING_OFFSET")
 
 
 class PendingOffset(Struct, array_like=True, frozen=True, gc=False):

@@ -19,12 +19,13 @@ from sprawl.delivery.schedules.recurrence import occurrence_after
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
 from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.limits import SCHEDULES_MAX
+from sprawl.log.checkpoint.kinds import kind_code
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import FairShare, Owner, owner_of
 from sprawl.security.principal import ClaimValues
 
-_DEFINITION_KEY_PREFIX: Final = b"j"
-_PROGRESS_KEY_PREFIX: Final = b"h"
+_DEFINITION_KEY_PREFIX: Final = kind_code("SCHEDULE")
+_PROGRESS_KEY_PREFIX: Final = kind_code("SCHEDULE_PROGRESS")
 
 
 class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):

@@ -1,37 +1,7 @@
 """Keys and values of the ``$sys.subscriptions`` topic, which stores subscriptions and groups.
 
-Every key except ``k``, ``u`` and ``v`` is prefixed with ``/`` and its slot (u16). The next byte
-identifies the record type. Keys differ in length from those of the other system topics.
-
-| key | value |
-|---|---|
-| ``s``, subscription u64 | JSON: name, configuration and paused flag |
-| ``g``, XXH3-64 of the group name | JSON: the consumer group |
-| ``c``, same hash | JSON: partition counts of the group's topics |
-| ``o``, XXH3-128 of group, topic and partition | JSON: the committed offset |
-| ``i``, same hash | topic id u64, and the commit time of the ``o`` record i64 |
-| ``d``, same hash | JSON: that commit time, and the metadata of a Kafka commit |
-| ``x``, same hash | leader epoch i32 of a Kafka commit, and that commit time i64 |
-| ``n``, same hash | replaces the ``o`` record while the offset is negative |
-| ``U``, same hash, 0 u16, marker time u64 | the offset that a transaction replaced; see ``offset_history`` |
-| ``e``, slot u16, 13 bytes of the group name's XXH3-128, chunk u8 | Kafka members; see ``memberships`` |
-| ``f``, XXH3-128 of the group name | JSON: the group's name and config; see ``configs`` |
-| ``j``, XXH3-128 of the schedule name | JSON: a schedule's definition; see ``schedules.table`` |
-| ``h``, same hash | JSON: its progress |
-| ``y``, 15 bytes of a transactional id's BLAKE2b, chunk u8 | its state; see ``transactions.table`` |
-| ``K`` or ``I``, creation time i64, 8 bytes of a list's BLAKE2b | see ``transactions.expiring_index`` |
-| ``R``, producer id i64, position u64 | receipts; see ``transactions.receipt_store`` |
-| ``w``, XXH3-128 of group, producer id, topic and partition | an offset in an open transaction |
-| ``p``, subscription u64, topic u64, partition u16 | progress, encoded by native code |
-| ``q``, same fields | revision u32, then the progress of a sharded subscription |
-| ``l``, same fields | lease expiry times, encoded by native code |
-| ``P``, same fields, page u64 | a progress page, always in the partition's slot |
-| ``t``, 0 u64, topic u64, partition u16 | the log start offset, encoded by native code |
-| ``r``, offset u64, topic u64, partition u16 | a released idempotency key, encoded by native code |
-| ``m``, 0 u16 | marker: unprefixed records have been copied into this slot |
-| ``k``, 0 u16 | ack signing keys; see ``ack_keys`` |
-| ``u``, 0 u16 | layout marker: later records are stored in their own slots |
-| ``v``, 0 u16 | layout marker: subscriptions are sharded once the log is replicated |
+Most keys are prefixed with ``/`` and their slot (u16). The next byte is the code of a kind in
+``sprawl.log.checkpoint.kinds``. docs/design/formats.md lists the fields and values.
 """
 
 import struct
@@ -48,9 +18,20 @@ from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
-from sprawl.model import COORDINATOR_SLOT, SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
+from sprawl.log.checkpoint.kinds import (
+    CONFIG_KIND,
+    KINDS,
+    LEASES_KIND,
+    PROGRESS_KIND,
+    PROGRESS_PAGE_KIND,
+    SHARD_PROGRESS_KIND,
+    SHARDED_MARKER_KEY,
+    SLOTTED_MARKER_KEY,
+    kind_code,
+)
+from sprawl.model import COORDINATOR_SLOT
 
-ACK_KEYS_KEY: Final = b"k\0\0"
+ACK_KEYS_KEY: Final = kind_code("ACK_KEYS") + bytes(2)
 """Key of the cluster-wide record that stores the ack signing keys."""
 
 _SLOT_PREFIX_FORMAT: Final = struct.Struct(">cH")
@@ -59,13 +40,8 @@ _PROGRESS_KEY_FORMAT: Final = struct.Struct(">cQQH")
 _PAGE_KEY_FORMAT: Final = struct.Struct(">cQQHQ")
 _REVISION_FORMAT: Final = struct.Struct("<I")
 _REVISION_MAX: Final = (1 << 32) - 1
-# The sizes of the keys that are parsed, by type.
-_KEY_BYTES: Final = {
-    b"s": _CONFIG_KEY_FORMAT.size,
-    b"P": _PAGE_KEY_FORMAT.size,
-    **dict.fromkeys((b"p", b"q", b"l"), _PROGRESS_KEY_FORMAT.size),
-    **dict.fromkeys((b"e", b"K", b"I", b"R"), 17),
-}
+_KEY_BYTES: Final = {kind.code: kind.key_bytes for kind in KINDS.values() if kind.scope != "Local"}
+_PROGRESS_KINDS: Final = (PROGRESS_KIND, SHARD_PROGRESS_KIND, LEASES_KIND)
 _VERSION: Final = 1
 # Sharded subscriptions have their own version, because an older reader would miss their progress.
 _VERSION_SHARDED: Final = 2
@@ -287,12 +263,12 @@ def config_record(
 
 def config_key(subscription_id: int) -> bytes:
     """Return the key of a subscription's configuration record."""
-    return _CONFIG_KEY_FORMAT.pack(b"s", subscription_id)
+    return _CONFIG_KEY_FORMAT.pack(CONFIG_KIND, subscription_id)
 
 
 def is_config(key: bytes) -> bool:
     """Return True if ``key`` belongs to a configuration record."""
-    return key[:1] == b"s"
+    return key[:1] == CONFIG_KIND
 
 
 def config_subscription_id(key: bytes) -> int:
@@ -303,7 +279,7 @@ def config_subscription_id(key: bytes) -> int:
 
 def parse_unsharded_progress_key(key: bytes) -> tuple[int, int, int] | None:
     """Parse an unsharded progress key into (subscription, topic id, partition), or return None."""
-    if key[:1] != b"p":
+    if key[:1] != PROGRESS_KIND:
         return None
     _, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
     return subscription_id, topic_id, partition
@@ -311,10 +287,10 @@ def parse_unsharded_progress_key(key: bytes) -> tuple[int, int, int] | None:
 
 def progress_of(key: bytes, value: bytes) -> tuple[int, Partition, int, bytes] | None:
     """Parse a progress record into (subscription, partition, revision, progress), or None."""
-    if key[:1] not in {b"p", b"q"}:
+    if key[:1] not in {PROGRESS_KIND, SHARD_PROGRESS_KIND}:
         return None
     kind, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
-    if kind == b"p":
+    if kind == PROGRESS_KIND:
         return subscription_id, (topic_id, partition), 0, value
     if len(value) < _REVISION_FORMAT.size:
         # This progress is invalid, and an older record must not take effect in its place.
@@ -326,20 +302,20 @@ def progress_of(key: bytes, value: bytes) -> tuple[int, Partition, int, bytes] |
 def progress_keys(subscription_id: int, partition: Partition) -> list[bytes]:
     """Return a partition's keys for unsharded progress, sharded progress and leases."""
     return [
-        _PROGRESS_KEY_FORMAT.pack(kind, subscription_id, *partition) for kind in (b"p", b"q", b"l")
+        _PROGRESS_KEY_FORMAT.pack(kind, subscription_id, *partition) for kind in _PROGRESS_KINDS
     ]
 
 
 def page_key(subscription_id: int, partition: Partition, number: int) -> bytes:
     """Return the key of a progress page."""
-    return _PAGE_KEY_FORMAT.pack(b"P", subscription_id, *partition, number)
+    return _PAGE_KEY_FORMAT.pack(PROGRESS_PAGE_KIND, subscription_id, *partition, number)
 
 
 def progress_pages(records: Mapping[bytes, bytes]) -> ProgressPages:
     """Collect the progress pages among ``$sys.subscriptions`` records."""
     pages: ProgressPages = {}
     for key, value in records.items():
-        if key[:1] == b"P":
+        if key[:1] == PROGRESS_PAGE_KIND:
             _, subscription_id, topic_id, partition, number = _PAGE_KEY_FORMAT.unpack(key)
             pages.setdefault((subscription_id, (topic_id, partition)), {})[number] = value
     return pages
@@ -347,7 +323,7 @@ def progress_pages(records: Mapping[bytes, bytes]) -> ProgressPages:
 
 def progress_prefixes(subscription_id: int) -> list[bytes]:
     """Return the key prefixes of all of a subscription's progress and lease records."""
-    return [_CONFIG_KEY_FORMAT.pack(kind, subscription_id) for kind in (b"p", b"q", b"l")]
+    return [_CONFIG_KEY_FORMAT.pack(kind, subscription_id) for kind in _PROGRESS_KINDS]
 
 
 def read_records(records: Mapping[bytes, bytes]) -> dict[int, StoredSubscription]:
@@ -358,11 +334,11 @@ def read_records(records: Mapping[bytes, bytes]) -> dict[int, StoredSubscription
         if is_config(key) and (decoded := try_decode_config(value)) is not None
     }
     for key, value in records.items():
-        if key[:1] in {b"p", b"l"}:
+        if key[:1] in {PROGRESS_KIND, LEASES_KIND}:
             kind, subscription_id, topic_id, partition = _PROGRESS_KEY_FORMAT.unpack(key)
             # Skip progress left behind by a deleted subscription.
             if (of := stored.get(subscription_id)) is not None:
-                (of.progress if kind == b"p" else of.leases)[topic_id, partition] = value
+                (of.progress if kind == PROGRESS_KIND else of.leases)[topic_id, partition] = value
     for (subscription_id, place), pages in progress_pages(records).items():
         if (of := stored.get(subscription_id)) is not None and place in of.progress:
             of.progress[place] = bundle_progress(of.progress[place], pages)

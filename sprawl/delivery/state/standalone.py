@@ -21,7 +21,10 @@ from sprawl.delivery.state.records import (
     split_key,
     try_decode_config,
 )
-from sprawl.model import SHARDED_MARKER_KEY
+from sprawl.log.checkpoint.kinds import (
+    SHARD_PROGRESS_KIND,
+    SHARDED_MARKER_KEY,
+)
 
 
 def load_standalone(found: Mapping[bytes, bytes], records: Records) -> SlotRecords:
@@ -44,7 +47,11 @@ def _move_progress_to_owner_slots(own: dict[int, SlotRecords], records: Records)
     ``own``, the records by slot.
     """
     configs = [(slot, key) for slot, of_slot in own.items() for key in of_slot if is_config(key)]
-    shards = {slot: keys for slot, of in own.items() if (keys := [k for k in of if k[:1] == b"q"])}
+    shards = {
+        slot: keys
+        for slot, of in own.items()
+        if (keys := [k for k in of if k[:1] == SHARD_PROGRESS_KIND])
+    }
     saved: dict[int, list[SavedProgress]] = {}
     for slot, of_slot in own.items():
         for one in progress_in_slot(slot, of_slot):

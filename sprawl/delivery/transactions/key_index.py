@@ -12,7 +12,7 @@ from sprawl.delivery.state.records import Records
 from sprawl.delivery.transactions.expiring_index import ENTRY_BYTES, ExpiringIndex, Scope
 from sprawl.errors import RateLimited
 from sprawl.limits import HTTP_TRANSACTION_KEYS_MAX, HTTP_TRANSACTION_TIMEOUT_S
-from sprawl.model import KEY_CLAIMS_KIND
+from sprawl.log.checkpoint.kinds import KEY_CLAIMS_KIND
 
 _CLAIM: Final = struct.Struct("<8sq")
 # A key's window starts at the commit, which follows the claim by up to the transaction's timeout.

@@ -18,13 +18,13 @@ from sprawl.limits import (
     HTTP_TRANSACTION_RECEIPTS_MEMORY_BYTES_MAX,
     TOPIC_STATE_BYTES_MAX,
 )
+from sprawl.log.checkpoint.kinds import RECEIPT_INDEX_KIND, RECEIPTS_KIND
 from sprawl.log.checkpoint.transaction_keys import (
     RECEIPT_INDEX_ENTRY,
     RECEIPTS_HEADER,
     RECEIPTS_PART_KEY,
     receipt_part_keys,
 )
-from sprawl.model import RECEIPT_INDEX_KIND, RECEIPTS_KIND
 
 _EVICTIONS_PER_READ: Final = 256
 

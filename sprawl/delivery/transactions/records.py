@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 
 from sprawl._native import slot_of
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.checkpoint.kinds import kind_code
 from sprawl.security.principal import ClaimValues
 
 HTTP_ID_PREFIX: Final = "$http/"
@@ -15,7 +16,7 @@ HTTP_ID_PREFIX: Final = "$http/"
 SHARED_ID_PREFIX: Final = HTTP_ID_PREFIX + "shared-"
 """Starts the ids of shared transactions, each of which commits one or more HTTP requests."""
 
-RECORD_KIND: Final = b"y"
+RECORD_KIND: Final = kind_code("TRANSACTIONAL_ID")
 """Starts the key of every chunk of a record."""
 
 _HASH_BYTES: Final = 15

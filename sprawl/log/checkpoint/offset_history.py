@@ -11,9 +11,9 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
+from sprawl.log.checkpoint.kinds import OFFSET_HISTORY_KIND
 from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE, slot_state_prefix, used_slots
 from sprawl.log.store.state_store import StateStore
-from sprawl.model import OFFSET_HISTORY_KIND
 
 HISTORY_KEY: Final = struct.Struct(">c16s2xQ")
 """The kind, the hash of the group and partition, and the time of the commit marker in ns."""

@@ -24,6 +24,18 @@ from typing import Final, NamedTuple
 
 from sprawl._native import Engine, last_entries, last_sequences, state_entries
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, STATES_PUT_MAX
+from sprawl.log.checkpoint.kinds import (
+    BULK_KINDS,
+    CONFIG_KIND,
+    DISK_ONLY_KINDS,
+    KINDS,
+    LEASES_KIND,
+    PROGRESS_KIND,
+    PROGRESS_PAGE_KIND,
+    is_subscription_key,
+    kind_code,
+    kind_of,
+)
 from sprawl.log.index.windows import INTERNAL_ID_MAX, Window
 from sprawl.log.store.index_store import DEDUP_SECTIONS, Section
 from sprawl.log.store.log_store import LogStore
@@ -34,13 +46,12 @@ from sprawl.log.store.state_store import (
     decode_counter,
     encode_counter,
 )
-from sprawl.model import DISK_ONLY_KINDS, KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND
 
 TOPIC_STATE: Final = b"topic:"
 START_OFFSET_STATE: Final = b"low:"
 _SLOT_SEQUENCE_STATE: Final = b"slot:"
 SUBSCRIPTION_STATE: Final = b"sub:"
-_METADATA_VERSION: Final = b"sub:w"
+_METADATA_VERSION: Final = SUBSCRIPTION_STATE + kind_code("METADATA_VERSION")
 _SUBSCRIPTIONS_END: Final = b"subscriptions"
 _CLEANED_BYTES_STATE: Final = b"cleaned:"
 DEDUP_STATE: Final = b"known:"
@@ -48,18 +59,24 @@ _DEDUP_KEY: Final = struct.Struct(">QqBI")
 _U64_KEY_STRUCT: Final = struct.Struct(">Q")
 _PARTITION_KEY: Final = struct.Struct(">QH")
 _SLOT_NUMBER: Final = struct.Struct(">H")
-# Key lengths in $sys.subscriptions. The other internal topics use different lengths.
-_SUBSCRIPTION_KEY_LENGTHS: Final = (3, 9, 17, 19, 6, 12, 20, 22, 30)
 # Marks a key that starts with its slot.
 _SLOT_KEY_MARKER: Final = b"/"
 _SLOT_PREFIX_BYTES: Final = 3
 # Key layouts of a subscription's config (id) and progress (id, topic id, partition).
 _CONFIG_KEY: Final = struct.Struct(">cQ")
 _PROGRESS_KEY: Final = struct.Struct(">cQQH")
-# A progress page is in its partition's slot, and its key ends with a page number.
-_PAGE_RECORD_TYPE: Final = b"P"
-# Shard progress, released keys and log start offsets are in their partition's slot, without a config.
-_PER_PARTITION_RECORD_TYPES: Final = (b"q", b"r", b"t")
+# The kinds that are deleted with their topic. Their keys start like a progress key.
+_PARTITION_KINDS: Final = frozenset(
+    KINDS[name]
+    for name in (
+        "PROGRESS",
+        "LEASES",
+        "PROGRESS_PAGE",
+        "SHARD_PROGRESS",
+        "RELEASED_KEY",
+        "START_OFFSET",
+    )
+)
 
 
 def restore_topics(engine: Engine, store: StateStore) -> None:
@@ -97,7 +114,7 @@ def load_subscriptions(
     store: StateStore,
     prefixes: Iterable[bytes] = (b"",),
     *,
-    skipped_kinds: Collection[bytes] = (KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, *DISK_ONLY_KINDS),
+    skipped_kinds: Collection[bytes] = BULK_KINDS,
 ) -> dict[bytes, bytes]:
     """Return the checkpointed ``$sys.subscriptions`` records whose keys have one of ``prefixes``.
 
@@ -156,7 +173,7 @@ def subscription_records(values: Iterable[bytes]) -> dict[bytes, bytes | None]:
         key: record
         for value in values
         for key, record in state_entries(value)
-        if len(key) in _SUBSCRIPTION_KEY_LENGTHS
+        if is_subscription_key(key)
     }
 
 
@@ -186,19 +203,18 @@ def stale_progress(
     stale = {}
     configs = {key[-_CONFIG_KEY.size :] for key in records}
     for key in records:
+        if kind_of(key) not in _PARTITION_KINDS:
+            continue
         at = _SLOT_PREFIX_BYTES if key.startswith(_SLOT_KEY_MARKER) else 0
-        if key.startswith(_PAGE_RECORD_TYPE, at) and len(key) > at + _PROGRESS_KEY.size:
-            _, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
-            if _CONFIG_KEY.pack(b"s", subscription_id) not in configs or not is_known(topic_id):
-                stale[key] = SUBSCRIPTION_STATE + key
-        elif len(key) == at + _PROGRESS_KEY.size:
-            kind, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
-            has_config = (
-                kind in _PER_PARTITION_RECORD_TYPES
-                or key[:at] + _CONFIG_KEY.pack(b"s", subscription_id) in records
-            )
-            if not (has_config and is_known(topic_id)):
-                stale[key] = SUBSCRIPTION_STATE + key
+        code, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
+        config = _CONFIG_KEY.pack(CONFIG_KIND, subscription_id)
+        if code == PROGRESS_PAGE_KIND:
+            # A page is in its partition's slot, and not in that of its subscription.
+            is_orphan = config not in configs
+        else:
+            is_orphan = code in (PROGRESS_KIND, LEASES_KIND) and key[:at] + config not in records
+        if is_orphan or not is_known(topic_id):
+            stale[key] = SUBSCRIPTION_STATE + key
     return stale
 
 
@@ -211,7 +227,7 @@ def without_largest_pages(records: Mapping[bytes, bytes], bytes_max: int) -> dic
     prefix_bytes = _SLOT_PREFIX_BYTES + _PROGRESS_KEY.size
     sizes = Counter[bytes]()
     for key, value in records.items():
-        if len(key) > prefix_bytes and key.startswith(_PAGE_RECORD_TYPE, _SLOT_PREFIX_BYTES):
+        if len(key) > prefix_bytes and key.startswith(PROGRESS_PAGE_KIND, _SLOT_PREFIX_BYTES):
             sizes[key[:prefix_bytes]] += len(key) + len(value)
     omitted, excess = set(), sizes.total() - bytes_max
     for prefix, size in sizes.most_common():

@@ -9,9 +9,9 @@ from msgspec import DecodeError, Struct, msgpack
 from sprawl.limits import (
     TOPIC_STATE_BYTES_MAX,
 )
+from sprawl.log.checkpoint.kinds import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE, slot_state_prefix, used_slots
 from sprawl.log.store.state_store import StateStore
-from sprawl.model import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 
 CHUNK_KEY: Final = struct.Struct(">cq8s")
 """The kind, the creation time in ns, and a hash of the slot, credential and retention."""

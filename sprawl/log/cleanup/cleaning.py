@@ -141,7 +141,7 @@ class WindowCleaner:
         async with self._windows.rewriting:
             if (
                 self._disk_limit.are_windows_frozen()
-                or window not in self._windows.all
+                or window not in self._windows
                 or not await self._write_cleaned_window(reclaimable)
             ):
                 raise Unavailable(
@@ -161,7 +161,7 @@ class WindowCleaner:
         async with self._windows.rewriting:
             if self._disk_limit.are_windows_frozen():
                 return False
-            if window not in self._windows.all:
+            if window not in self._windows:
                 return True
             try:
                 return await self._write_cleaned_window(reclaimable)
@@ -227,7 +227,7 @@ class _ReclaimableScan:
         IndexCorrupted, the corrupt window is skipped for the rest of the pass.
         """
         scanned = 0
-        for window in self._windows.all:
+        for window in self._windows.overlapping(self._next_lsn, sys.maxsize):
             if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded_window_lsns:
                 continue
             if scanned >= values_max:

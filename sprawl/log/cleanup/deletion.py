@@ -151,7 +151,7 @@ class WindowDeleter:
 
     async def _remove_from_totals(self, window: Window, *, is_uploaded: bool) -> None:
         """Count a window's batches as moved to the cloud, or as removed. Call in log order."""
-        log, later = self._log, [w for w in self._windows.all if w.first_lsn > window.first_lsn]
+        log, later = self._log, self._windows.parts(window.end_lsn)
         count = log.engine.move_to_cloud if is_uploaded else log.engine.discard_value
         # A window may be empty, or hold old entries from a snapshot.
         oldest_ns = min((w.oldest_ns for w in later if w.batches), default=window.newest_ns)

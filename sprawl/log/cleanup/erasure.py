@@ -59,7 +59,7 @@ class WindowEraser:
         """Rewrite a window if it has removed records. Raises Unavailable or LogDamaged."""
         log = self._log
         async with self._maintenance.exclusive(window):
-            if window not in log.windows.all:
+            if window not in log.windows:
                 raise Unavailable("a window changed during compaction", retry_after_s=1)
             if found := await log.pool.run(partial(self._plan_rewrite, window)):
                 # The erased records must stay expired if the node restarts with an earlier clock.

@@ -6,11 +6,13 @@ index does not change and each transaction leaves a valid log.
 
 import asyncio
 import logging
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.log.cleanup.disk_limit import DiskLimit
@@ -20,6 +22,7 @@ from sprawl.log.index.floors import (
     reclaimed_key,
     windows_with_dead_bytes,
 )
+from sprawl.log.index.window_list import Part, WindowGroup
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.payloads import Range, Rewrite
@@ -67,24 +70,28 @@ class SpaceReclaimer:
         self._disk_limit: Final = limit
         self._corrupt_windows: Final[set[Window]] = set()
         self._reclaimed_bytes_by_window: Final = load_reclaimed(log.store.state)
+        self._freed_bytes_by_group: Final = WeakKeyDictionary[WindowGroup, int]()
 
-    def freed_bytes(self, window: Window) -> int:
-        """Return how many of a window's bytes were cleaned or reclaimed."""
-        return max(window.cleaned_bytes, self._reclaimed_bytes_by_window.get(window.first_lsn, 0))
+    def freed_bytes(self, part: Part) -> int:
+        """Return how many bytes of a window or a group were cleaned or reclaimed."""
+        if isinstance(part, Window):
+            return max(part.cleaned_bytes, self._reclaimed_bytes_by_window.get(part.first_lsn, 0))
+        if part not in self._freed_bytes_by_group:
+            self._freed_bytes_by_group[part] = sum(map(self.freed_bytes, part.windows))
+        return self._freed_bytes_by_group[part]
 
     async def round(self) -> None:
         """Reclaim all marked windows. Raises Unavailable if the rest must be retried later."""
         log = self._log
-        if deleted := self._reclaimed_bytes_by_window.keys() - {
-            window.first_lsn for window in log.windows.all
-        }:
+        start_lsn = log.windows.all[0].first_lsn if log.windows.all else math.inf
+        if deleted := [lsn for lsn in self._reclaimed_bytes_by_window if lsn < start_lsn]:
             await log.committer.put_states({}, list(map(reclaimed_key, deleted)))
             for first_lsn in deleted:
                 del self._reclaimed_bytes_by_window[first_lsn]
         for first_lsn in await log.pool.run(partial(windows_with_dead_bytes, log.store.state)):
             async with log.windows.entries_lock:
-                found = [window for window in log.windows.all if window.first_lsn == first_lsn]
-                if not found or await self._reclaim(found[0]):
+                window = log.windows.containing(first_lsn)
+                if window is None or window.first_lsn != first_lsn or await self._reclaim(window):
                     await log.committer.put_states({}, [dead_bytes_key(first_lsn)])
 
     async def _reclaim(self, window: Window) -> bool:
@@ -102,7 +109,7 @@ class SpaceReclaimer:
                 first = bisect_right(dead, step[0], key=itemgetter(1))
                 await self._rewrite(window, step, dead[first : bisect_left(dead, step[1:])])
         except LogDamaged as error:
-            if window in log.windows.all:
+            if window in log.windows:
                 _log.warning(
                     "cannot reclaim space in window %d: %s", window.first_lsn, error.detail
                 )
@@ -111,6 +118,7 @@ class SpaceReclaimer:
         size = self._reclaimed_bytes_by_window[window.first_lsn] = sum(
             end - start for start, end in dead
         )
+        self._freed_bytes_by_group.clear()
         await log.committer.put_states({reclaimed_key(window.first_lsn): encode_counter(size)})
         return True
 
@@ -119,7 +127,7 @@ class SpaceReclaimer:
         log, clock = self._log, asyncio.get_running_loop().time
         started_s = clock()
         async with log.windows.rewriting:
-            if window not in log.windows.all or log.pins.is_backup_running():
+            if window not in log.windows or log.pins.is_backup_running():
                 raise Unavailable("the window has changed or is being backed up", retry_after_s=1)
             if staged := await stage_rewrite(
                 log, partial(log.store.payloads.stage_removal, step, dead)

@@ -70,17 +70,15 @@ class WindowRewriter:
     def _clamp_partition_end(
         self, partition: CompactedPartition, end_lsn: int
     ) -> CompactedPartition:
-        for window in self._windows.all:
-            if (
-                window.end_lsn > end_lsn
-                and (first := self._windows.first_offset_in(window, *partition.id)) is not None
-            ):
+        for window in self._windows.candidates([partition.id], end_lsn):
+            if (first := self._windows.first_offset_in(window, *partition.id)) is not None:
                 return partition._replace(end=min(partition.end, first))
         return partition
 
     async def rewrite(self, plan: Plan) -> None:
         """Rewrite the windows with obsolete records, oldest first. Corrupt ones are left alone."""
-        for window in self._windows.all:
+        candidates = self._windows.candidates(list(plan.partitions))
+        for window in await self._run_in_pool(lambda: list(candidates)):
             if window.end_lsn > self._end_lsn:
                 return
             try:

@@ -11,7 +11,12 @@ from typing import Final, NamedTuple
 
 from sprawl._native import SlotSnapshots, entries_of_slots
 from sprawl.errors import LogDamaged
-from sprawl.limits import MIB, SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
+from sprawl.limits import (
+    EXPORT_PAGE_WINDOWS_MAX,
+    MIB,
+    SNAPSHOT_PAGE_BYTES,
+    SNAPSHOT_PAGE_ENTRIES_MAX,
+)
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
 from sprawl.log.store.log_store import LogStore
@@ -21,8 +26,7 @@ _SECTION_KEY_STRUCT: Final = struct.Struct(">QB")
 _PARTITIONS_SECTION: Final = 1
 # Concurrent transfers whose position in a window's index is cached.
 _CACHED_WINDOWS_COUNT: Final = 2
-# A page opens no further window after this many, or after this much of the log.
-_PAGE_WINDOWS_MAX: Final = 256
+# A page opens no further window after this much of the log.
 _PAGE_SPAN_BYTES: Final = 64 * MIB
 
 _IndexEntry = tuple[int, int, int, int, int, int, int]
@@ -66,7 +70,7 @@ class BatchReader:
         A page spans windows, or a transfer could never overtake a source that seals small ones.
         """
         page = Batches(lsn)
-        for window in windows[:_PAGE_WINDOWS_MAX]:
+        for window in windows[:EXPORT_PAGE_WINDOWS_MAX]:
             self._extend_page(page, window, slots)
             if page.next_lsn < window.end_lsn or page.next_lsn - lsn >= _PAGE_SPAN_BYTES:
                 break

@@ -9,14 +9,11 @@ from typing import Final
 
 from sprawl._native import StartOffsets, are_entries_intact, batch_ranges
 from sprawl.errors import LogDamaged
-from sprawl.limits import SNAPSHOT_PAGE_BYTES
+from sprawl.limits import EXPORT_PAGE_WINDOWS_MAX, SNAPSHOT_PAGE_BYTES
 from sprawl.log.export.batches import Batches
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
 from sprawl.log.store.index_store import Section
 from sprawl.log.store.log_store import LogStore
-
-# A page opens no further window after this many.
-_PAGE_WINDOWS_MAX: Final = 256
 
 
 class RangeReader:
@@ -50,7 +47,7 @@ class RangeReader:
         """Return the LSN and length of a page's ranges, and the position after them."""
         page: list[tuple[int, int]] = []
         size = 0
-        for window in windows[:_PAGE_WINDOWS_MAX]:
+        for window in windows[:EXPORT_PAGE_WINDOWS_MAX]:
             ranges, first_lsn = self._load_ranges(window), window.first_lsn
             for at in range(bisect_right(ranges, lsn - first_lsn, key=sum), len(ranges)):
                 start, length = ranges[at]

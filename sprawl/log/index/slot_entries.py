@@ -4,11 +4,13 @@ A replica that is catching up gets the original bytes and no sequence gaps. Runs
 """
 
 import struct
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from sprawl._native import entries_of_slots, find_sequences
 from sprawl.errors import LogDamaged
 from sprawl.limits import LOG_READ_BYTES_MAX, REPLICA_READ_ENTRIES_MAX
+from sprawl.log.index.window_list import WindowList, slot_key
 from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted, Window, Windows
 from sprawl.log.store.index_store import IndexStore, Section, section_key
 from sprawl.log.store.log_store import LogStore
@@ -75,7 +77,9 @@ def read_stream(
     """
     parts: list[bytes] = []
     size, sequence = 0, first
-    for window in windows.all:
+    for window in windows_from_sequence(store.index, windows, slot, first):
+        if sequence >= end or size >= bytes_max:
+            break
         while sequence < end and size < bytes_max:
             listed = find_slot_entries(store.index, window, slot, sequence)
             if not listed:
@@ -92,6 +96,19 @@ def read_stream(
                 size += len(entry)
                 sequence += 1
     return (b"".join(parts), sequence) if parts else None
+
+
+def windows_from_sequence(
+    store: IndexStore, windows: WindowList, slot: int, sequence: int
+) -> Iterator[Window]:
+    """Yield the windows that may have a slot's entries from ``sequence``. Raises IndexCorrupted."""
+
+    def first_sequence(window: Window) -> int | None:
+        listed = find_slot_entries(store, window, slot, 0, count_max=1)
+        return listed[0][0] if listed else None
+
+    key = slot_key(slot)
+    return windows.candidates([key], windows.seek(key, sequence, first_sequence))
 
 
 def _read_entry(store: PayloadStore, window: Window, lsn: int) -> bytes | Pruned | None:
@@ -111,7 +128,11 @@ def _read_entry(store: PayloadStore, window: Window, lsn: int) -> bytes | Pruned
 
 
 def find_slot_entries(
-    store: IndexStore, window: Window, slot: int, sequence: int
+    store: IndexStore,
+    window: Window,
+    slot: int,
+    sequence: int,
+    count_max: int = REPLICA_READ_ENTRIES_MAX,
 ) -> list[tuple[int, int, int]]:
     """Return (sequence, position, epoch) of a slot's next entries in a window."""
     section = section_key(window.first_lsn, Section.SLOTS)
@@ -120,9 +141,7 @@ def find_slot_entries(
         try:
             found = index.seek_le(key, section) or index.seek_ge(key, section)
             while found is not None:
-                entries, is_more = find_sequences(
-                    found[1], slot, sequence, REPLICA_READ_ENTRIES_MAX
-                )
+                entries, is_more = find_sequences(found[1], slot, sequence, count_max)
                 if entries or not is_more:
                     return [
                         (number, window.first_lsn + lsn, epoch) for number, lsn, epoch in entries

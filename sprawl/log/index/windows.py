@@ -1,19 +1,16 @@
-"""The list of sealed windows, and index lookups by partition, offset, time and key.
+"""Lookups in the indexes of the sealed windows, by partition, offset, time and key.
 
 Windows cover the log without gaps from the oldest retained position to the last sealed one. A
 lookup reads the header, one Bloom filter value and at most two index values in a single
-transaction, because an index may be replaced between lookups. Lookups run on pool threads. The list
-is replaced atomically, so they need no lock.
+transaction, because an index may be replaced between lookups. Lookups run on pool threads.
 """
 
 import asyncio
 import struct
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from functools import lru_cache
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
@@ -32,6 +29,8 @@ from sprawl._native import (
 )
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BYTES, KEY_WINDOWS_COUNT
+from sprawl.log.index.window_list import Window as Window  # noqa: PLC0414
+from sprawl.log.index.window_list import WindowGroup, WindowList
 from sprawl.log.store.environment import View
 from sprawl.log.store.index_store import (
     WINDOW_KEY_BYTES,
@@ -53,8 +52,6 @@ _BATCH_KEY: Final = struct.Struct(">QBQHQ")
 _PARTITION_KEY_STRUCT: Final = struct.Struct(">QH")
 _OFFSET_KEY_STRUCT: Final = struct.Struct(">Q")
 _BLOOM_KEY: Final = struct.Struct(">QBH")
-_FIRST_LSN: Final = attrgetter("first_lsn")
-_END_LSN: Final = attrgetter("end_lsn")
 
 
 class IndexCorrupted(LogDamaged):
@@ -63,26 +60,6 @@ class IndexCorrupted(LogDamaged):
     def __init__(self, window: "Window", detail: str) -> None:
         super().__init__(detail, members={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         self.window: Final = window
-
-
-@dataclass(frozen=True, slots=True, eq=False)
-class Window:
-    """A sealed, indexed log range ``[first_lsn, end_lsn)``.
-
-    Windows compare by identity: if an object is still in ``Windows.all``, its index has not been
-    replaced.
-    """
-
-    first_lsn: int
-    end_lsn: int
-    batches: int
-    records: int
-    oldest_ns: int
-    newest_ns: int
-    cleaned_bytes: int = 0
-    """The number of bytes removed by cleaning."""
-    has_keys: bool = False
-    """Whether its index lists any idempotency keys."""
 
 
 @contextmanager
@@ -132,6 +109,19 @@ def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
         cleaned_bytes=cleaned_bytes,
         has_keys=header["value_counts"][Section.KEYS - 1] > 0,
     )
+
+
+def verify_sections(store: IndexStore, window: Window, sections: Iterable[Section]) -> None:
+    """Raise IndexCorrupted if a value of some of a window's sections is missing or corrupt."""
+    with reporting_index_corruption(window):
+        header = window_header(b"".join(store.values(window.first_lsn, Section.HEADER)))
+        for section in sections:
+            if count := header["value_counts"][section - 1]:
+                items = list(store.items(section_key(window.first_lsn, section)))
+                for item in items:
+                    check_index_value(*item)
+                if len(items) != count:
+                    raise LogDamaged(f"section {section} has {len(items)} values of {count}")
 
 
 def newest_sequences(store: IndexStore, window: Window) -> dict[int, int]:
@@ -191,10 +181,13 @@ def find_key_in_window(values: View, prefix: bytes, hashed: bytes) -> list[tuple
     return matches
 
 
-class Windows:
+class Windows(WindowList):
     """The sealed, indexed ranges of the log, oldest first, with lookups across their indexes."""
 
-    def __init__(self, index: IndexStore, windows: Iterable[Window] = ()) -> None:
+    def __init__(
+        self, index: IndexStore, windows: Iterable[Window] = (), groups: Iterable[WindowGroup] = ()
+    ) -> None:
+        super().__init__(windows, groups)
         self.entries_lock: Final = asyncio.Lock()
         """Held while it matters which entries a window has. Take it before ``rewriting``."""
         self.rewriting: Final = asyncio.Lock()
@@ -202,36 +195,12 @@ class Windows:
         self.has_in_place_rewrites = False
         """Whether reclaiming, a refill or a repair has run. None of them replaces the ``Window``."""
         self._index = index
-        self._windows = tuple(windows)
         # Consecutive reads of a partition probe the same windows in their binary search.
         self._cached_first_offset = lru_cache(_FIRST_OFFSETS_CACHED)(self.first_offset_in)
         # The window in which an expected read starts, by topic id, partition and offset.
         self._read_hints: Final[dict[tuple[int, int, int], Window]] = {}
         # The keys and values of the partition sections that are in memory.
         self._cached_indexes: Final[dict[Window, tuple[list[bytes], list[bytes]]]] = {}
-
-    @property
-    def all(self) -> tuple[Window, ...]:
-        """The current windows, oldest first."""
-        return self._windows
-
-    def containing(self, lsn: int) -> Window | None:
-        """Return the window that covers a log position, or None."""
-        windows = self._windows
-        at = bisect_right(windows, lsn, key=_END_LSN)
-        return windows[at] if at < len(windows) and windows[at].first_lsn <= lsn else None
-
-    def overlapping(self, lsn: int, end_lsn: int) -> tuple[Window, ...]:
-        """Return the windows that cover any of the log positions ``[lsn, end_lsn)``."""
-        windows = self._windows
-        start = bisect_right(windows, lsn, key=_END_LSN)
-        return windows[start : bisect_left(windows, end_lsn, start, key=_FIRST_LSN)]
-
-    def around(self, lsn: int, *, before: int, after: int) -> tuple[Window, ...]:
-        """Return the window that covers a log position, and up to that many on each side."""
-        windows = self._windows
-        at = bisect_right(windows, lsn, key=_END_LSN)
-        return windows[max(at - before, 0) : at + 1 + after]
 
     @contextmanager
     def partition_items(self, window: Window) -> Iterator[list[tuple[bytes, memoryview]]]:
@@ -264,19 +233,6 @@ class Windows:
             if window not in kept:
                 self._cached_indexes.pop(window, None)
 
-    def append(self, window: Window) -> None:
-        """Add a window that starts where the last one ends."""
-        self._windows = (*self._windows, window)
-
-    def replace(self, old: Window, new: Window) -> None:
-        """Replace a window with another that covers the same positions."""
-        assert (old.first_lsn, old.end_lsn) == (new.first_lsn, new.end_lsn), f"{old} and {new}"
-        self._windows = tuple(new if window == old else window for window in self._windows)
-
-    def drop_oldest(self) -> None:
-        """Remove the oldest window from the list, but not from the store."""
-        self._windows = self._windows[1:]
-
     def batches(
         self, topic_id: int, partition: int, offset: int, lookup_bytes: int = DISK_PAGE_BYTES
     ) -> Iterator[IndexedBatch]:
@@ -284,9 +240,12 @@ class Windows:
 
         Each index lookup locates about ``lookup_bytes`` of batches.
         """
-        windows = self._windows
-        start = self._find_window(windows, topic_id, partition, offset)
-        for window in windows[start:]:
+        key, hint = (topic_id, partition), self._read_hints.pop((topic_id, partition, offset), None)
+        if hint is not None and hint in self:
+            lsn = hint.first_lsn
+        else:
+            lsn = self.seek(key, offset, lambda window: self._cached_first_offset(window, *key))
+        for window in self.candidates([key], lsn):
             yield from self._iter_batches(window, topic_id, partition, offset, lookup_bytes)
 
     def expect_read(self, topic_id: int, partition: int, batch: IndexedBatch) -> None:
@@ -322,7 +281,11 @@ class Windows:
 
     def batches_since(self, topic_id: int, partition: int, since_ns: int) -> Iterator[IndexedBatch]:
         """Yield the batches of a partition that were appended at or after ``since_ns``."""
-        for window in self._windows:
+        if (
+            first := next((one for one in self.parts() if one.newest_ns >= since_ns), None)
+        ) is None:
+            return
+        for window in self.candidates([(topic_id, partition)], first.first_lsn):
             if window.newest_ns < since_ns:
                 continue
             for found in self._iter_batches(window, topic_id, partition, 0):
@@ -338,8 +301,8 @@ class Windows:
         """
         hashed = key_hash(key)
         looked = last_lsn = 0
-        for window in reversed(self._windows):
-            if not window.has_keys or window.first_lsn >= below_lsn:
+        for window in reversed(self.overlapping(0, below_lsn)):
+            if not window.has_keys:
                 continue
             matches = self._find_key_in(window, hashed)
             looked, last_lsn = looked + 1, window.first_lsn
@@ -367,45 +330,20 @@ class Windows:
         """Return the TTLs for consecutive batches of a partition. Raises IndexCorrupted."""
         values: list[bytes] = []
         first, last = batches[0], batches[-1]
-        for window in self._windows:
-            if window.first_lsn <= last.lsn and first.lsn < window.end_lsn:
-                section = section_key(window.first_lsn, Section.EXPIRIES)
-                prefix = section + _PARTITION_KEY_STRUCT.pack(topic_id, partition)
-                found = self._index.seek_le(
-                    prefix + _OFFSET_KEY_STRUCT.pack(first.base), section
-                ) or self._index.seek_ge(section, section)
-                while found is not None and found[0] < prefix + _OFFSET_KEY_STRUCT.pack(last.end):
-                    try:
-                        check_index_value(*found)
-                    except LogDamaged as error:
-                        raise IndexCorrupted(window, error.detail) from error
-                    values.append(found[1])
-                    found = self._index.seek_ge(found[0] + b"\0", section)
+        for window in self.candidates([(topic_id, partition)], first.lsn, last.lsn + 1):
+            section = section_key(window.first_lsn, Section.EXPIRIES)
+            prefix = section + _PARTITION_KEY_STRUCT.pack(topic_id, partition)
+            found = self._index.seek_le(
+                prefix + _OFFSET_KEY_STRUCT.pack(first.base), section
+            ) or self._index.seek_ge(section, section)
+            while found is not None and found[0] < prefix + _OFFSET_KEY_STRUCT.pack(last.end):
+                try:
+                    check_index_value(*found)
+                except LogDamaged as error:
+                    raise IndexCorrupted(window, error.detail) from error
+                values.append(found[1])
+                found = self._index.seek_ge(found[0] + b"\0", section)
         return TtlIndex(values)
-
-    def _find_window(
-        self, windows: tuple[Window, ...], topic_id: int, partition: int, offset: int
-    ) -> int:
-        """Return the index of the window from which to search for a partition's ``offset``."""
-        if (hint := self._read_hints.pop((topic_id, partition, offset), None)) is not None:
-            at = bisect_left(windows, hint.first_lsn, key=_FIRST_LSN)
-            if at < len(windows) and windows[at] is hint:
-                return at
-        # Find the last window where the partition starts at or below the offset.
-        low, high, best = 0, len(windows) - 1, 0
-        while low <= high:
-            middle = at = (low + high) // 2
-            first = None
-            while at >= low and first is None:
-                first = self._cached_first_offset(windows[at], topic_id, partition)
-                at -= first is None
-            if first is None:
-                low = middle + 1
-            elif first <= offset:
-                best, low = at, middle + 1
-            else:
-                high = at - 1
-        return best
 
     def first_offset_in(self, window: Window, topic_id: int, partition: int) -> int | None:
         """Return a partition's first offset in a window, or None. Raises IndexCorrupted."""
@@ -446,7 +384,7 @@ class Windows:
                 header = index.get(section_key(window.first_lsn, Section.HEADER))
                 if header is None:
                     # A deleted window is removed from the list before its index is.
-                    if any(one.first_lsn == window.first_lsn for one in self._windows):
+                    if self.containing(window.first_lsn) is not None:
                         raise LogDamaged("it has no header")
                     return [], False
                 if not _may_have_partition(index, header, topic_id, partition):

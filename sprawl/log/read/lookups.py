@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from sprawl._native import find_key_entries, key_hash
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
+from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.publisher_ids import find_publisher_id, publisher_ids_since_ns
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
@@ -15,7 +16,6 @@ from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import unidentified_loss_end_lsn
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned
-from sprawl.model import DISK_ONLY_KINDS
 
 # How many transaction markers a search for the next message passes.
 _SKIPPED_BATCHES_MAX: Final = 16

@@ -1,6 +1,6 @@
 """Load a stored log into a new engine: topics, offsets, sequences, deduplication and time."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Final
@@ -27,6 +27,7 @@ from sprawl.log.catalogue.manifest_records import (
 )
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.key_sources import KeySources
+from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.node_time import load_time, time_state
 from sprawl.log.checkpoint.records import (
     cleaned_state,
@@ -53,7 +54,8 @@ from sprawl.log.checkpoint.transactions import (
     restore_transactions,
 )
 from sprawl.log.index.floors import dead_bytes_key, dead_slots, load_floors
-from sprawl.log.index.windows import Window, newest_sequences_in
+from sprawl.log.index.window_list import WindowGroup
+from sprawl.log.index.windows import Window, newest_sequences_in, verify_sections
 from sprawl.log.recovery.lost_entries import (
     corruption_state,
     encode_position_counts,
@@ -62,14 +64,14 @@ from sprawl.log.recovery.lost_entries import (
 from sprawl.log.recovery.quarantine import dispose_of_quarantined_log
 from sprawl.log.recovery.replica_status import LOST_LOG_STATE, LOST_REPLICA, UNVERIFIED_STATE
 from sprawl.log.recovery.scan import UNCLEAN_STATE, ScannedLog, scan_log
+from sprawl.log.recovery.summarized import SummarizedRange, load_summaries
 from sprawl.log.recovery.tail import recovering
 from sprawl.log.store.boot_records import LogLocation, boot_state
-from sprawl.log.store.index_store import IndexStore, Section, section_values
+from sprawl.log.store.index_store import DEDUP_SECTIONS, IndexStore, Section, section_values
 from sprawl.log.store.journal import Journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore, format_state
 from sprawl.log.store.payloads import Corruption, LogBytes, PayloadStore
 from sprawl.log.store.state_store import StateStore, decode_counter
-from sprawl.model import DISK_ONLY_KINDS
 
 RESTORED_STATE: Final = b"restored"
 """State: creation time of the newest topic that was restored from a bucket."""
@@ -102,6 +104,7 @@ class RecoveredLog(Struct, frozen=True, kw_only=True):
     engine: Engine
     boot_number: int
     windows: Sequence[Window]
+    groups: Sequence[WindowGroup]
     key_sources: KeySources
     catalogue: Catalogue | None
     subscriptions: dict[bytes, bytes]
@@ -109,17 +112,25 @@ class RecoveredLog(Struct, frozen=True, kw_only=True):
 
 
 def recover_log(
-    store: LogStore, location: LogLocation, hooks: RecoveryHooks, *, has_cloud: bool
+    store: LogStore,
+    location: LogLocation,
+    hooks: RecoveryHooks,
+    *,
+    has_cloud: bool,
+    uses_summaries: bool = False,
 ) -> RecoveredLog:
     """Replay the journal, verify the log and load it into a new engine.
 
     Raises StartError if the log is stale or needs a cloud tier, and LogDamaged if it is corrupt.
-    The stored log is unchanged in both cases, and ``store`` must be closed.
+    The stored log is unchanged in both cases, and ``store`` must be closed. With ``uses_summaries``,
+    it also raises IndexCorrupted for an index that it needs but has not verified.
     """
     boot_number = location.boots.number
     prepare = partial(_prepare_catalogue, store, has_cloud=has_cloud)
     with recovering(store, location.boots, prepare) as journal:
-        recovered = _load_log(store, journal, location, hooks, has_cloud=has_cloud)
+        recovered = _load_log(
+            store, journal, location, hooks, has_cloud=has_cloud, uses_summaries=uses_summaries
+        )
     # The journal records this boot before the store does, so a journal that lags is stale.
     journal.begin(boot_number)
     store.state.put(boot_state(boot_number))
@@ -143,8 +154,10 @@ def _load_log(
     hooks: RecoveryHooks,
     *,
     has_cloud: bool,
+    uses_summaries: bool,
 ) -> RecoveredLog:
-    found = scan_log(store, location.boots)
+    summaries = load_summaries(store.state, discard=not uses_summaries)
+    found = scan_log(store, location.boots, summaries)
     if location.is_lost:
         store.state.put({REPLICA_STATE: b"1", LOST_LOG_STATE: b"1"})
     newest_ns, downtime = load_time(store.state, found.windows)
@@ -159,7 +172,7 @@ def _load_log(
         downtime.append((newest_ns, began_ns))
     for interval in downtime:
         engine.add_downtime(*interval)
-    key_sources = _restore_dedup(engine, store, found.windows, began_ns)
+    key_sources = _restore_dedup(engine, store, found, began_ns)
     # Save before any append, or a crash would make this downtime count towards retention.
     store.state.put(time_state(began_ns, engine.downtime()))
 
@@ -191,6 +204,7 @@ def _load_log(
         engine=engine,
         boot_number=location.boots.number,
         windows=found.windows,
+        groups=list(summaries.groups(found.windows, found.built)),
         key_sources=key_sources,
         catalogue=catalogue,
         subscriptions={key: subscriptions[key] for key in subscriptions.keys() - stale},
@@ -238,7 +252,11 @@ def _restore_windows(
     settled_lsn = subscriptions_end(store.state)
     later: dict[bytes, bytes | None] = {}
     transactions: list[bytes] = []
-    for window in found.windows:
+    sources = list(found.summaries.sources(found.windows))
+    for window in sources:
+        if isinstance(window, SummarizedRange):
+            window.restore_topics(engine)
+            continue
         values = list(_index_section_values(store.index, found, window, Section.STATE))
         for value in values:
             engine.recovery.restore_topics(value)
@@ -254,7 +272,10 @@ def _restore_windows(
     advanced = advanced_states(store.state, transactions)
     checkpoint = dict(store.state.items(TRANSACTION_STATE)) | advanced
     restore_transactions(engine.transactions, sorted(checkpoint.items()))
-    for window in found.windows:
+    for window in sources:
+        if isinstance(window, SummarizedRange):
+            window.restore_batches(engine, store.state)
+            continue
         ttl_index = TtlIndex(
             list(_index_section_values(store.index, found, window, Section.EXPIRIES))
         )
@@ -292,9 +313,7 @@ def _restore_windows(
     return {key: record for key, record in (subscriptions | later).items() if record is not None}
 
 
-def _restore_dedup(
-    engine: Engine, store: LogStore, windows: Iterable[Window], now_ns: int
-) -> KeySources:
+def _restore_dedup(engine: Engine, store: LogStore, found: ScannedLog, now_ns: int) -> KeySources:
     """Restore the idempotency keys and producer sequences used for deduplication.
 
     Call this after adding all downtime intervals, which do not count towards the deduplication
@@ -305,7 +324,7 @@ def _restore_dedup(
     saved: dict[int, list[bytes]] = {}
     for first_lsn, name in dedup_state_names(store.state, since_ns):
         saved.setdefault(first_lsn, []).append(name)
-    recent = {window.first_lsn: window for window in windows if window.newest_ns >= since_ns}
+    recent = {window.first_lsn: window for window in found.windows if window.newest_ns >= since_ns}
     # A cleaned window has both a checkpoint and an index. Each batch counts once, in log order.
     for first_lsn in sorted(saved.keys() | recent.keys()):
         for checkpoint, names in groupby(saved.get(first_lsn, ()), dedup_state_of):
@@ -317,6 +336,8 @@ def _restore_dedup(
                     engine.recovery.restore_producers(first_lsn, value)
         if (window := recent.get(first_lsn)) is None:
             continue
+        if found.summaries.covering(first_lsn) is not None:
+            verify_sections(store.index, window, DEDUP_SECTIONS)
         if not (window.cleaned_bytes and first_lsn in saved):
             for value in store.index.values(first_lsn, Section.KEYS):
                 engine.index_keys(first_lsn, value, now_ns)

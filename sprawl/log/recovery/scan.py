@@ -1,18 +1,21 @@
 """Scan the stored log at startup to find its windows, its end and any corruption.
 
-Every index value is verified before use, and a corrupt index is rebuilt from the log. Every entry
-of the unsealed tail is verified. Corrupt ranges are always recorded and reported. Nothing on disk
-is changed until all of it has been read. See docs/design/storage.md.
+Every index is verified, unless a summary replaces it, and a corrupt one is rebuilt from the log.
+Every entry of the unsealed tail is verified. Corrupt ranges are always recorded and reported.
+Nothing on disk is changed until all of it has been read. See docs/design/storage.md.
 """
 
+import heapq
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import groupby, pairwise
-from typing import Final
+from itertools import chain, groupby, pairwise
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from sprawl._native import window_header
 from sprawl.errors import LogDamaged
 from sprawl.log.checkpoint.dropped_partitions import removal_transactions
 from sprawl.log.checkpoint.records import (
@@ -28,12 +31,18 @@ from sprawl.log.recovery.lost_entries import (
     load_losses,
     load_position_counts,
 )
+from sprawl.log.recovery.summarized import Summaries
 from sprawl.log.store.boot_records import BootHistory, was_clean_shutdown
-from sprawl.log.store.index_store import WINDOW_KEY_BYTES, Item
+from sprawl.log.store.index_store import WINDOW_KEY_BYTES, Item, window_key
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
 from sprawl.log.store.payloads import Corruption, PayloadStore
 from sprawl.log.store.state_store import StateStore
+from sprawl.log.store.summary_store import summary_keys
 
+if TYPE_CHECKING:
+    from sprawl._native import _WindowHeader
+
+_NO_SUMMARIES: Final = Summaries()
 _log: Final = logging.getLogger("sprawl.log")
 UNCLEAN_STATE: Final = b"unclean"
 """State key: the log positions of unclean shutdowns, each with a count."""
@@ -65,6 +74,7 @@ class ScannedLog(Struct, frozen=True):
     corrupt: tuple[Corruption, ...]
     tail_end_lsn: int = 0
     was_clean: bool = False
+    summaries: Summaries = _NO_SUMMARIES
 
     @property
     def is_corrupt(self) -> bool:
@@ -101,18 +111,24 @@ def remove_dropped_slots(store: LogStore) -> None:
     Both can have gigabytes, so this uses many transactions. Raises LogDamaged.
     """
     if store.state.get(DROPPING_STATE) is not None:
-        finish_drop(store, _read_index(store).windows, ())
+        index = _read_index(store)
+        # Only a rebuild removes the slots from a corrupt index, and a summary would prevent it.
+        if index.unindexed or index.end_lsn < subscriptions_end(store.state):
+            store.state.put({}, chain.from_iterable(summary_keys(store.state)))
+        finish_drop(store, index.windows, ())
     for changes in removal_transactions(store.state):
         store.state.put(*changes)
 
 
-def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:
+def scan_log(
+    store: LogStore, boots: BootHistory, summaries: Summaries = _NO_SUMMARIES
+) -> ScannedLog:
     """Scan the log at startup, verifying its index and unsealed tail.
 
     ``boots`` is the boot history from ``node.json``. Raises StartError if it does not match the
     log, and LogDamaged for unrecoverable corruption. Writes only to finish an interrupted drop.
     """
-    index = _read_index(store)
+    index = _read_index(store, summaries)
     sealed_lsn = index.end_lsn
     end_lsn = max(store.payloads.bounds()[1], sealed_lsn)
     was_clean = was_clean_shutdown(store, boots, end_lsn)
@@ -174,6 +190,7 @@ def scan_log(store: LogStore, boots: BootHistory) -> ScannedLog:
         corrupt=tuple(found),
         tail_end_lsn=tail_end_lsn,
         was_clean=was_clean,
+        summaries=summaries,
     )
 
 
@@ -211,16 +228,35 @@ class _IndexScanResult:
     fault: str = ""
 
 
-def _read_index(store: LogStore) -> _IndexScanResult:
-    """Verify every index value. Raise LogDamaged if two windows overlap.
+def _read_headers(
+    store: LogStore, summaries: Summaries
+) -> Iterable[tuple[bytes, "_WindowHeader | None", str]]:
+    """Yield each window's key prefix, its header and the fault of its index, in log order."""
+
+    def skip_to(key: bytes) -> bytes | None:
+        found = summaries.covering(
+            int.from_bytes(key[:WINDOW_KEY_BYTES].ljust(WINDOW_KEY_BYTES, b"\0"))
+        )
+        return None if found is None else window_key(found.end_lsn)
+
+    indexes = groupby(store.index.items(b"", skip_to), lambda item: item[0][:WINDOW_KEY_BYTES])
+    headers = (window_header(value) for one in summaries.replacing for value in one.headers)
+    return heapq.merge(
+        ((prefix, *verify_index(values)) for prefix, values in indexes),
+        ((window_key(header["first_lsn"]), header, "") for header in headers),
+        key=itemgetter(0),
+    )
+
+
+def _read_index(store: LogStore, summaries: Summaries = _NO_SUMMARIES) -> _IndexScanResult:
+    """Verify the indexes. Raise LogDamaged if two windows overlap.
 
     A window without a header is assumed to end at the next window that has one.
     """
     start_lsn, cleaned = store.start_lsn(), cleaned_windows(store.state)
     index = _IndexScanResult(start_lsn)
-    for prefix, values in groupby(store.index.items(), key=lambda item: item[0][:WINDOW_KEY_BYTES]):
+    for prefix, header, fault in _read_headers(store, summaries):
         first_lsn = int.from_bytes(prefix.ljust(WINDOW_KEY_BYTES, b"\0"), "big")
-        header, fault = verify_index(values)
         end_lsn = first_lsn if header is None else header["end_lsn"]
         if max(first_lsn + 1, end_lsn) <= start_lsn:
             # Left over from a window deletion that a crash interrupted.

@@ -1,8 +1,8 @@
 """Verify the sealed windows continuously in the background.
 
 Corruption is reported once, with its topic, partition and offsets, and corrupt indexes are rebuilt
-from the log. The scrubber reads at most ``SCRUB_BYTES_PER_S``, holds no transaction while it
-sleeps, and leaves the repair of indexed batches to ``BatchRepair``.
+from the log. The scrubber limits its read rate, holds no transaction while it sleeps, and
+leaves the repair of indexed batches to ``BatchRepair``.
 """
 
 import asyncio
@@ -14,7 +14,14 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.errors import LogDamaged
-from sprawl.limits import SCRUB_BYTES_PER_S, SCRUB_PAUSE_S, SCRUB_START_S
+from sprawl.limits import (
+    SCRUB_BYTES_PER_S,
+    SCRUB_BYTES_PER_S_MAX,
+    SCRUB_CHECKPOINT_BYTES,
+    SCRUB_PAUSE_S,
+    SCRUB_ROUND_S,
+    SCRUB_START_S,
+)
 from sprawl.log.index.builder import rebuild_index, stale_index_keys
 from sprawl.log.index.corruption import CorruptionRegistry, CorruptRange
 from sprawl.log.index.floors import dead_slots, load_floors
@@ -25,8 +32,15 @@ from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Corruption
 from sprawl.log.store.read_pool import RunInPool
+from sprawl.log.store.state_store import encode_counter
 
 _log: Final = logging.getLogger("sprawl.log")
+_POSITION_STATE: Final = b"scrubbed"
+
+
+def scrub_bytes_per_s(log_bytes: int) -> float:
+    """Return the read rate, within its limits, that verifies a log in ``SCRUB_ROUND_S``."""
+    return min(max(log_bytes / SCRUB_ROUND_S, SCRUB_BYTES_PER_S), SCRUB_BYTES_PER_S_MAX)
 
 
 class Scrubber:
@@ -64,8 +78,24 @@ class Scrubber:
         if self._store.missing_files():
             await self._verify_all(await self._run_in_pool(self._windows_without_file), math.inf)
         await asyncio.sleep(SCRUB_START_S)
-        scrub, pause = partial(self.round, SCRUB_BYTES_PER_S), partial(asyncio.sleep, SCRUB_PAUSE_S)
-        await jobs.repeat("log.scrub", scrub, wait=pause, run_first=True)
+        pause = partial(asyncio.sleep, SCRUB_PAUSE_S)
+        await jobs.repeat("log.scrub", self.resume_round, wait=pause, run_first=True)
+
+    async def resume_round(self) -> None:
+        """Verify every window, starting at the saved position, so that restarts leave none out."""
+        position = await self._run_in_pool(partial(self._store.state.get_counter, _POSITION_STATE))
+        windows = sorted(self._windows.all, key=lambda window: window.end_lsn <= position)
+        bytes_per_s = scrub_bytes_per_s(await self._run_in_pool(self._store.used_bytes))
+        saved_at_bytes = self.scanned_bytes
+        for listed in windows:
+            # A round takes hours, during which windows are deleted and rewritten.
+            await self._verify_all(
+                self._windows.overlapping(listed.first_lsn, listed.end_lsn), bytes_per_s
+            )
+            if self.scanned_bytes - saved_at_bytes >= SCRUB_CHECKPOINT_BYTES:
+                saved_at_bytes = self.scanned_bytes
+                state = {_POSITION_STATE: encode_counter(listed.end_lsn)}
+                await self._committer.execute_unless_full(partial(self._store.state.put, state))
 
     async def round(self, bytes_per_s: float) -> None:
         """Verify every current window, reading at most ``bytes_per_s``."""
@@ -98,7 +128,7 @@ class Scrubber:
     async def _is_live_with_corrupt_index(self, window: Window) -> bool:
         """Verify a window's index, unless the window has been deleted or replaced."""
         async with self._windows.rewriting:
-            return window in self._windows.all and await self._run_in_pool(
+            return window in self._windows and await self._run_in_pool(
                 lambda: self._has_corrupt_index(window)
             )
 
@@ -112,7 +142,7 @@ class Scrubber:
             for one in ranges:
                 await repair(window, one.lsn, one.end_lsn)
         async with self._windows.rewriting:
-            if window not in self._windows.all:
+            if window not in self._windows:
                 # The window was deleted or cleaned during the scan. The next round rechecks it.
                 return
             if ranges and self._windows.has_in_place_rewrites:
@@ -137,7 +167,7 @@ class Scrubber:
         """Rebuild the window's corrupt extent records from the files. Return whether it had any."""
         bounds = window.first_lsn, window.end_lsn
         async with self._windows.rewriting:
-            if window not in self._windows.all or not await self._run_in_pool(
+            if window not in self._windows or not await self._run_in_pool(
                 partial(self._store.lacks_extents, *bounds)
             ):
                 return False

@@ -324,7 +324,7 @@ class BatchRepair:
                 failures.append(error)
 
         async with log.windows.rewriting:
-            if window not in log.windows.all:
+            if window not in log.windows:
                 raise Unavailable("the window changed during its repair", retry_after_s=1)
             log.windows.has_in_place_rewrites = True
             await log.committer.execute(attempt)

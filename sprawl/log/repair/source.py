@@ -6,7 +6,8 @@ from functools import cached_property, partial
 from typing import Final
 
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX
-from sprawl.log.index.slot_entries import find_slot_entries
+from sprawl.log.index.slot_entries import find_slot_entries, windows_from_sequence
+from sprawl.log.index.window_list import WindowList
 from sprawl.log.index.windows import Window
 from sprawl.log.recovery.lost_entries import load_losses
 from sprawl.log.repair.entry_parser import (
@@ -32,7 +33,7 @@ class EntrySource:
         self, store: LogStore, windows: Sequence[Window], scan: Callable[[], Iterable[ParsedEntry]]
     ) -> None:
         self._store: Final = store
-        self._windows: Final = windows
+        self._windows: Final = WindowList(windows)
         self._scan_unindexed: Final = scan
 
     @cached_property
@@ -99,7 +100,7 @@ class EntrySource:
 
     def _stored_entries(self, slot: int, first: int, end: int) -> Iterator[_StoredEntry]:
         missing = end - first
-        for window in self._windows:
+        for window in windows_from_sequence(self._store.index, self._windows, slot, first):
             sequence = first
             while sequence < end and (
                 found := find_slot_entries(self._store.index, window, slot, sequence)

@@ -8,13 +8,19 @@ harmless: the receiver replays the log from the end of the pass before it can le
 from bisect import bisect_left
 from enum import IntEnum
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct, msgpack
 
 from sprawl._native import Engine, Replicas
 from sprawl.errors import Unavailable
-from sprawl.limits import SNAPSHOT_FINAL_HOLD_S, SNAPSHOT_HOLD_S, SNAPSHOT_PAGE_ENTRIES_MAX
+from sprawl.limits import (
+    EXPORT_PAGE_WINDOWS_MAX,
+    SNAPSHOT_FINAL_HOLD_S,
+    SNAPSHOT_HOLD_S,
+    SNAPSHOT_PAGE_ENTRIES_MAX,
+)
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.publisher_ids import saved_publisher_ids
 from sprawl.log.checkpoint.transactions import trim_count
@@ -204,7 +210,7 @@ class SnapshotExporter:
         return windows[0].first_lsn if windows else self._disk.sealer.sealed_lsn
 
     def _cleaned_bytes(self, lsn: int) -> int:
-        return sum(one.cleaned_bytes for one in self._disk.windows.all if one.end_lsn > lsn)
+        return sum(one.cleaned_bytes for one in self._disk.windows.parts(lsn))
 
     def _unavailable_slots(self, slots: list[int], cursor: _Cursor) -> list[int]:
         """Select the slots that this node lacks, or whose transfer must start again.
@@ -228,7 +234,8 @@ class SnapshotExporter:
     ) -> Page | None:
         """Fill a page with entries, or return a rejection if some cannot be read."""
         disk = self._disk
-        if windows := [one for one in disk.windows.all if one.end_lsn > cursor.lsn]:
+        candidates = disk.windows.candidates_of_slots(request.slots, cursor.lsn)
+        if windows := list(islice(candidates, EXPORT_PAGE_WINDOWS_MAX)):
             bits = slot_bits(slots_of(request.slots))
             found = await disk.pool.run(partial(self._batch_reader.read, windows, bits, cursor.lsn))
             pruned = {one.batch.slot for one in found.unreadable if one.is_pruned}

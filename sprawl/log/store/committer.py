@@ -244,6 +244,10 @@ class Committer:
         """Run ``action`` on the job thread, after the jobs that are already queued."""
         await self._run_job(partial(_single_step, action))
 
+    async def execute_unless_full(self, action: Callable[[], None]) -> bool:
+        """Like ``execute``, but return False on a full disk instead of waiting for space."""
+        return await self._run_unless_full(partial(_single_step, action))
+
     async def flush_journal(self) -> None:
         """Move the journal's commits to the store."""
         await self.execute(self._store_journal)
@@ -265,8 +269,7 @@ class Committer:
 
         Return False if the disk is full or the range has changed since the rewrite was staged.
         """
-        write = partial(self._store.rewrite, rewrite, state)
-        return await self._run_unless_full(partial(_single_step, write))
+        return await self.execute_unless_full(partial(self._store.rewrite, rewrite, state))
 
     async def _run_job(self, begin: Callable[[], Iterator[None]]) -> None:
         done: asyncio.Future[None] = self._loop.create_future()

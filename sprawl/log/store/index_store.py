@@ -11,7 +11,8 @@ from enum import IntEnum
 from typing import Final
 
 from sprawl._native import Slice
-from sprawl.log.store.environment import Environment, Transaction, View, delete_keys
+from sprawl.log.store.environment import Environment, SkipTo, Transaction, View, delete_keys
+from sprawl.log.store.summary_store import delete_summaries, delete_summaries_below
 
 Item = tuple[bytes, bytes | memoryview | Slice]
 """A key and value to write."""
@@ -78,23 +79,34 @@ class IndexStore:
             found = view.seek_ge(key, prefix)
             return None if found is None else (found[0], bytes(found[1]))
 
-    def items(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+    def items(
+        self, prefix: bytes = b"", skip_to: SkipTo | None = None
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs whose keys start with ``prefix``, in key order."""
-        return self._environment.items("index", prefix)
+        return self._environment.items("index", prefix, skip_to)
 
     def values(self, first_lsn: int, section: Section) -> Iterator[bytes]:
         """Yield the values of one section of the window at ``first_lsn``, in key order."""
         return (value for _, value in self.items(section_key(first_lsn, section)))
 
     def write(self, txn: Transaction, items: Iterable[Item], deletes: Iterable[bytes]) -> None:
-        """Delete the keys ``deletes``, then write ``items``."""
-        database = self._environment.databases["index"]
+        """Delete the keys ``deletes``, write ``items``, and delete the summaries of their windows."""
+        database, windows = self._environment.databases["index"], set()
         for key in deletes:
             txn.delete(key, db=database)
+            windows.add(key[:WINDOW_KEY_BYTES])
         for key, value in items:
             txn.put(key, value, db=database)
+            windows.add(key[:WINDOW_KEY_BYTES])
+        delete_summaries(self._environment, txn, windows)
+
+    def delete_summary(self, first_lsn: int) -> None:
+        """Delete the summary that covers the window at ``first_lsn``, in its own transaction."""
+        with self._environment.writing("writing the log") as txn:
+            delete_summaries(self._environment, txn, [window_key(first_lsn)])
 
     def drop(self, txn: Transaction, end_lsn: int, count_max: int) -> int:
         """Delete up to ``count_max`` values of the windows below ``end_lsn``, and count them."""
+        delete_summaries_below(self._environment, txn, window_key(end_lsn))
         with txn.cursor(self._environment.databases["index"]) as cursor:
             return delete_keys(cursor, window_key(end_lsn), count_max)

@@ -37,7 +37,7 @@ async def lived(directory: Path, rng: Random) -> Storage:
             for topic in rng.sample(TOPICS, 3):
                 await storage.publish(topic, rng.randrange(1, 60))
             storage.engine.record_subscriptions(
-                rng.randrange(4096), [(b"abc", rng.randbytes(9))], storage.now_ns
+                rng.randrange(4096), [(b"k\0\0", rng.randbytes(9))], storage.now_ns
             )
             key = f"key-{storage.engine.head_lsn() % 5}"
             storage.engine.publish_json(

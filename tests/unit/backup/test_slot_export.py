@@ -19,7 +19,7 @@ from tests.support.storage.local import SECOND, Storage
 @pytest.fixture
 async def source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """A log with three windows of 50 messages, which is exported one window per page."""
-    monkeypatch.setattr("sprawl.log.export.ranges._PAGE_WINDOWS_MAX", 1)
+    monkeypatch.setattr("sprawl.log.export.ranges.EXPORT_PAGE_WINDOWS_MAX", 1)
     (tmp_path / "source").mkdir()
     storage = Storage(tmp_path / "source", 1)
     storage.open()

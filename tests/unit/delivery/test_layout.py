@@ -18,7 +18,7 @@ from sprawl.delivery.state.records import (
 from sprawl.delivery.state.standalone import load_standalone
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Unavailable
-from sprawl.model import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
+from sprawl.log.checkpoint.kinds import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 from sprawl.upgrade.subscription_records import migrate_standalone
 from tests.unit.delivery.shared_log import Node, SharedLog
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import tracemalloc
+from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -19,10 +20,10 @@ from sprawl.delivery.state.records import Records, split_key
 from sprawl.delivery.transactions.key_index import KeyIndex, hash_key
 from sprawl.delivery.transactions.receipt_store import ReceiptStore
 from sprawl.delivery.transactions.records import Producer, TransactionRecord
-from sprawl.errors import RateLimited, Unavailable
+from sprawl.errors import RateLimited, SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTION_RECEIPT_BYTES_MAX
+from sprawl.log.checkpoint.kinds import RECEIPTS_KIND
 from sprawl.log.checkpoint.records import subscription_states
-from sprawl.model import RECEIPTS_KIND
 from tests.support.storage.local import open_store
 
 SLOT, WINDOW_S = 7, 600
@@ -208,7 +209,8 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
             )
             uploader.track_changes(changed)
             objects.is_down = first == 50
-            await uploader._try_upload()
+            with pytest.raises(SprawlError) if objects.is_down else nullcontext():
+                await uploader._upload_changes()
     assert sum(map(len, objects.stored.values())) < 155 * len(receipt)
     newest_first = (
         dict(entry for value in unpack_values(data) for entry in state_entries(value))
@@ -229,6 +231,6 @@ async def test_a_slow_receipt_upload_delays_only_one_flush(monkeypatch):
         await uploader.flush()
     assert upload.await_count == 1
     finished.set()
-    await uploader._try_upload()
+    await uploader._upload_changes()
     await uploader.flush()
     assert upload.await_count == 3

@@ -278,6 +278,10 @@ pub struct ExpiryEntry {
 }
 
 impl ExpiryEntry {
+    /// The times and the TTL of offsets that have no messages.
+    pub(crate) const ABSENT: Self =
+        Self { topic_id: 0, first: 0, append_ns: 0, earliest_ns: 0, records: 0, ttl_s: 1, partition: 0 };
+
     /// Returns the offset after the run.
     pub fn end(&self) -> u64 {
         self.first.saturating_add(u64::from(self.records))
@@ -286,7 +290,12 @@ impl ExpiryEntry {
     /// Returns a run that expired in 1970, so that statistics and retention ignore its offsets.
     pub(super) fn without_records(envelope: &Envelope, first: u64, records: u32) -> Self {
         let Envelope { topic_id, partition, .. } = *envelope;
-        Self { topic_id, first, append_ns: 0, earliest_ns: 0, records, ttl_s: 1, partition }
+        Self { topic_id, first, records, partition, ..Self::ABSENT }
+    }
+
+    /// Returns whether the run's offsets have no messages.
+    pub(super) fn is_absent(&self) -> bool {
+        Self { topic_id: 0, first: 0, records: 0, partition: 0, ..*self } == Self::ABSENT
     }
 
     /// Appends an expired entry for each run of offsets that compaction removed from a batch.
@@ -354,7 +363,7 @@ impl ExpiryEntry {
         out[40..42].copy_from_slice(&self.partition.to_le_bytes());
     }
 
-    fn read(bytes: &[u8]) -> Self {
+    pub(super) fn read(bytes: &[u8]) -> Self {
         Self {
             topic_id: u64_at(bytes, 0),
             first: u64_at(bytes, 8),
@@ -374,7 +383,7 @@ pub fn expiry_entries(value: &[u8]) -> Result<Vec<ExpiryEntry>, Corruption> {
 }
 
 /// Binary-searches `0..count` for the first index at which `is_before` is false.
-fn partition_point(count: usize, is_before: impl Fn(usize) -> bool) -> usize {
+pub(super) fn partition_point(count: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, count);
     while low < high {
         let middle = low + (high - low) / 2;

@@ -22,6 +22,7 @@ pub mod scan;
 mod slice_stream;
 mod slot_bits;
 mod state_section;
+pub mod summary;
 mod transaction_index;
 mod truncations;
 mod window;

@@ -93,12 +93,12 @@ pub use storage::Storage;
 pub use topic_admin::PutOutcome;
 pub use topics::config::{check_config, CleanupPolicy, Config, TopicDefaults};
 pub use topics::internal::{
-    key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, LEASES, MANIFESTS_ID, PROGRESS, PROGRESS_PAGE,
-    SHARD_PROGRESS, SUBSCRIPTIONS_ID,
+    key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, MANIFESTS_ID, SUBSCRIPTIONS_ID,
 };
 pub use topics::kafka_config::KafkaConfig;
 pub use topics::new_record::{Expect, NewRecord, Options};
 pub use topics::record::TopicRecord;
+pub use topics::record_kinds::{LEASES, PROGRESS, PROGRESS_PAGE, RECORD_KINDS, SHARD_PROGRESS};
 pub use topics::ttl_history::{expiry_ns, given_ttl_s};
 pub use topics::{name_hash, Creation, PartitionHandles, Topic, Topics};
 pub use transactions::checkpoint as transaction_checkpoint;

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl._native import extent_spans, parse_extent
+from sprawl._native import extent_spans, join_extents, parse_extent
 from sprawl.log.store.environment import Cursor, Environment, Transaction
 from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
@@ -22,6 +23,7 @@ from sprawl.native_types import Extent
 _ENTRY_BOUNDARY_KINDS: Final = frozenset({SpanKind.ENTRIES, SpanKind.CLEANED, SpanKind.PRUNED})
 # Adjacent fragments of an adopted file are separated by a page header and a fragment header.
 _ADOPTED_SEPARATOR_BYTES: Final = 32
+_INVENTORY_STEP_COUNT: Final = 8_192
 
 
 class Gap(NamedTuple):
@@ -124,12 +126,7 @@ class ExtentMap:
     def inventory(self, end_lsn: int) -> Inventory:
         """Read all extents of a log that should reach ``end_lsn``."""
         found, at, previous_file = Inventory(), 0, 0
-        for key, value in self._environment.items("log", b""):
-            extent = parse_extent(value)
-            if extent is None or key != lsn_key(extent.lsn) or extent.lsn < at:
-                if key != CHECKPOINT_KEY:
-                    found.corrupt_keys.append(key)
-                continue
+        for extent in self._joined_extents(found.corrupt_keys):
             if at < extent.lsn:
                 found.gaps.append(Gap(at, extent.lsn, (previous_file, extent.file_number)))
             found.add(extent)
@@ -137,6 +134,21 @@ class ExtentMap:
         if at < end_lsn:
             found.gaps.append(Gap(at, end_lsn, (previous_file,)))
         return found
+
+    def _joined_extents(self, corrupt_keys: list[bytes]) -> Iterator[Extent]:
+        """Yield the valid extents, joined where adjacent, and add the others to ``corrupt_keys``."""
+        start, end_lsn, has_more = b"", 0, True
+        while has_more:
+            with self._environment.reading() as txn, self._cursor(txn) as cursor:
+                if not cursor.set_range(start):
+                    return
+                joined, others = join_extents(islice(cursor, _INVENTORY_STEP_COUNT), end_lsn)
+                # An exhausted cursor has an empty key.
+                last = bytes(cursor.key())
+            start, has_more = last + b"\0", bool(last)
+            end_lsn = joined[-1].end_lsn if joined else end_lsn
+            corrupt_keys += (key for key in others if key != CHECKPOINT_KEY)
+            yield from joined
 
     def contains(self, txn: Transaction, extent: Extent) -> bool:
         """Return whether exactly this extent is stored."""

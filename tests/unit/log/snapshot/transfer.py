@@ -52,7 +52,7 @@ async def nodes(tmp_path, monkeypatch):
 
 @pytest.fixture
 def one_window_per_page(monkeypatch):
-    monkeypatch.setattr("sprawl.log.export.batches._PAGE_WINDOWS_MAX", 1)
+    monkeypatch.setattr("sprawl.log.export.batches.EXPORT_PAGE_WINDOWS_MAX", 1)
 
 
 async def copy(source, receiver, between=None, mode="copy"):

@@ -7,7 +7,8 @@
 
 use crate::limits::CLOCK_STEP_S_MAX;
 use crate::log::clock::seconds;
-use crate::log::topics::internal::{key_in_slot, RELEASED_KEY};
+use crate::log::topics::internal::key_in_slot;
+use crate::log::topics::record_kinds::RELEASED_KEY;
 use crate::log::Feature;
 use crate::log::Log;
 use crate::problem::Problem;

@@ -5,6 +5,7 @@
 
 use super::durability_level::Level;
 use super::DiskTier;
+use crate::disk::summary::Run;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::clock::LogClock;
 use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
@@ -250,6 +251,27 @@ impl RecoveredOffsets {
         let usage = partitions.usage_of(handle, batch, ttls, start, topics);
         debug_assert_eq!(usage.records, live);
         partitions.add_disk_usage(handle, &usage, batch.append_ns, topics);
+    }
+
+    /// Does the same for all batches of a run. The partition's start offset must not be inside it.
+    pub fn restore_run(
+        &mut self,
+        run: &Run,
+        ttls: &TtlIndex,
+        topics: &Topics,
+        partitions: &mut Partitions,
+        disk: &mut DiskTier,
+        clock: &mut LogClock,
+    ) {
+        let Run { topic_id, partition, base, records, length, newest_ns, end_lsn, .. } = *run;
+        let retained = topics
+            .find_partition(topic_id, partition)
+            .filter(|handle| records > 0 && partitions[*handle].end <= base);
+        let batch = StoredBatch { topic_id, partition, base, records, length, append_ns: newest_ns, end_lsn };
+        self.restore_batch(&batch, ttls, topics, partitions, disk, clock);
+        if let Some(handle) = retained {
+            partitions.complete_run(handle, run, topics);
+        }
     }
 
     /// Restores a partition's persisted log start offset.

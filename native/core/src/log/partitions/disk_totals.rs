@@ -7,6 +7,7 @@ use super::expiry_schedule::Expiring;
 use super::partition::Tier;
 use super::stored_batch::{StoredBatch, TtlIndex, Usage};
 use super::Partitions;
+use crate::disk::summary::Run;
 use crate::disk::ExpiryEntry;
 use crate::envelope::Envelope;
 use crate::log::clock::{whole_second, LogClock};
@@ -95,6 +96,19 @@ impl Partitions {
         partition.on_disk.add(usage.records, usage.bytes, (append_ns, append_ns));
         if topics.get(self[handle].topic).deleted_ns == 0 {
             self.disk_records += usage.records;
+        }
+    }
+
+    /// Completes the totals of a run that was added as one batch.
+    pub(crate) fn complete_run(&mut self, handle: u32, run: &Run, topics: &Topics) {
+        let on_disk = &mut self.entries[handle as usize].on_disk;
+        if on_disk.records == u64::from(run.records) {
+            on_disk.oldest_ns = run.oldest_ns;
+        }
+        if run.absent_records > 0 {
+            let at_ns = self.run_expiry_ns(handle, &ExpiryEntry::ABSENT, topics);
+            let absent = Expiring { records: run.absent_records.into(), bytes: run.absent_bytes.into() };
+            self.expiry.schedule_evicted(at_ns, handle, 0, absent);
         }
     }
 

@@ -66,9 +66,14 @@ impl TtlIndex {
         for value in values {
             runs.extend(expiry_entries(value)?);
         }
-        // The input is sorted only within each window.
+        Ok(Self::from_runs(runs))
+    }
+
+    /// Indexes runs that are in any order.
+    #[must_use]
+    pub fn from_runs(mut runs: Vec<ExpiryEntry>) -> Self {
         runs.sort_by_key(|run| (run.topic_id, run.partition, run.first));
-        Ok(Self { runs })
+        Self { runs }
     }
 
     /// Returns the leading batches that fit one step's work limit, and at least one.

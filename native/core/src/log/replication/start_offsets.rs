@@ -8,7 +8,7 @@ use super::leadership::SlotLeader;
 use super::Replication;
 use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
-use crate::log::topics::internal::START_OFFSET;
+use crate::log::topics::record_kinds::START_OFFSET;
 use crate::log::topics::Topics;
 use crate::log::Feature;
 use std::collections::{BTreeMap, VecDeque};

@@ -9,9 +9,10 @@ use super::Replication;
 use crate::envelope::{COORDINATOR_SLOT, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::log::disk::DiskTier;
 use crate::log::memory::{Location, MemoryTier};
-use crate::log::topics::internal::{
-    key_in_slot, kind_of, StateRecord, COMMITTED_OFFSET_KINDS, CONFIG, IN_SLOT, LEASES, PROGRESS,
-    PROGRESS_PAGE, RELEASED_KEY, SHARD_PROGRESS, START_OFFSET,
+use crate::log::topics::internal::{key_in_slot, kind_of, StateRecord, IN_SLOT};
+use crate::log::topics::record_kinds::{
+    COMMITTED_OFFSET_KINDS, CONFIG, LEASES, PROGRESS, PROGRESS_PAGE, RELEASED_KEY, SHARD_PROGRESS,
+    START_OFFSET,
 };
 use crate::log::verified_entries::parsed;
 use crate::log::Log;

@@ -12,9 +12,10 @@ use crate::log::replication::replicas::Undo;
 use crate::log::replication::start_offsets::StartOffset;
 use crate::log::replication::Replication;
 use crate::log::topics::internal::{
-    internal_id, key_in_slot, state, state_bytes_max, START_OFFSET, STATES_BYTES_MAX, STATE_HEAD_MAX,
+    internal_id, key_in_slot, state, state_bytes_max, STATES_BYTES_MAX, STATE_HEAD_MAX,
 };
 use crate::log::topics::record::TOPIC_KEY_LEN;
+use crate::log::topics::record_kinds::{declared_kind, START_OFFSET};
 use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
 
@@ -74,7 +75,8 @@ impl Storage {
     /// the end LSN.
     ///
     /// # Errors
-    /// As for [`Storage::record_manifests`], except that the total size is unlimited.
+    /// As for [`Storage::record_manifests`], except that the total size is unlimited. A value
+    /// of an undeclared kind is invalid too. A tombstone may have any key.
     pub fn record_subscriptions(
         &mut self,
         slot: u16,
@@ -82,6 +84,15 @@ impl Storage {
         now_ns: i64,
         replication: &mut Replication,
     ) -> Result<u64, Problem> {
+        if let Some((key, _)) =
+            records.iter().find(|(key, value)| value.is_some() && declared_kind(key).is_none())
+        {
+            let (key_len, key) = (key.len(), key.escape_ascii());
+            let detail = format!(
+                "the {key_len}-byte key \"{key}\" has an undeclared record kind; see record_kinds.rs"
+            );
+            return Err(Problem::new(Code::InvalidParameter, detail));
+        }
         let mut rest = records;
         loop {
             let mut size = 0;

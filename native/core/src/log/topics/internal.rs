@@ -22,35 +22,11 @@ pub(crate) const LOCAL_PARTITION: u16 = crate::limits::SLOTS_COUNT as u16;
 /// First byte of a key that has a slot prefix.
 pub(crate) const IN_SLOT: u8 = b'/';
 
-/// Key type of a subscription's configuration.
-pub(crate) const CONFIG: u8 = b's';
-
-/// Key type of a subscription's progress in one partition.
-pub const PROGRESS: u8 = b'p';
-
-/// Key type of a sharded subscription's progress. The value starts with the subscription's
-/// revision.
-pub const SHARD_PROGRESS: u8 = b'q';
-
-/// Key type of a subscription's lease deadlines in one partition.
-pub const LEASES: u8 = b'l';
-
-/// Key type of a page of a subscription's progress. The key ends with the page number.
-pub const PROGRESS_PAGE: u8 = b'P';
-
 /// Maximum size of an internal-topic batch.
 pub(crate) const STATES_BYTES_MAX: usize = 1024 * 1024;
 
 /// Upper bound on the encoding overhead per record, including its share of the batch header.
 pub(crate) const STATE_HEAD_MAX: usize = 64;
-
-/// Key type of a start offset record.
-pub(crate) const START_OFFSET: u8 = b't';
-/// The records of a consumer group's committed offset.
-pub(crate) const COMMITTED_OFFSET_KINDS: [u8; 5] = *b"dxino";
-
-/// Key type of a record that releases the idempotency key of a cancelled message.
-pub(crate) const RELEASED_KEY: u8 = b'r';
 
 /// Returns the internal topic that stores envelopes of this kind, if any.
 pub(crate) fn internal_id(kind: u8) -> Option<u64> {

@@ -9,6 +9,7 @@ pub(super) mod internal;
 pub(super) mod kafka_config;
 pub(super) mod new_record;
 pub(super) mod record;
+pub(super) mod record_kinds;
 pub(super) mod ttl_history;
 
 use crate::ids::{self, original_name, slot_of};

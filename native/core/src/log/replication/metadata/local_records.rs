@@ -21,6 +21,7 @@ use crate::log::topics::internal::{
     state, StateRecord, CONFIGS_ID, LOCAL_PARTITION, STATE_HEAD_MAX, SUBSCRIPTIONS_ID,
 };
 use crate::log::topics::record::TopicRecord;
+use crate::log::topics::record_kinds::declared_kind;
 use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,8 +74,8 @@ impl Storage {
                 self.record_topic(index, now_ns, replication);
             }
             let subscriptions = replication.metadata.slot(slot).subscriptions.clone();
-            let records: Vec<_> =
-                subscriptions.iter().map(|(key, value)| (&key[..], Some(&value[..]))).collect();
+            let declared = subscriptions.iter().filter(|(key, _)| declared_kind(key).is_some());
+            let records: Vec<_> = declared.map(|(key, value)| (&key[..], Some(&value[..]))).collect();
             if !records.is_empty() {
                 self.record_subscriptions(slot, &records, now_ns, replication)
                     .expect("the records were valid before");

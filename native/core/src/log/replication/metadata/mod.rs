@@ -15,6 +15,7 @@ use super::Replication;
 use crate::envelope::COORDINATOR_SLOT;
 use crate::limits::SLOTS_COUNT;
 use crate::log::topics::internal::IN_SLOT;
+use crate::log::topics::record_kinds::is_broadcast;
 use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,7 +79,7 @@ impl Metadata {
 #[must_use]
 pub fn is_metadata_key(key: &[u8]) -> bool {
     match key {
-        [IN_SLOT, _, _, kind, ..] => matches!(kind, b's' | b'g' | b'm'),
+        [IN_SLOT, _, _, kind, ..] => is_broadcast(*kind),
         _ => key.len() > 1,
     }
 }

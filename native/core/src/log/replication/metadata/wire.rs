@@ -10,7 +10,7 @@ use crate::problem::{Code, Problem};
 
 const VERSION: u8 = 1;
 /// First byte of the key under which a slot's metadata version is stored. The slot follows.
-pub(super) const VERSION_KEY: u8 = b'w';
+pub(super) const VERSION_KEY: u8 = crate::log::topics::record_kinds::METADATA_VERSION;
 
 /// The length that stands for an absent value.
 const ABSENT: u32 = u32::MAX;

@@ -1,0 +1,134 @@
+//! The table of the record kinds in `$sys.subscriptions`. `docs/design/formats.md` has their values.
+//!
+//! A key is an optional slot prefix, the kind's code and its fields. Only declared kinds can be
+//! appended, and checkpoints, snapshots, backups and the bucket carry them according to this table.
+//! A new kind needs a cluster feature, because older nodes may not checkpoint it.
+//!
+//! A window's index mixes the keys of all internal topics, so a key must not have the length of a
+//! topic's or a manifest's key, with or without its prefix.
+
+use super::internal::IN_SLOT;
+
+/// The nodes that keep a record, and when they read it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The slot's replicas store it, and its leader loads it.
+    Slot,
+    /// As `Slot`, but it is loaded separately, and the metadata object omits it.
+    Bulk,
+    /// As `Bulk`, but it is read from disk only on demand.
+    Disk,
+    /// It belongs to a slot, and is broadcast to every node.
+    Broadcast,
+    /// It has no slot prefix. The coordinator writes it, and it is broadcast to every node.
+    Cluster,
+    /// It has no slot prefix, and never leaves its node.
+    Local,
+}
+
+/// A kind of record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordKind {
+    /// The name by which Python refers to it.
+    pub name: &'static str,
+    /// The first byte after the slot prefix.
+    pub code: u8,
+    /// The length of its keys, with the code and without the slot prefix.
+    pub key_len: usize,
+    /// Where it is kept.
+    pub scope: Scope,
+}
+
+/// Declares the table, and a constant with the code of each kind.
+macro_rules! record_kinds {
+    ($($(#[$doc:meta])+ $name:ident = $code:literal, $key_len:literal, $scope:ident;)+) => {
+        $($(#[$doc])+ pub const $name: u8 = $code;)+
+
+        /// All record kinds.
+        pub const RECORD_KINDS: &[RecordKind] =
+            &[$(RecordKind { name: stringify!($name), code: $name, key_len: $key_len, scope: Scope::$scope }),+];
+    };
+}
+
+record_kinds! {
+    /// A subscription's progress in one partition.
+    PROGRESS = b'p', 19, Slot;
+    /// A sharded subscription's revision, and then its progress in one partition.
+    SHARD_PROGRESS = b'q', 19, Slot;
+    /// A subscription's lease deadlines in one partition.
+    LEASES = b'l', 19, Slot;
+    /// A page of a subscription's progress. The key ends with the page number.
+    PROGRESS_PAGE = b'P', 27, Slot;
+    /// A subscription's configuration.
+    CONFIG = b's', 9, Broadcast;
+
+    /// A consumer group.
+    GROUP = b'g', 9, Broadcast;
+    /// The partition counts of a group's topics.
+    GROUP_PARTITION_COUNTS = b'c', 9, Slot;
+    /// A chunk of a Kafka group's members.
+    GROUP_MEMBERS = b'e', 17, Slot;
+    /// A Kafka group's configuration.
+    GROUP_CONFIG = b'f', 17, Slot;
+    /// A committed offset.
+    OFFSET = b'o', 17, Slot;
+    /// Replaces a committed offset while that is negative.
+    NEGATIVE_OFFSET = b'n', 17, Slot;
+    /// The topic id of a committed offset.
+    OFFSET_TOPIC_ID = b'i', 17, Slot;
+    /// The Kafka metadata of a committed offset.
+    OFFSET_METADATA = b'd', 17, Slot;
+    /// The Kafka leader epoch of a committed offset.
+    OFFSET_LEADER_EPOCH = b'x', 17, Slot;
+    /// An offset in an open transaction.
+    PENDING_OFFSET = b'w', 17, Slot;
+    /// The offset that a transaction replaced.
+    OFFSET_HISTORY = b'U', 27, Disk;
+
+    /// A schedule's definition.
+    SCHEDULE = b'j', 17, Slot;
+    /// A schedule's progress.
+    SCHEDULE_PROGRESS = b'h', 17, Slot;
+
+    /// A chunk of a transactional id's state.
+    TRANSACTIONAL_ID = b'y', 17, Slot;
+    /// A chunk of the idempotency keys of HTTP transactions.
+    KEY_CLAIMS = b'K', 17, Bulk;
+    /// A chunk of the index of their receipts.
+    RECEIPT_INDEX = b'I', 17, Bulk;
+    /// A part of their receipts.
+    RECEIPTS = b'R', 17, Disk;
+
+    /// A partition's log start offset.
+    START_OFFSET = b't', 19, Slot;
+    /// Releases the idempotency key of a cancelled message.
+    RELEASED_KEY = b'r', 19, Slot;
+    /// The offsets of a partition that a restore from the bucket hid.
+    HIDDEN_ROWS = b'H', 27, Slot;
+
+    /// The keys that sign ack ids.
+    ACK_KEYS = b'k', 3, Cluster;
+    /// Marks that later records have a slot prefix.
+    SLOTTED_MARKER = b'u', 3, Cluster;
+    /// Marks that subscriptions are sharded.
+    SHARDED_MARKER = b'v', 3, Cluster;
+    /// Marks that the records without a prefix have been copied to this slot.
+    COPIED_MARKER = b'm', 3, Broadcast;
+    /// The version of a slot's broadcast records on this node.
+    METADATA_VERSION = b'w', 3, Local;
+}
+
+/// The kinds that make up a consumer group's committed offset.
+pub(crate) const COMMITTED_OFFSET_KINDS: [u8; 5] =
+    [OFFSET_METADATA, OFFSET_LEADER_EPOCH, OFFSET_TOPIC_ID, NEGATIVE_OFFSET, OFFSET];
+
+/// Returns the kind that has the code and the length of `key`.
+pub(crate) fn declared_kind(key: &[u8]) -> Option<&'static RecordKind> {
+    let key = if let [IN_SLOT, _, _, rest @ ..] = key { rest } else { key };
+    RECORD_KINDS.iter().find(|kind| key.len() == kind.key_len && key[0] == kind.code)
+}
+
+/// Returns whether a slot's records with this code are broadcast.
+pub(crate) fn is_broadcast(code: u8) -> bool {
+    RECORD_KINDS.iter().any(|kind| kind.scope == Scope::Broadcast && kind.code == code)
+}
