@@ -1558,8 +1558,8 @@ class Engine:
     def take_forgotten(self) -> list[int]:
         """Return the ids of topics purged since the last call."""
 
-    def set_disk_limit_lsns(self, new_lsn: int, old_lsn: int) -> None:
-        """Set the LSNs from which to reject ``discard=new`` publishes and all publishes."""
+    def set_disk_limit_lsns(self, new_lsn: int, old_lsn: int, reserve_lsn: int) -> None:
+        """Set the LSNs from which to reject ``discard=new``, ``discard=old`` and reserve publishes."""
 
     def sweep(self, now_ns: int) -> bool:
         """Apply TTLs and retention, and purge deleted topics.

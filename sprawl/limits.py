@@ -990,6 +990,9 @@ CLEANED_BYTES_MIN: Final = 4 * KIB
 CLEANED_RUN_BYTES: Final = 256
 # Near the disk limit, a window is cleaned when at most this percentage of it is live.
 CLEANED_URGENT_PERCENT: Final = 85
+# At the disk limit, so is one that frees 1/N of the limit. Otherwise consumers that publish could fill
+# the reserve before a large window qualifies.
+CLEANED_FULL_SHARE: Final = 200
 # Lookups per second of a partition's oldest message on disk and in the cloud, and batches evaluated
 # per lookup.
 OLDEST_ON_DISK_MAX: Final = 64
@@ -1007,6 +1010,8 @@ DISK_WARN_PERCENT: Final = 80
 DISK_CLEAN_PERCENT: Final = 90
 DISK_REJECT_PERCENT: Final = 95
 DISK_DROP_PERCENT: Final = 97
+# Disk usage up to which dead letters and publishes with `Prefer: use-reserve` are accepted.
+DISK_RESERVE_PERCENT: Final = 99
 # Largest part of the disk limit that is freed ahead of forecast load.
 DISK_AHEAD_PERCENT: Final = 50
 # Used share of the map at which it is doubled, where no bound is set.

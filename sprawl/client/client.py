@@ -158,6 +158,7 @@ class Client:
         partition: int | None = None,
         if_match: int | None = None,
         tombstone: bool = False,
+        use_reserve: bool = False,
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
@@ -177,6 +178,8 @@ class Client:
             partition: Target partition, overriding the key.
             if_match: Append only if this is the partition's last offset.
             tombstone: Send a null value, which deletes ``key`` from a compacted topic.
+            use_reserve: Accept the message up to 99% of the disk limit, instead of 95%. For a
+                consumer that must publish before it can acknowledge.
 
         Returns:
             The message's position and the durability it reached.
@@ -193,7 +196,7 @@ class Client:
                 data, json, key, headers, content_type, ttl_s, delay_s, at,
                 idempotency_key or self._caller.state.next_idempotency_key(), tombstone,
             )  # fmt: skip
-            options = PublishOptions(durability, partition, if_match)
+            options = PublishOptions(durability, partition, if_match, use_reserve)
             return self._publisher.publish(topic, message, options)
 
         if (spans := self._tracing.spans) is None:

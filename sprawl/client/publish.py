@@ -34,6 +34,7 @@ def publish_request(
     durability: str | None,
     partition: int | None,
     if_match: int | None,
+    use_reserve: bool = False,
 ) -> Request:
     """Validate ``message``, which must have an idempotency key, and build its request.
 
@@ -54,6 +55,8 @@ def publish_request(
         headers.append(("Sprawl-Partition", str(partition)))
     if if_match is not None:
         headers.append(("If-Match", f'"{if_match}"'))
+    if use_reserve:
+        headers.append(("Prefer", "use-reserve"))
     target = f"/v1/topics/{quote(topic, safe='')}/messages"
     if not fits_headers(message):
         headers.append(("Content-Type", "application/x-sprawl-batch"))

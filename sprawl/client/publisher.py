@@ -23,6 +23,7 @@ class PublishOptions(NamedTuple):
     durability: str | None
     partition: int | None
     if_match: int | None
+    use_reserve: bool = False
 
 
 class Publisher:
@@ -85,11 +86,8 @@ class Publisher:
         return partition_of(to_bytes(message.key), count, self.partitions.partitioner(topic))
 
     async def _send(self, topic: str, message: Outgoing, options: PublishOptions) -> Receipt:
-        durability, partition, if_match = options
-        request = publish_request(
-            topic, message, durability=durability, partition=partition, if_match=if_match
-        )
-        if partition is None:
+        request = publish_request(topic, message, **options._asdict())
+        if (partition := options.partition) is None:
             partition = self.choose_partition(topic, message, self.partitions.last_known(topic))
         leader = self.caller.pool_for(topic, partition)
         return receipt_of(await self.caller.call(request, to=leader), topic)

@@ -159,6 +159,7 @@ class Client:
         partition: int | None = None,
         if_match: int | None = None,
         tombstone: bool = False,
+        use_reserve: bool = False,
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
@@ -178,6 +179,8 @@ class Client:
             partition: Target partition, overriding the key.
             if_match: Append only if this is the partition's last offset.
             tombstone: Send a null value, which deletes ``key`` from a compacted topic.
+            use_reserve: Accept the message up to 99% of the disk limit, instead of 95%. For a
+                consumer that must publish before it can acknowledge.
 
         Returns:
             The message's position and the durability it reached.
@@ -196,7 +199,7 @@ class Client:
                 idempotency_key or publisher.new_idempotency_key(), tombstone,
             )  # fmt: skip
             return publisher.publish(
-                topic, message, PublishOptions(durability, partition, if_match)
+                topic, message, PublishOptions(durability, partition, if_match, use_reserve)
             )
 
         if spans is None:

@@ -74,8 +74,8 @@ impl Engine {
         self.lock().edge.log.storage.disk.set_disk_full(is_full);
     }
 
-    fn set_disk_limit_lsns(&self, new_lsn: u64, old_lsn: u64) {
-        self.lock().edge.log.storage.disk.set_limits(DiskLimits { new_lsn, old_lsn });
+    fn set_disk_limit_lsns(&self, new_lsn: u64, old_lsn: u64, reserve_lsn: u64) {
+        self.lock().edge.log.storage.disk.set_limits(DiskLimits { new_lsn, old_lsn, reserve_lsn });
     }
 
     fn window<'py>(&self, py: Python<'py>, bytes_min: u64) -> Option<PyWindow<'py>> {

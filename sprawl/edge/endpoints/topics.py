@@ -95,7 +95,12 @@ _PUBLISH_PARAMETERS: Final = (
         "header",
     ),
     Parameter("traceparent", str, "W3C trace context, kept with the message.", "header"),
-    Parameter("Prefer", str, "`respond-async`: do not wait for durability.", "header"),
+    Parameter(
+        "Prefer",
+        str,
+        "`respond-async`: do not wait for durability. `use-reserve`: accept up to 99% of the disk limit.",
+        "header",
+    ),
 )
 
 _READ_MEDIA_TYPES: Final = (

@@ -22,6 +22,7 @@ from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import (
     CLEAN_VALUES_MAX,
     CLEANED_BYTES_MIN,
+    CLEANED_FULL_SHARE,
     CLEANED_RUN_BYTES,
     CLEANED_SHARE,
     CLEANED_URGENT_PERCENT,
@@ -97,6 +98,10 @@ class WindowCleaner:
             self._scan.is_urgent = await limit.measure_percent() >= DISK_CLEAN_PERCENT
         else:
             self._scan.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
+        is_full = 100 * limit.used_bytes >= DISK_REJECT_PERCENT * limit.bytes_max
+        self._scan.sufficient_bytes = (
+            limit.bytes_max // CLEANED_FULL_SHARE if is_full else sys.maxsize
+        )
         end_lsn = self._sealed_lsn()
         if full_scan:
             self._scan.restart()
@@ -202,6 +207,8 @@ class _ReclaimableScan:
     def __init__(self, index: IndexStore, windows: Windows, engine: Engine) -> None:
         self.is_urgent = False
         """Whether space is so low that a window is worth rewriting although most of it is live."""
+        self.sufficient_bytes = sys.maxsize
+        """The gain for which a window is rewritten however much of it is live."""
         self._index: Final = index
         self._windows: Final = windows
         self._engine: Final = engine
@@ -290,12 +297,13 @@ class _ReclaimableScan:
             live_bytes += sum(map(itemgetter(1), ranges))
             stored_bytes += size
             count += 1
-            if live_bytes > live_max * span:
+            if live_bytes > max(live_max * span, span - self.sufficient_bytes):
                 return None, count
         start = window.first_lsn
         runs = merge_adjacent([(start + lsn, start + lsn + length) for lsn, length in found])
         is_reclaimable = (
-            live_bytes + CLEANED_RUN_BYTES * len(runs) <= live_max * stored_bytes
+            live_bytes + CLEANED_RUN_BYTES * len(runs)
+            <= max(live_max * stored_bytes, stored_bytes - self.sufficient_bytes)
             and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
         )
         return runs if is_reclaimable else None, count

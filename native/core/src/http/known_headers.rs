@@ -63,7 +63,7 @@ known! {
     LastEventId "last-event-id" true;
     /// The origin of a browser request.
     Origin "origin" true;
-    /// `respond-async`.
+    /// `respond-async` and `use-reserve`.
     Prefer "prefer" false;
     /// Epoch of an idempotent producer.
     ProducerEpoch "producer-epoch" true;

@@ -179,7 +179,7 @@ impl Log {
                 handle,
                 footprint(record),
                 record.value.len() as u64,
-                options.expect,
+                options,
                 &self.replication,
             )?;
         }
@@ -275,7 +275,7 @@ impl Log {
         // A retry gets its original receipts, regardless of what has been appended since.
         let is_repeat = new_keys == 0 && records.iter().all(|record| record.idempotency_key.is_some());
         if !is_repeat {
-            self.storage.admit(topic, handle, bytes, largest as u64, options.expect, &self.replication)?;
+            self.storage.admit(topic, handle, bytes, largest as u64, options, &self.replication)?;
         }
         let options = Options { expect: None, ..*options };
         records.iter().map(|record| self.publish_one(topic, record, &options, now_ns, true)).collect()
@@ -374,7 +374,7 @@ impl Log {
             handle,
             size,
             message_bytes(bytes, verified) as u64,
-            options.expect,
+            &options,
             &self.replication,
         )?;
         self.seal_partition(handle);

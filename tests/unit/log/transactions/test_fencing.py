@@ -153,7 +153,7 @@ async def test_markers_pass_the_disk_limit_and_reach_deleted_topics(history):
     engine = history.node.engine
     history.append(7)
     history.append(8)
-    engine.set_disk_limit_lsns(0, 0)
+    engine.set_disk_limit_lsns(0, 0, 0)
     with rejected("storage_full"):
         history.append(7)
     history.finish(7, is_commit=False)

@@ -52,9 +52,11 @@ impl Edge {
             content_type: record.content_type.map(str::as_bytes),
             idempotency_key: record.idempotency_key,
         };
+        // Until its dead letter is stored, a message can keep all later ones on a full disk.
+        let options = Options { uses_reserve: true, ..Options::default() };
         if headers.is_some() && !batch::is_extended(record, 0) {
             self.log.storage.check_delay(topic, &new, Code::InvalidBatch, now_ns)?;
-            match self.log.publish(topic, &new, &Options::default(), now_ns) {
+            match self.log.publish(topic, &new, &options, now_ns) {
                 Err(problem) if problem.code == Code::TooLarge => {}
                 result => return result.map(drop),
             }
@@ -64,9 +66,9 @@ impl Edge {
         builder.push_copy(record)?;
         builder.finish_into(&mut bytes, 0, 0, None);
         let verified = batch::verify_extended(&bytes, &mut Vec::new())?.expect("the batch is complete");
-        let handle = self.log.topics().partition_for(topic, &new, &Options::default())?;
+        let handle = self.log.topics().partition_for(topic, &new, &options)?;
         let partition = handle.map(|handle| self.log.partition(handle).number.into());
-        let options = Options { partition, ..Options::default() };
+        let options = Options { partition, ..options };
         self.log.publish_batch(topic, &bytes, &verified, &options, now_ns).map(drop)
     }
 }

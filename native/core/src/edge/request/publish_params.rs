@@ -125,7 +125,9 @@ impl PublishOptions {
             requested.options.expect = Some(Expect::Empty);
         }
         if let Some(value) = head.get(Known::Prefer) {
-            requested.is_async = value.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async");
+            let prefers = |token: &[u8]| value.split(|b| *b == b',').any(|p| p.trim_ascii() == token);
+            requested.is_async = prefers(b"respond-async");
+            requested.options.uses_reserve = prefers(b"use-reserve");
         }
         requested.options.producer = producer(exchange)?;
         Ok(requested)

@@ -57,11 +57,13 @@ pub struct DiskLimits {
     /// All publishes are rejected from this LSN. It exceeds `new_lsn` while old data is being
     /// dropped to free space.
     pub old_lsn: u64,
+    /// Publishes that use the reserve are exempt from both limits below this LSN.
+    pub reserve_lsn: u64,
 }
 
 impl DiskLimits {
     /// No limit.
-    pub const UNLIMITED: Self = Self { new_lsn: u64::MAX, old_lsn: u64::MAX };
+    pub const UNLIMITED: Self = Self { new_lsn: u64::MAX, old_lsn: u64::MAX, reserve_lsn: u64::MAX };
 }
 
 struct Unsynced {

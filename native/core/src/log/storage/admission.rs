@@ -9,7 +9,7 @@ use crate::log::disk::durability_level::Level;
 use crate::log::disk::{CommitProgress, DiskLimits};
 use crate::log::replication::Replication;
 use crate::log::topics::config::check_compactable;
-use crate::log::topics::new_record::{Expect, NewRecord};
+use crate::log::topics::new_record::{Expect, NewRecord, Options};
 use crate::problem::{Code, Problem};
 
 /// The end of a `storage_full` message.
@@ -51,12 +51,12 @@ impl Storage {
         handle: u32,
         size: usize,
         value_bytes: u64,
-        expect: Option<Expect>,
+        options: &Options,
         replication: &Replication,
     ) -> Result<(), Problem> {
         let partition = &self.partitions[handle];
         let last = partition.end.checked_sub(1);
-        let holds = match expect {
+        let holds = match options.expect {
             None => true,
             // A reader cannot know of the markers and aborted records that follow its last message.
             Some(Expect::Last(offset)) => {
@@ -76,7 +76,7 @@ impl Storage {
             let detail = format!("{size} bytes exceed a quarter of the memory tier of {memory_max} bytes");
             return Err(Problem::new(Code::TooLarge, detail));
         }
-        self.admit_to_disk(topic, handle, size, replication)?;
+        self.admit_to_disk(topic, handle, size, options.uses_reserve, replication)?;
         let Some(config) = self.topics.get(topic).config.as_deref() else { return Ok(()) };
         if value_bytes > config.message_bytes_max {
             return Err(message_too_large(value_bytes, config.message_bytes_max));
@@ -100,9 +100,10 @@ impl Storage {
         topic: u32,
         handle: u32,
         size: usize,
+        uses_reserve: bool,
         replication: &Replication,
     ) -> Result<(), Problem> {
-        let rejection = self.fits_disk(topic, handle, size, replication);
+        let rejection = self.fits_disk(topic, handle, size, uses_reserve, replication);
         match rejection.as_ref().map_err(|problem| problem.code) {
             Err(Code::DiskBehind) => self.partitions.counters.backlog_rejections += 1,
             Err(_) => self.partitions.counters.disk_full_rejections += 1,
@@ -116,11 +117,13 @@ impl Storage {
         topic: u32,
         handle: u32,
         size: usize,
+        uses_reserve: bool,
         replication: &Replication,
     ) -> Result<(), Problem> {
         let Some(commits) = &self.disk.commits else { return Ok(()) };
-        if self.memory.ring().head_lsn() >= commits.room().new_lsn {
-            self.check_discard_policy(topic, commits.room())?;
+        let (head_lsn, room) = (self.memory.ring().head_lsn(), commits.room());
+        if head_lsn >= room.new_lsn && !(uses_reserve && head_lsn < room.reserve_lsn) {
+            self.check_discard_policy(topic, room)?;
         }
         if commits.is_full() && self.level_of(topic, replication) != Level::Memory {
             let detail = format!("the disk is full: publishes at level disk are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}");

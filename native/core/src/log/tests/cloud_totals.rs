@@ -599,7 +599,7 @@ fn in_memory_retention_resumes_when_cloud_data_has_expired() {
 #[test]
 fn manifest_records_bypass_the_disk_limit() {
     let mut log = empty();
-    log.storage.disk.set_limits(DiskLimits { new_lsn: 0, old_lsn: 0 });
+    log.storage.disk.set_limits(DiskLimits { new_lsn: 0, old_lsn: 0, reserve_lsn: 0 });
     log.storage.disk.set_disk_full(true);
     let before = log.storage.memory.ring().head_lsn();
     let records: [(&[u8], Option<&[u8]>); 2] = [(b"window:1", None), (b"window:10", Some(b"piece"))];

@@ -877,7 +877,7 @@ fn disk_limit_is_exceeded_by_at_most_one_batch() {
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
     log.put_topic(b"new", &Config::default(), 0).unwrap();
     log.put_topic(b"old", &Config { discard_old: true, ..Config::default() }, 0).unwrap();
-    log.storage.disk.set_limits(DiskLimits { new_lsn: 10_000, old_lsn: 20_000 });
+    log.storage.disk.set_limits(DiskLimits { new_lsn: 10_000, old_lsn: 20_000, reserve_lsn: 0 });
     let fill = |log: &mut Log, topic: &str| loop {
         if let Err(problem) = put(log, topic, 4000, 0) {
             break (problem.code, log.storage.memory.ring().head_lsn());
@@ -890,8 +890,8 @@ fn disk_limit_is_exceeded_by_at_most_one_batch() {
     let (code, head) = fill(&mut log, "old");
     assert_eq!(code, Code::DiskBehind, "the oldest are being dropped");
     assert!((20_000..24_200).contains(&head), "{head}");
-    log.storage.disk.set_limits(DiskLimits { new_lsn: head, old_lsn: head });
+    log.storage.disk.set_limits(DiskLimits { new_lsn: head, old_lsn: head, reserve_lsn: 0 });
     assert_eq!(put(&mut log, "old", 1, 0).unwrap_err().code, Code::StorageFull);
-    log.storage.disk.set_limits(DiskLimits { new_lsn: head + 1, old_lsn: head + 1 });
+    log.storage.disk.set_limits(DiskLimits { new_lsn: head + 1, old_lsn: head + 1, reserve_lsn: 0 });
     assert!(put(&mut log, "new", 1, 0).is_ok(), "there is room again");
 }

@@ -41,4 +41,6 @@ pub struct Options {
     pub expect: Option<Expect>,
     /// Keeps keyless records of one connection together.
     pub sticky: u64,
+    /// Whether it may use the disk space that is reserved for draining a full log.
+    pub uses_reserve: bool,
 }
