@@ -1,8 +1,9 @@
 """A Kombu transport that makes Sprawl a Celery broker. Importing it registers the URL schemes.
 
 Kombu calls ``_transport`` and ``_channel``. ``_topology`` maps queues and exchanges to topics and
-subscriptions. ``_receiver`` pulls messages on the client's event loop, and passes them to the
-application's thread through ``_inbox``.
+subscriptions, and ``_publisher`` stores messages there. ``_receiver`` pulls messages on the client's
+event loop, and passes them to the application's thread through ``_inbox``. Their leases belong to
+``_subscriptions``, which outlives connections. ``_outage`` decides which failures Celery sees.
 
 Kombu imports this module at startup, whichever broker it uses, so it must stay cheap to import.
 """

@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from sprawl.client.sync import Client
+from sprawl.client import Client
 from sprawl.errors import InvalidRequest, NotFound
 
 _CACHE_S: Final = 1.0
@@ -30,6 +30,11 @@ class Binding(msgspec.Struct, frozen=True):
         return self.exchange_type == "fanout" or routing_key == self.routing_key
 
 
+def default_binding(queue: str) -> Binding:
+    """Return a queue's binding to the default exchange."""
+    return Binding("", "direct", queue, queue)
+
+
 def _matches_pattern(pattern: str, routing_key: str) -> bool:
     """Match as AMQP does: ``*`` is one word, and ``#`` is any number of words."""
     words = routing_key.split(".")
@@ -43,7 +48,7 @@ def _matches_pattern(pattern: str, routing_key: str) -> bool:
 
 
 class BindingTable:
-    """One connection's copy of the bindings. Each record's key is a binding, as JSON."""
+    """One connection's copy of a topic of bindings. Each record's key is a binding, as JSON."""
 
     def __init__(self, client: Client, topic: str) -> None:
         self._client = client
@@ -52,46 +57,61 @@ class BindingTable:
         self._position = "earliest"
         self._refreshed_s = -math.inf
 
-    def cached(self) -> frozenset[Binding]:
-        """Return the bindings as of at most a second ago."""
-        return self._bindings if time.monotonic() - self._refreshed_s < _CACHE_S else self.refresh()
+    @property
+    def cached(self) -> frozenset[Binding] | None:
+        """The bindings as of at most a second ago, or None. Any thread may read this."""
+        return self._bindings if time.monotonic() - self._refreshed_s < _CACHE_S else None
 
-    def refresh(self) -> frozenset[Binding]:
+    async def get(self) -> frozenset[Binding]:
+        """Return the bindings as of at most a second ago."""
+        return await self.refresh() if (cached := self.cached) is None else cached
+
+    async def refresh(self) -> frozenset[Binding]:
         """Return the current bindings."""
         try:
-            self._read_changes()
+            await self._read_changes()
         except (NotFound, InvalidRequest) as error:
             if error.code not in {"topic_not_found", "invalid_cursor"}:
                 raise
             had_position = self._position != "earliest"
             self._bindings, self._position = frozenset(), "earliest"
             if had_position:  # The topic may have been recreated.
-                return self.refresh()
+                return await self.refresh()
         self._refreshed_s = time.monotonic()
         return self._bindings
 
-    def add(self, binding: Binding) -> None:
+    async def create_topic(self) -> None:
+        """Create the compacted topic, unless it exists."""
+        await self._client.topics().put(self._topic, cleanup_policy="compact")
+
+    async def add(self, binding: Binding) -> None:
         """Store a binding, unless it exists."""
-        if binding in self.cached():
+        if binding in await self.get():
             return
         if not self._bindings:
-            self._client.topics().put(self._topic, cleanup_policy="compact")
-        self._client.publish(self._topic, b"", key=msgspec.json.encode(binding))
+            await self.create_topic()
+        await self.append(binding)
+
+    async def append(self, binding: Binding) -> None:
+        """Store a binding in an existing topic. This needs only the right to publish."""
+        key = msgspec.json.encode(binding)
+        await self._client.publish(self._topic, b"", key=key, use_reserve=True)
         self._bindings |= {binding}
 
-    def remove(self, **fields: str) -> None:
+    async def remove(self, **fields: str) -> None:
         """Delete the bindings that have all of these field values."""
-        for binding in self.refresh():
+        for binding in await self.refresh():
             if all(getattr(binding, name) == value for name, value in fields.items()):
-                self._client.publish(self._topic, key=msgspec.json.encode(binding), tombstone=True)
+                key = msgspec.json.encode(binding)
+                await self._client.publish(self._topic, key=key, tombstone=True, use_reserve=True)
                 self._bindings -= {binding}
 
-    def _read_changes(self) -> None:
+    async def _read_changes(self) -> None:
         reader = self._client.read(
             self._topic, from_=self._position, partition=0, follow=False, on_gap="skip"
         )
         bindings = set(self._bindings)
-        for record in reader:
+        async for record in reader:
             try:
                 binding = msgspec.json.decode(record.key or b"", type=Binding)
             except msgspec.DecodeError:

@@ -4,7 +4,7 @@ import logging
 import os
 import uuid
 from collections.abc import Callable
-from functools import cache
+from functools import partial
 from typing import Any, Final, Protocol
 
 from amqp.protocol import queue_declare_ok_t
@@ -13,12 +13,13 @@ from kombu.exceptions import ChannelError
 from kombu.exceptions import ConnectionError as KombuConnectionError
 from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
 
-from sprawl.celery import _envelope
+from sprawl.celery import _envelope, _worker
 from sprawl.celery._inbox import Inbox
-from sprawl.celery._receiver import ACK, REQUEUE, Consumer, Delivery, Receiver
+from sprawl.celery._publisher import Publisher
+from sprawl.celery._receiver import Consumer, Delivery, Receiver
 from sprawl.celery._session import Session
+from sprawl.celery._subscriptions import ACK, REQUEUE
 from sprawl.celery._topology import Topology, count_waiting
-from sprawl.client.exit_flush import UNFLUSHED
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
 
@@ -30,6 +31,7 @@ class ChannelOwner(Protocol):
 
     session: Session
     topology: Topology
+    publisher: Publisher
     channels: "set[Channel]"
 
     @property
@@ -45,6 +47,7 @@ class Channel(StdChannel):
         self.connection: ChannelOwner | None = connection
         self.channel_id: Final = channel_id
         self._topology = connection.topology
+        self._publisher = connection.publisher
         self._loop = connection.session.loop
         # By process id: a forked child must not settle or release its parent's messages.
         self._receivers: dict[int, Receiver] = {}
@@ -55,22 +58,30 @@ class Channel(StdChannel):
 
     @property
     def _receiver(self) -> Receiver:
-        if self.connection is None:
-            raise KombuConnectionError("the channel is closed")
+        """The receiver. It still settles messages after the channel has closed."""
         if (receiver := self._receivers.get(os.getpid())) is None:
-            receiver = Receiver(self.connection.session, self.connection.inbox)
-            self._receivers[os.getpid()] = receiver
-            UNFLUSHED.add(receiver)
+            connection = self._require_open()
+            receiver = self._receivers[os.getpid()] = Receiver(connection.session, connection.inbox)
         return receiver
 
+    def _require_open(self) -> ChannelOwner:
+        if self.connection is None:
+            raise KombuConnectionError("the channel is closed")
+        return self.connection
+
     def close(self) -> None:
-        """Cancel the consumers and requeue the unacknowledged messages."""
+        """Cancel the consumers and requeue the unacknowledged messages, except running tasks."""
         connection, self.connection = self.connection, None
-        if connection is not None:
-            connection.channels.discard(self)
-        if receiver := self._receivers.pop(os.getpid(), None):
-            UNFLUSHED.discard(receiver)
-            self._loop.call(receiver.close())
+        if connection is None:
+            return
+        connection.channels.discard(self)
+        if receiver := self._receivers.get(os.getpid()):
+            self._loop.call(receiver.close(_worker.surviving_tasks(self)))
+
+    def request_replies(self) -> None:
+        """Pull from the reply queues that this channel consumes."""
+        if receiver := self._receivers.get(os.getpid()):
+            receiver.request_replies()
 
     # Exchanges and queues.
 
@@ -159,8 +170,6 @@ class Channel(StdChannel):
         headers: dict[str, Any] | None = None,
         properties: dict[str, Any] | None = None,
     ) -> _envelope.Envelope:
-        if priority:
-            _warn_about_priorities()
         properties = {} if properties is None else properties
         properties.setdefault("priority", priority or 0)
         return {
@@ -174,7 +183,7 @@ class Channel(StdChannel):
     def basic_publish(
         self, message: _envelope.Envelope, exchange: str = "", routing_key: str = "", **_: Any
     ) -> None:
-        self._topology.publish(message, exchange or "", routing_key or "")
+        self._publisher.publish(message, exchange or "", routing_key or "")
 
     # Consuming.
 
@@ -194,8 +203,13 @@ class Channel(StdChannel):
                 callback(message)
             return message is not None
 
+        self._require_open()
         consumer_tag = consumer_tag or str(uuid.uuid4())
-        self._receiver.consumers[consumer_tag] = Consumer(queue, no_ack, deliver)
+        self._topology.register_consumer(queue)
+        discover = None
+        if not self._topology.is_temporary(queue):
+            discover = partial(self._topology.durable.sources, queue)
+        self._receiver.consumers[consumer_tag] = Consumer(queue, no_ack, deliver, discover)
         self._update_consumers(queue)
         return consumer_tag
 
@@ -204,6 +218,7 @@ class Channel(StdChannel):
             receiver.cancel(consumer_tag)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        self._require_open()
         sources = self._topology.sources(queue)
         while delivery := self._loop.call(self._receiver.get(sources)):
             if (message := self._decode(delivery, no_ack)) is not None:
@@ -238,7 +253,7 @@ class Channel(StdChannel):
 
     def _decode(self, delivery: Delivery, no_ack: bool) -> Any:
         """Return the Kombu message, or settle the delivery and return None if there is none."""
-        tag, leased, source = delivery
+        tag, leased, source, _ = delivery
         try:
             message = _envelope.decode(leased.data, self, tag, is_redelivery=leased.attempt > 1)
         except ValueError as error:
@@ -249,8 +264,3 @@ class Channel(StdChannel):
         if no_ack or not is_match:
             self._receiver.settle(tag, ACK)
         return message if is_match else None
-
-
-@cache
-def _warn_about_priorities() -> None:
-    _log.warning("Sprawl ignores message priorities; route urgent tasks to their own queue")

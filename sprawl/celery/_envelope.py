@@ -4,7 +4,7 @@ import base64
 import math
 import time
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from kombu import Message
 from kombu.utils.json import dumps, loads
@@ -13,6 +13,7 @@ from sprawl.limits import DELAY_S_MAX, TTL_S_MAX
 
 Envelope = dict[str, Any]
 """A message's ``body``, ``content-type``, ``content-encoding``, ``headers`` and ``properties``."""
+Kind = Literal["task", "event", "control", "other"]
 
 # The margin allows for clock skew. The worker waits for the rest of a longer delay.
 _DELAY_S_MAX: Final = DELAY_S_MAX - 86_400
@@ -49,6 +50,16 @@ def decode(data: bytes, channel: object, tag: int, *, is_redelivery: bool) -> Me
         )
     except Exception as error:  # Kombu's JSON decoder runs the application's type hooks.
         raise ValueError(f"not a Kombu message ({type(error).__name__})") from error
+
+
+def kind_of(envelope: Envelope) -> Kind:
+    """Classify a message by the headers that Celery sets, because exchanges can be renamed."""
+    headers = envelope["headers"]
+    if "task" in headers:
+        return "task"
+    if "clock" in headers and ("ticket" in headers or "expires" in headers):
+        return "control"
+    return "event" if headers.keys() == {"hostname"} else "other"
 
 
 def due_time(envelope: Envelope) -> datetime | None:

@@ -19,6 +19,9 @@ class Inbox:
     """
 
     def __init__(self) -> None:
+        self.is_registered = False
+        """Whether Celery's event loop polls the descriptor."""
+        self.waiters_count = 0
         self._events: deque[Event] = deque()
         self._reader, self._writer = os.pipe()
         for descriptor in (self._reader, self._writer):
@@ -35,7 +38,12 @@ class Inbox:
         self._events.extend(events)
         self._signal()
 
-    def run_next(self, timeout_s: float | None) -> None:
+    def put_first(self, event: Event) -> None:
+        """Add an event ahead of the others, from any thread."""
+        self._events.appendleft(event)
+        self._signal()
+
+    def run_next(self, timeout_s: float | None, on_wait: Callable[[], None]) -> None:
         """Wait for one message and deliver it, or raise ``TimeoutError``."""
         deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
@@ -46,8 +54,13 @@ class Inbox:
             poll = select.poll()
             poll.register(self._reader, select.POLLIN)
             left_ms = None if deadline_s is None else max(deadline_s - time.monotonic(), 0) * 1000
-            if not poll.poll(left_ms):
-                raise TimeoutError(f"no message arrived within {timeout_s} s")
+            self.waiters_count += 1
+            try:
+                on_wait()
+                if not poll.poll(left_ms):
+                    raise TimeoutError(f"no message arrived within {timeout_s} s")
+            finally:
+                self.waiters_count -= 1
 
     def run_pending(self) -> None:
         """Deliver the messages that have already arrived."""

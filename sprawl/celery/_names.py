@@ -21,6 +21,11 @@ def escape(name: str) -> str:
     return text or "~default"
 
 
+def qualify(namespace: str, kind: str, name: str) -> str:
+    """Return the topic or subscription of this kind for a queue or an exchange."""
+    return f"{namespace}.{kind}.{escape(name)}"
+
+
 def digest(*parts: str) -> str:
     """Return a short hash of ``parts`` that is the same in every process."""
     return hashlib.sha256("\0".join(parts).encode()).hexdigest()[:_DIGEST_LENGTH]

@@ -3,42 +3,36 @@
 Pulls and lease extensions run on the client's event loop, so they continue while the application's
 thread is busy. Coroutines and private methods run there too. The two threads share ``_buffered``
 and ``_unacked``, and whichever removes a delivery from them owns it.
+
+A reply queue is pulled only while the application waits for a message. The rpc backend names it
+after the thread id and abandons its consumer, which would take the results of a later thread.
 """
 
 import asyncio
 import itertools
-import logging
-import math
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-import msgspec
 from kombu.exceptions import ConnectionError as KombuConnectionError
 
 from sprawl.celery._inbox import Inbox
 from sprawl.celery._session import Session
 from sprawl.celery._source import Source
-from sprawl.client import LeasedMessage, Subscription
-from sprawl.client.ack_batcher import Effect
-from sprawl.errors import NotFound
+from sprawl.celery._subscriptions import ACK, RELEASE, REQUEUE, Settle, SharedSubscription
+from sprawl.client import LeasedMessage, bounds
+from sprawl.errors import NotFound, SprawlError
 
 # Pulls are short, so that closing can wait for them. The messages of a cancelled pull would be
 # unavailable until their leases expire.
 _PULL_WAIT_S: Final = 1.0
 _CLOSE_WAIT_S: Final = 3.0
 _RESERVATION_S: Final = 1.0
+_POLL_S: Final = 1.0
 # Messages that were pulled but not yet passed to the application.
 _BUFFERED_MAX: Final = 256
-
-_log: Final = logging.getLogger("sprawl.celery")
-
-Settle = Callable[[LeasedMessage], "asyncio.Future[Effect]"]
-ACK: Final[Settle] = LeasedMessage.ack
-REQUEUE: Final[Settle] = partial(LeasedMessage.nack, delay_s=0)
-_RELEASE: Final[Settle] = partial(LeasedMessage.nack, untried=True)
 
 
 class Delivery(NamedTuple):
@@ -47,17 +41,40 @@ class Delivery(NamedTuple):
     tag: int
     message: LeasedMessage
     source: Source
+    subscription: SharedSubscription
 
 
 @dataclass(slots=True)
 class Consumer:
-    """A consumer of a queue. ``deliver`` returns whether the application received the message."""
+    """A consumer of a queue.
+
+    Attributes:
+        deliver: Returns whether the application received the message.
+        discover: For a durable queue, returns the sources of its current priority steps.
+    """
 
     queue: str
     no_ack: bool
     deliver: Callable[[Delivery], bool]
+    discover: Callable[[], Awaitable[list[Source]]] | None
     is_cancelled: bool = False
-    source_names: set[str] = field(default_factory=set)
+    number: int = field(default_factory=itertools.count().__next__)
+
+
+@dataclass(slots=True, eq=False)
+class _Puller:
+    """A consumer's state for one source. It waits while one of a lower ``rank`` has a backlog."""
+
+    consumer: Consumer
+    source: Source
+    rank: tuple[int, int]
+    has_backlog: bool = False
+    reserved_count: int = 0
+    task: asyncio.Task[None] | None = None
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.consumer.is_cancelled or self.source.is_deleted
 
 
 class Receiver:
@@ -71,11 +88,15 @@ class Receiver:
         self._tags = itertools.count(1)
         self._buffered: dict[int, Consumer] = {}
         self._unacked: dict[int, Delivery] = {}
-        self._reserved_count = 0
+        # Messages that were requeued on closing. Celery may still acknowledge them.
+        self._requeued: dict[int, Delivery] = {}
         self._capacity_changed = asyncio.Event()
-        self._subscriptions: dict[str, tuple[Source, Subscription]] = {}
+        self._pullers: list[_Puller] = []
+        self._last_rank = (0, 0)
         self._pull_tasks: set[asyncio.Task[None]] = set()
-        self._settling: set[asyncio.Future[Effect]] = set()
+        self._discovery_task: asyncio.Task[None] | None = None
+        self._settling: set[asyncio.Future[Any]] = set()
+        self._outage: SprawlError | None = None
 
     def set_prefetch(self, count: int) -> None:
         """Limit the unacknowledged messages of all consumers together. 0 is unlimited."""
@@ -87,9 +108,9 @@ class Receiver:
         return [tag for tag in list(self._unacked) if tag not in self._buffered]
 
     def settle(self, tag: int, action: Settle) -> None:
-        """Queue an ack or nack, unless the message is settled. Requests are batched."""
-        if delivery := self._unacked.pop(tag, None):
-            self._session.loop.soon(partial(self._send, delivery.message, action))
+        """Queue an ack or nack, unless the message is settled."""
+        if delivery := self._unacked.pop(tag, None) or self._requeued.pop(tag, None):
+            self._session.loop.soon(partial(self._send, delivery, action))
 
     def discard(self, tag: int, reason: str) -> None:
         """Dead-letter a message, or drop it if its queue is temporary."""
@@ -104,7 +125,7 @@ class Receiver:
         if not self._buffered and not 0 < self._prefetch_count <= _BUFFERED_MAX:
             self._session.loop.soon(self._capacity_changed.set)
         if consumer.is_cancelled or delivery.message.lease.is_lost:
-            self.settle(delivery.tag, _RELEASE)
+            self.settle(delivery.tag, RELEASE)
             return False
         return consumer.deliver(delivery)
 
@@ -115,108 +136,208 @@ class Receiver:
         """
         if consumer := self.consumers.pop(consumer_tag, None):
             consumer.is_cancelled = True
-            self._session.loop.soon(self._release_cancelled)
+            self._session.loop.soon(self._release_buffered)
 
-    def flush_at_exit(self, timeout_s: float) -> None:
-        """Send the pending acks of a channel that the application did not close."""
-        with suppress(TimeoutError):
-            self._session.loop.call(self.close(), timeout_s)
+    def request_replies(self) -> None:
+        """Pull from the reply queues, because the application is waiting for a message."""
+        if any(puller.source.is_reply_queue for puller in self._pullers):
+            self._session.loop.soon(partial(self._start_pullers, with_replies=True))
+
+    def report_outage(self, error: SprawlError) -> None:
+        """Make the application reconnect before it starts another prefetched task.
+
+        Consumers of temporary queues only wait, because Celery does not restart all of them.
+        """
+        if self._outage is None:
+            self._outage = error
+            self._inbox.put_first(self.raise_outage)
+
+    def raise_outage(self) -> bool:
+        """Raise the reported outage in the application's thread, if it consumes a durable queue."""
+        error, self._outage = self._outage, None
+        if any(consumer.discover for consumer in list(self.consumers.values())):
+            raise KombuConnectionError(str(error)) from error
+        return False
 
     async def start(self, consumer: Consumer, sources: list[Source]) -> None:
         """Start pulling from those of ``sources`` that are new to the consumer."""
-        for source in sources:
-            if source.name not in consumer.source_names:
-                subscription = await self._open(source)
-                consumer.source_names.add(source.name)
-                task = asyncio.create_task(self._consume(consumer, source, subscription))
-                self._pull_tasks.add(task)
-                task.add_done_callback(self._pull_tasks.discard)
-        consumer.source_names &= {source.name for source in sources}
+        for source in self._new_sources(consumer, sources):
+            await self._open(source)
+        order = consumer.number if self._session.has_queue_order else 0
+        self._pullers = [puller for puller in self._pullers if not puller.is_stopped] + [
+            _Puller(consumer, source, (source.priority, order), not source.is_reply_queue)
+            for source in self._new_sources(consumer, sources)
+        ]
+        self._last_rank = max((puller.rank for puller in self._pullers), default=(0, 0))
+        inbox = self._inbox
+        self._start_pullers(with_replies=inbox.is_registered or inbox.waiters_count > 0)
+        if consumer.discover and (self._discovery_task is None or self._discovery_task.done()):
+            self._session.outages.listeners.add(self)
+            self._discovery_task = asyncio.create_task(self._discover_sources())
 
     async def get(self, sources: list[Source]) -> Delivery | None:
-        """Lease one message without waiting."""
-        if self._settling:  # A message that was just requeued must be found.
-            await asyncio.wait(self._settling, timeout=_CLOSE_WAIT_S)
+        """Lease one message without waiting for one to arrive."""
+        outages = self._session.outages
         for source in sources:
-            if messages := await (await self._open(source)).fetch(1, 0):
-                return self._track(messages[0], source)
+            subscription = await self._open(source)
+            subscription.set_reader(None)
+            # A message that was just requeued must be found.
+            await outages.wait(subscription.settling, _CLOSE_WAIT_S)
+            if outages.is_unreachable:
+                await outages.check_connection(None)
+            pull = asyncio.create_task((subscription := await self._open(source)).fetch(1, 0))
+            try:
+                await outages.wait([pull], bounds.CALL_TIMEOUT_S)
+                if not pull.done():
+                    raise KombuConnectionError(f"cannot pull from {source.name}: no node serves it")
+            finally:
+                pull.cancel()
+            if messages := pull.result():
+                delivery = Delivery(next(self._tags), messages[0], source, subscription)
+                return self._unacked.setdefault(delivery.tag, delivery)
         return None
 
-    async def close(self) -> None:
-        """Stop all consumers, send the pending acks and requeue the unacknowledged messages."""
+    async def close(self, surviving: Mapping[int, Callable[[], bool]]) -> None:
+        """Stop all consumers, send the pending acks and requeue the unacknowledged messages.
+
+        A message whose tag is in ``surviving`` stays leased while that function returns True.
+        """
         while self.consumers:
             self.consumers.popitem()[1].is_cancelled = True
-        self._release_cancelled()
-        if self._pull_tasks:
-            await asyncio.wait(self._pull_tasks, timeout=_CLOSE_WAIT_S)
+        if self._discovery_task is not None:
+            self._discovery_task.cancel()
+        self._release_buffered()
+        await self._session.outages.wait(self._pull_tasks, _CLOSE_WAIT_S)
         for task in self._pull_tasks:
             task.cancel()
-        opened, self._subscriptions = self._subscriptions, {}
-        await asyncio.gather(*(subscription.close() for _, subscription in opened.values()))
-        self._unacked.clear()
+        self._requeue_finished(
+            surviving, [tag for tag in list(self._unacked) if tag not in surviving]
+        )
+        await self._session.outages.wait(self._settling, bounds.DRAIN_S_MAX)
 
-    async def _open(self, source: Source) -> Subscription:
-        # Each `inspect` call uses a new queue on the same channel.
-        for name, (other, subscription) in list(self._subscriptions.items()):
-            if other.is_deleted and self._subscriptions.pop(name, None) is not None:
-                await subscription.close()
-        if source.name not in self._subscriptions:
-            client = self._session.async_client
-            config = (await source.ensure(client)).config
-            config = msgspec.structs.replace(config, lease_s=self._session.lease_s)
-            subscription = client.subscription(source.name).open_with(config, for_worker=True)
-            self._subscriptions[source.name] = source, subscription
-        return self._subscriptions[source.name][1]
-
-    async def _consume(
-        self, consumer: Consumer, source: Source, subscription: Subscription
+    def _requeue_finished(
+        self, surviving: Mapping[int, Callable[[], bool]], finished_tags: list[int]
     ) -> None:
-        try:
-            while True:
-                try:
-                    return await self._pull(consumer, source, subscription)
-                except NotFound as error:
-                    if consumer.is_cancelled or source.is_deleted:
-                        return None
-                    if not source.is_temporary:  # Celery reconnects and declares it again.
-                        raise KombuConnectionError(error.detail) from error
-                await source.ensure(self._session.async_client)  # It expired during an outage.
-        except Exception as error:  # noqa: BLE001 - raised in the application's thread
-            self._inbox.put([partial(_raise_unless_cancelled, consumer, error)])
+        """Requeue these messages, and later the tasks that end without being settled."""
+        for tag in finished_tags:
+            if delivery := self._unacked.pop(tag, None):
+                self._requeued[tag] = delivery
+                self._send(delivery, REQUEUE)
+        if self._unacked:
+            # The delay lets the ack of a finished task arrive first.
+            tags = [tag for tag, is_unfinished in surviving.items() if not is_unfinished()]
+            asyncio.get_running_loop().call_later(_POLL_S, self._requeue_finished, surviving, tags)
 
-    async def _pull(self, consumer: Consumer, source: Source, subscription: Subscription) -> None:
-        """Pull until the consumer is cancelled.
+    def _open(self, source: Source) -> Coroutine[Any, Any, SharedSubscription]:
+        return self._session.subscriptions.open(source, self._session.lease_s)
+
+    def _new_sources(self, consumer: Consumer, sources: list[Source]) -> list[Source]:
+        known = {id(puller.source) for puller in self._pullers if puller.consumer is consumer}
+        return [source for source in sources if id(source) not in known]
+
+    async def _discover_sources(self) -> None:
+        while self.consumers:
+            await asyncio.sleep(_POLL_S)
+            for consumer in list(self.consumers.values()):
+                try:
+                    sources = await consumer.discover() if consumer.discover else []
+                    if self._new_sources(consumer, sources):
+                        await self.start(consumer, sources)
+                except SprawlError as error:
+                    if not error.retryable:
+                        self._inbox.put([partial(_raise_unless_cancelled, consumer, error)])
+
+    def _start_pullers(self, *, with_replies: bool) -> None:
+        for puller in self._pullers:
+            if puller.task is None and (with_replies or not puller.source.is_reply_queue):
+                puller.task = asyncio.create_task(self._consume(puller))
+                for tasks in (self._pull_tasks, self._session.subscriptions.pull_tasks):
+                    tasks.add(puller.task)
+                    puller.task.add_done_callback(tasks.discard)
+
+    async def _consume(self, puller: _Puller) -> None:
+        source, inbox = puller.source, self._inbox
+        try:
+            while not puller.is_stopped and not self._session.subscriptions.is_exiting:
+                if not (count := self._capacity(puller)):
+                    # Nothing polls the source meanwhile, so check it before any lower priority.
+                    if puller.rank < self._last_rank and self._free_count(puller.consumer) <= 0:
+                        puller.has_backlog = True
+                    self._capacity_changed.clear()
+                    await self._capacity_changed.wait()
+                    continue
+                try:
+                    has_delivered = await self._pull(puller, count)
+                except SprawlError as error:
+                    has_delivered = False
+                    await self._recover(puller, error)
+                is_wanted = inbox.is_registered or (inbox.waiters_count and not has_delivered)
+                if source.is_reply_queue and not is_wanted:
+                    puller.task = None
+                    return
+                await asyncio.sleep(0)  # Queues that were waiting for capacity go first.
+        except Exception as error:  # noqa: BLE001 - raised in the application's thread
+            inbox.put([partial(_raise_unless_cancelled, puller.consumer, error)])
+        finally:
+            puller.has_backlog = False
+            self._capacity_changed.set()
+
+    async def _recover(self, puller: _Puller, error: SprawlError) -> None:
+        """Prepare for another pull from a temporary queue, or raise an error."""
+        if puller.is_stopped:
+            return
+        if isinstance(error, NotFound):
+            if not puller.source.is_temporary:  # Celery reconnects and declares it again.
+                raise KombuConnectionError(error.detail) from error
+            try:
+                await puller.source.ensure(self._session.async_client)  # It has expired.
+            except SprawlError as next_error:
+                error = next_error
+            else:
+                return
+        if not (puller.source.is_temporary and error.retryable):
+            raise error
+        await asyncio.sleep(_POLL_S)
+
+    async def _pull(self, puller: _Puller, count: int) -> bool:
+        """Pull once, and return whether any message was buffered.
 
         Queues with a backlog take turns, and reserve the capacity that they pull for. A long poll
         reserves nothing, or an empty queue would starve the others. It releases any excess instead.
         """
-        has_backlog = True
-        while not consumer.is_cancelled and not source.is_deleted:
-            if not (count := self._capacity(consumer)):
-                self._capacity_changed.clear()
-                await self._capacity_changed.wait()
-                continue
-            with self._reserve(count if has_backlog else 0):
-                messages = await subscription.fetch(count, 0 if has_backlog else _PULL_WAIT_S)
-            capacity = 0 if consumer.is_cancelled else self._capacity(consumer)
-            has_backlog = len(messages) == count or len(messages) > capacity
-            for message in messages[capacity:]:
-                self._send(message, _RELEASE)
-            deliveries = [self._track(message, source, consumer) for message in messages[:capacity]]
-            self._inbox.put([partial(self.dispatch, delivery) for delivery in deliveries])
-            await asyncio.sleep(0)  # Queues that were waiting for capacity go first.
+        source, inbox, has_backlog = puller.source, self._inbox, puller.has_backlog
+        with self._reserve(puller, count if has_backlog else 0):
+            subscription = await self._open(source)
+            if source.is_reply_queue:
+                subscription.set_reader(self._release_buffered)
+            messages = await subscription.fetch(count, 0 if has_backlog else _PULL_WAIT_S)
+        is_superseded = (
+            source.is_reply_queue
+            and subscription.reader != self._release_buffered
+            and not (inbox.waiters_count or inbox.is_registered)
+        )
+        capacity = 0 if puller.consumer.is_cancelled or is_superseded else self._capacity(puller)
+        # A short response does not prove that a source is empty, which lower priorities wait for.
+        backlog_count = 1 if puller.rank < self._last_rank else min(count, capacity + 1)
+        puller.has_backlog = len(messages) >= backlog_count
+        deliveries = [Delivery(next(self._tags), one, source, subscription) for one in messages]
+        for delivery in deliveries[capacity:]:
+            self._send(delivery, RELEASE)
+        for delivery in (accepted := deliveries[:capacity]):
+            self._buffered[delivery.tag] = puller.consumer
+            self._unacked[delivery.tag] = delivery
+        inbox.put([partial(self.dispatch, delivery) for delivery in accepted])
+        return bool(accepted)
 
     @contextmanager
-    def _reserve(self, count: int) -> Iterator[None]:
+    def _reserve(self, puller: _Puller, count: int) -> Iterator[None]:
         """Reserve capacity for a limited time, so that an unavailable queue blocks no other."""
 
         def release() -> None:
-            nonlocal count
-            self._reserved_count -= count
-            count = 0
+            puller.reserved_count, puller.has_backlog = 0, False
             self._capacity_changed.set()
 
-        self._reserved_count += count
+        puller.reserved_count = count
         timer = asyncio.get_running_loop().call_later(_RESERVATION_S, release)
         try:
             yield
@@ -224,45 +345,35 @@ class Receiver:
             timer.cancel()
             release()
 
-    def _release_cancelled(self) -> None:
+    def _release_buffered(self, source_name: str = "") -> None:
+        """Release the buffered messages of cancelled consumers, and those of the named source."""
         for tag, consumer in self._buffered.copy().items():
-            if consumer.is_cancelled and self._buffered.pop(tag, None) is not None:
-                self._send(self._unacked.pop(tag).message, _RELEASE)
+            delivery = self._unacked.get(tag)
+            is_match = delivery and (consumer.is_cancelled or delivery.source.name == source_name)
+            if is_match and self._buffered.pop(tag, None) is not None:
+                self._send(self._unacked.pop(tag), RELEASE)
         self._capacity_changed.set()
 
-    def _capacity(self, consumer: Consumer) -> int:
+    def _free_count(self, consumer: Consumer) -> int:
         count = _BUFFERED_MAX - len(self._buffered)
         if self._prefetch_count and not consumer.no_ack:
             count = min(count, self._prefetch_count - len(self._unacked))
-        return max(count - self._reserved_count, 0)
+        return count
 
-    def _track(
-        self, message: LeasedMessage, source: Source, consumer: Consumer | None = None
-    ) -> Delivery:
-        message.lease.hold_s = math.inf  # Only Celery's time limits end a task.
-        delivery = Delivery(next(self._tags), message, source)
-        if consumer is not None:
-            self._buffered[delivery.tag] = consumer
-        self._unacked[delivery.tag] = delivery
-        return delivery
+    def _capacity(self, puller: _Puller) -> int:
+        count = self._free_count(puller.consumer)
+        for other in self._pullers:
+            if count <= 0 or (other.has_backlog and other.rank < puller.rank):
+                return 0
+            if other.rank == puller.rank:
+                count -= other.reserved_count
+        return max(count, 0)
 
-    def _send(self, message: LeasedMessage, action: Settle) -> None:
-        result = action(message)
+    def _send(self, delivery: Delivery, action: Settle) -> None:
+        result = delivery.subscription.settle(delivery.message, action)
         self._settling.add(result)
-        result.add_done_callback(partial(self._on_settled, message, action is ACK))
+        result.add_done_callback(self._settling.discard)
         self._capacity_changed.set()
-
-    def _on_settled(self, message: LeasedMessage, is_ack: bool, done: asyncio.Future[Any]) -> None:
-        self._settling.discard(done)
-        if done.cancelled() or isinstance(error := done.exception(), NotFound):
-            return
-        if is_ack and (error is not None or done.result() is False):
-            _log.warning(
-                "Could not acknowledge message %s of %s, which may be delivered again: %s",
-                message.id,
-                message.topic,
-                error or "its lease has ended",
-            )
 
 
 def _raise_unless_cancelled(consumer: Consumer, error: Exception) -> bool:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -9,48 +10,60 @@ from weakref import WeakValueDictionary
 from kombu import Connection
 from kombu.utils.url import parse_url
 
-from sprawl.client import bounds
+from sprawl.celery._outage import OutageDetector
+from sprawl.celery._priorities import parse_steps
+from sprawl.celery._subscriptions import SubscriptionPool
 from sprawl.client.credentials import options_from_env
-from sprawl.client.http import Request
-from sprawl.client.retry import Retry
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest
 from sprawl.limits import LEASE_S_MAX
 
 DEFAULT_PORT: Final = 8080
 _DEFAULT_LEASE_S: Final = 30
+_DEFAULT_TIMEOUT_S: Final = 10
+# After an outage, pending acks should arrive before reconnecting workers pull the same tasks.
+_BACKOFF_MS_MAX: Final = 500
 _NAMESPACE: Final = re.compile(r"[A-Za-z0-9_-]{1,48}")
 # The keys of `broker_use_ssl`, which have the prefix `ssl_` in a URL and for Redis.
 _TLS_OPTIONS: Final = {"ca_certs": "ca_file", "certfile": "cert_file", "keyfile": "key_file"}
 
 # Celery opens many connections. Those with equal settings share a client and its thread.
-_clients: Final[WeakValueDictionary[frozenset[Any], Client]] = WeakValueDictionary()
+_pools: Final[WeakValueDictionary[frozenset[Any], SubscriptionPool]] = WeakValueDictionary()
 
 
 class Session:
     """The validated settings of a connection, and its blocking and asyncio clients."""
 
     def __init__(self, connection: Connection, *, requires_tls: bool) -> None:
-        self.namespace: Final[str] = connection.virtual_host.strip("/") or "celery"
+        self.namespace: Final[str] = (connection.virtual_host or "").strip("/") or "celery"
         if not _NAMESPACE.fullmatch(self.namespace):
             raise _invalid(
                 f'invalid namespace "{self.namespace}" in the broker URL; '
                 'use up to 48 letters, digits, "_" and "-"'
             )
         self.lease_s: Final = _seconds(connection, "lease_s", _DEFAULT_LEASE_S)
+        transport_options = connection.transport_options
+        self.priority_steps: Final = parse_steps(transport_options.get("priority_steps"))
+        self.has_queue_order: Final = transport_options.get("queue_order_strategy") == "priority"
         options = _client_options(connection, requires_tls)
+        self.outage_wait_s: Final[float] = transport_options.get("timeout_s", 0)
+        """How long a publish waits for an unreachable or full broker."""
         key = frozenset(options.items())
-        self.client: Final = _clients.get(key) or _clients.setdefault(key, Client(**options))
+        self.subscriptions: Final = _pools.get(key) or _pools.setdefault(key, _create_pool(options))
+        self.outages: Final = self.subscriptions.outages
+        self.client: Final = self.subscriptions.client
         self.loop: Final = self.client._loop  # noqa: SLF001
         self.async_client: Final = self.client._client  # noqa: SLF001
 
-    def check_connection(self, timeout_s: float | None) -> None:
-        """Raise ``SprawlError`` unless a node accepts the credentials. Kombu does the retries."""
-        caller = self.async_client._caller  # noqa: SLF001
-        timeout_s = timeout_s or bounds.CONNECT_TIMEOUT_S
-        retry = Retry(tries_max=1, timeout_s=timeout_s * len(caller.addresses))
-        request = Request("GET", "/v1/cluster")
-        self.loop.call(caller.call_alone(request, retry=retry, answer_timeout_s=timeout_s))
+
+def _create_pool(options: dict[str, Any]) -> SubscriptionPool:
+    client = Client(**options)
+    caller = client._client._caller  # noqa: SLF001
+    outages = OutageDetector(caller)
+    caller.retry = replace(
+        caller.retry, backoff_ms_max=_BACKOFF_MS_MAX, on_retry=outages.check_retry
+    )
+    return SubscriptionPool(client, outages)
 
 
 def _client_options(connection: Connection, requires_tls: bool) -> dict[str, Any]:
@@ -70,7 +83,7 @@ def _client_options(connection: Connection, requires_tls: bool) -> dict[str, Any
     if token_file := connection.transport_options.get("token_file"):
         options["token"] = Path(token_file)
     options["urls"] = tuple(_http_url(node, requires_tls) for node in nodes or [current])
-    options["timeout_s"] = _seconds(connection, "timeout_s", bounds.CALL_TIMEOUT_S)
+    options["timeout_s"] = _seconds(connection, "timeout_s", _DEFAULT_TIMEOUT_S)
     return options
 
 

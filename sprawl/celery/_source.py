@@ -18,6 +18,8 @@ class Source:
         options: Its other settings.
         retention: The retention settings of each topic that it needs.
         bindings: For a temporary queue, the bindings of which a message must match one.
+        priority: Its priority step. Consumers prefer lower numbers.
+        is_reply_queue: Whether it may hold results of the rpc backend.
         is_deleted: Whether its queue or last binding was deleted, so that pulls must stop.
     """
 
@@ -26,6 +28,8 @@ class Source:
     options: SubscriptionOptions
     retention: dict[str, dict[str, int]]
     bindings: frozenset[Binding] = frozenset()
+    priority: int = 0
+    is_reply_queue: bool = False
     is_deleted: bool = False
 
     @property

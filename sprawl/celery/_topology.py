@@ -1,44 +1,31 @@
 """Map AMQP's queues, exchanges and bindings to topics and subscriptions.
 
-A durable queue has its own topics, and publishers route to it. A temporary (exclusive or
-auto-delete) queue has none, because nothing would delete them after a crash. It consists of
-expiring subscriptions to the topics of its exchanges.
+A durable queue has its own topics (``_durable``), and publishers route to it. A temporary
+(exclusive or auto-delete) queue has none, because nothing would delete them after a crash. It
+consists of expiring subscriptions to the topics of its exchanges.
 """
 
 import os
 import secrets
-import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from kombu.entity import TRANSIENT_DELIVERY_MODE
-
-from sprawl.celery import _envelope
-from sprawl.celery._bindings import Binding, BindingTable
-from sprawl.celery._names import digest, escape
+from sprawl.celery._bindings import Binding, BindingTable, default_binding
+from sprawl.celery._durable import OPTIONS, DurableQueues
+from sprawl.celery._names import digest, escape, qualify
 from sprawl.celery._session import Session
 from sprawl.celery._source import Source, ensure_topic
-from sprawl.client.retry import Retry
 from sprawl.client.subscriptions import SubscriptionDetails, SubscriptionOptions
-from sprawl.errors import NotAllowed, SprawlError
-from sprawl.limits import LEASE_S_MAX, SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.errors import StorageFull
+from sprawl.limits import LEASE_S_MAX
 
 _DAY_S: Final = 86_400
-_QUEUE_RETENTION: Final[dict[str, int]] = {"acknowledged": True}
-_DEAD_LETTER_RETENTION: Final = {"age_s": 14 * _DAY_S}
 # The limits matter only while an exchange has no subscription, or a stalled one.
 _EXCHANGE_RETENTION: Final = {"acknowledged": True, "age_s": 3_600, "bytes": 64 << 20}
 # The default exchange carries the results of the rpc backend, which Celery keeps for a day.
 _DEFAULT_EXCHANGE_RETENTION: Final = {"acknowledged": True, "age_s": _DAY_S}
-# Celery counts retries itself.
-_OPTIONS: Final[SubscriptionOptions] = {
-    "order": "none",
-    "max_attempts": 0,
-    "max_in_flight": SUBSCRIPTION_IN_FLIGHT_MAX,
-}
 _DEFAULT_EXPIRY_S: Final = 60.0
-_DELETE_RETRY: Final = Retry(tries_max=1, timeout_s=2.0)
 _KEY_HEADER: Final = "routing-key"
 _PREFIX_HEADER: Final = "routing-prefix"
 
@@ -50,7 +37,7 @@ class _TemporaryQueue:
     """Random for an exclusive queue, so that a restarted worker gets no earlier commands."""
     pid: int = field(default_factory=os.getpid)
     sources: dict[str, Source] = field(default_factory=dict)
-    redeclare_at_s: float = 0.0
+    has_consumer: bool = False
 
 
 class Topology:
@@ -59,12 +46,13 @@ class Topology:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._client = session.client
-        self._bindings = BindingTable(session.client, f"{session.namespace}.bindings")
-        self._durable: set[str] = set()
+        self._call = session.loop.call
+        self._bindings = BindingTable(session.async_client, f"{session.namespace}.bindings")
+        self.durable: Final = DurableQueues(session.async_client, session.namespace, self._bindings)
+        self._declared: set[str] = set()
         self._temporary: dict[str, _TemporaryQueue] = {}
         self._exchange_types: dict[str, str] = {}
         self._exchange_topics: set[str] = set()
-        self._may_delete = True
 
     def declare_exchange(self, exchange: str, exchange_type: str) -> None:
         """Remember an exchange's type, which is stored with each of its bindings."""
@@ -73,47 +61,66 @@ class Topology:
     def exchange_type(self, exchange: str) -> str | None:
         """Return the type of an exchange, or None if it is unknown."""
         return self._exchange_types.get(exchange) or next(
-            (one.exchange_type for one in self._bindings.refresh() if one.exchange == exchange),
+            (one.exchange_type for one in self._current_bindings() if one.exchange == exchange),
             None,
         )
 
     def delete_exchange(self, exchange: str) -> None:
         """Delete an exchange's bindings."""
         self._exchange_types.pop(exchange, None)
-        self._bindings.remove(exchange=exchange)
+        self._call(self._bindings.remove(exchange=exchange))
 
     def declare_durable(self, queue: str) -> list[SubscriptionDetails]:
         """Create a durable queue unless it exists, and describe it."""
-        details = self._ensure(self._durable_source(queue))
-        self._bindings.add(_default_binding(queue))
-        self._durable.add(queue)
-        return [details]
+        subscriptions = self._call(self.durable.declare(queue))
+        self._declared.add(queue)
+        return subscriptions
 
     def declare_temporary(self, queue: str, expiry_s: float, *, is_exclusive: bool) -> None:
         """Create a queue that is deleted after ``expiry_s`` without a consumer. 0 is the default."""
         exclusive_id = secrets.token_hex(8) if is_exclusive else ""
         state = self._temporary.setdefault(queue, _TemporaryQueue(expiry_s, exclusive_id))
-        # The rpc backend declares its queue before every task.
-        if not is_exclusive and time.monotonic() >= state.redeclare_at_s:
-            self._subscribe(state, _default_binding(queue))
-            state.redeclare_at_s = time.monotonic() + 1
+        if not is_exclusive:
+            self._subscribe(state, default_binding(queue))
+
+    def is_temporary(self, queue: str) -> bool:
+        """Return whether a queue is a temporary queue of this connection."""
+        return queue in self._temporary
+
+    def register_consumer(self, queue: str) -> None:
+        """Enable a durable queue's priorities, or make a temporary queue end with the consumer."""
+        if state := self._temporary.get(queue):
+            state.has_consumer = True
+            self.delete_at_exit(queue)
+        else:
+            self._call(self.durable.enable_priorities(queue))
+
+    def delete_at_exit(self, queue: str) -> None:
+        """Delete a temporary queue when the process exits, unless another process consumes it."""
+        if state := self._temporary.get(queue):
+            self._session.subscriptions.delete_at_exit(state.sources)
 
     def has_queue(self, queue: str) -> bool:
         """Return whether a queue is durable, or a temporary queue of this connection."""
-        return queue in self._temporary or _default_binding(queue) in self._bindings.refresh()
+        return queue in self._temporary or default_binding(queue) in self._current_bindings()
 
     def bind(self, queue: str, exchange: str, routing_key: str) -> None:
         """Route an exchange's matching messages to a queue."""
         binding = Binding(exchange, self.exchange_type(exchange) or "direct", routing_key, queue)
         if state := self._temporary.get(queue):
             self._subscribe(state, binding)
-            binding = Binding(exchange, binding.exchange_type, "", "")
-        self._bindings.add(binding)
+            # Publishers need this only if the exchange also has a durable queue.
+            with suppress(StorageFull):
+                self._call(self._bindings.add(Binding(exchange, binding.exchange_type, "", "")))
+        else:
+            self._call(self._bindings.add(binding))
 
     def unbind(self, queue: str, exchange: str, routing_key: str) -> None:
         """Reverse ``bind``."""
         if (state := self._temporary.get(queue)) is None:
-            self._bindings.remove(queue=queue, exchange=exchange, routing_key=routing_key)
+            self._call(
+                self._bindings.remove(queue=queue, exchange=exchange, routing_key=routing_key)
+            )
             return
         binding = Binding(exchange, self.exchange_type(exchange) or "direct", routing_key, queue)
         for source in list(state.sources.values()):
@@ -125,15 +132,16 @@ class Topology:
     def sources(self, queue: str) -> list[Source]:
         """Return the subscriptions that a consumer of the queue pulls from."""
         if (state := self._temporary.get(queue)) is None:
-            return [self._durable_source(queue)]
+            return self._call(self.durable.sources(queue, refresh=True))
         # An exclusive queue gets this subscription only without bindings, to save an idle pull.
         if not state.sources:
-            self._subscribe(state, _default_binding(queue))
+            self._subscribe(state, default_binding(queue))
         return list(state.sources.values())
 
     def describe(self, queue: str) -> list[SubscriptionDetails]:
         """Describe the subscriptions of a queue."""
-        return [self._ensure(source) for source in self.sources(queue)]
+        client = self._session.async_client
+        return [self._call(source.ensure(client)) for source in self.sources(queue)]
 
     def purge(self, queue: str) -> int:
         """Discard a queue's messages, and return how many were not with a consumer."""
@@ -149,8 +157,8 @@ class Topology:
                 self._unsubscribe(source)
         else:
             self.purge(queue)
-            self._bindings.remove(queue=queue)
-            self._durable.discard(queue)
+            self._call(self._bindings.remove(queue=queue))
+            self._declared.discard(queue)
 
     def delete_exclusive_queues(self) -> None:
         """Delete the exclusive queues, except those inherited from a parent process."""
@@ -158,64 +166,49 @@ class Topology:
             if state.exclusive_id and state.pid == os.getpid():
                 self.delete_queue(queue)
 
-    def publish(self, envelope: _envelope.Envelope, exchange: str, routing_key: str) -> None:
-        """Store a message for every queue that it is routed to."""
-        data = _envelope.encode(envelope, exchange, routing_key)
-        is_transient = envelope["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
-        ttl_s = _envelope.ttl_s(envelope)
-        for queue in self._route(exchange, routing_key, is_transient):
-            at = headers = None
-            if queue:
-                # A pending message keeps all later ones in its topic, so delays have their own.
-                at = _envelope.due_time(envelope)
-                topic = self._name("queue" if at is None else "delayed", queue)
-            else:
-                topic = self._ensure_exchange_topic(exchange)
-                headers = {_KEY_HEADER: escape(routing_key), _PREFIX_HEADER: _prefix(routing_key)}
-            self._client.publish(
-                topic, data, content_type="application/json", headers=headers, ttl_s=ttl_s, at=at
-            )
+    def delete_consumed_queues(self) -> None:
+        """Delete the auto-delete queues whose last consumer was on this connection."""
+        for state in self._temporary.values():
+            if state.has_consumer and state.pid == os.getpid():
+                self._call(self._session.subscriptions.delete(list(state.sources), if_unused=True))
 
-    def _route(self, exchange: str, routing_key: str, is_transient: bool) -> set[str]:
-        """Return the durable queues for a message, and "" if a temporary queue may want it."""
-        if not exchange and routing_key in self._durable:
+    def cached_route(self, exchange: str, routing_key: str) -> set[str] | None:
+        """Return the result of ``route`` if it is known without a request."""
+        if not exchange and routing_key in self._declared:
             return {routing_key}
-        queues = _match(self._bindings.cached(), exchange, routing_key)
+        queues = _match(self._bindings.cached or frozenset(), exchange, routing_key)
+        return queues if queues and all(queues) else None
+
+    async def route(self, exchange: str, routing_key: str, *, is_transient: bool) -> set[str]:
+        """Return the durable queues for a message, and "" if a temporary queue may want it."""
+        queues = _match(await self._bindings.get(), exchange, routing_key)
         if not any(queues) and not is_transient:
-            queues = _match(self._bindings.refresh(), exchange, routing_key)
-        return queues or {""}
+            queues = _match(await self._bindings.refresh(), exchange, routing_key)
+        queues = queues or {""}
+        if "" in queues and (topic := self.exchange_topic(exchange)) not in self._exchange_topics:
+            await ensure_topic(self._session.async_client, topic, _retention(exchange))
+            self._exchange_topics.add(topic)
+        return queues
+
+    def exchange_topic(self, exchange: str) -> str:
+        """Return the topic from which an exchange's temporary queues get their messages."""
+        return self._name("exchange", exchange)
 
     def _name(self, kind: str, name: str) -> str:
-        return f"{self._session.namespace}.{kind}.{escape(name)}"
+        return qualify(self._session.namespace, kind, name)
 
-    def _ensure(self, source: Source) -> SubscriptionDetails:
-        return self._session.loop.call(source.ensure(self._session.async_client))
-
-    def _ensure_exchange_topic(self, exchange: str) -> str:
-        topic, session = self._name("exchange", exchange), self._session
-        if topic not in self._exchange_topics:
-            session.loop.call(ensure_topic(session.async_client, topic, _retention(exchange)))
-            self._exchange_topics.add(topic)
-        return topic
-
-    def _durable_source(self, queue: str) -> Source:
-        ready, delayed, dead = (self._name(kind, queue) for kind in ("queue", "delayed", "dead"))
-        return Source(
-            ready,
-            [ready, delayed],
-            {**_OPTIONS, "from_": "earliest", "dead_letter": dead},
-            {ready: _QUEUE_RETENTION, delayed: _QUEUE_RETENTION, dead: _DEAD_LETTER_RETENTION},
-        )
+    def _current_bindings(self) -> frozenset[Binding]:
+        return self._call(self._bindings.refresh())
 
     def _subscribe(self, state: _TemporaryQueue, binding: Binding) -> None:
-        topic, headers = self._name("exchange", binding.exchange), _header_filter(binding)
+        topic, headers = self.exchange_topic(binding.exchange), _header_filter(binding)
         suffix = digest(state.exclusive_id, binding.exchange, *headers.values())
         name = f"{self._name('temporary', binding.queue)}.{suffix}"
         # The rpc backend has no consumer until the application asks for a result.
         may_hold_results = not binding.exchange and not state.exclusive_id
         options: SubscriptionOptions = {
-            **_OPTIONS,
-            "from_": "latest" if binding.exchange else "earliest",
+            **OPTIONS,
+            "from_": "earliest" if state.exclusive_id and not binding.exchange else "latest",
             "idle_expiry_s": state.expiry_s or (_DAY_S if may_hold_results else _DEFAULT_EXPIRY_S),
             # Pulls request their own lease. This value only keeps the node from diagnosing a stuck
             # handler when an application leaves results or events unread.
@@ -228,19 +221,13 @@ class Topology:
             name, Source(name, [topic], options, {topic: _retention(binding.exchange)})
         )
         source.bindings |= {binding}
-        self._ensure(source)
+        source.is_reply_queue = may_hold_results
+        self._session.subscriptions.declare(source)
 
     def _unsubscribe(self, source: Source) -> None:
         """Try to delete a temporary subscription, which otherwise expires."""
         source.is_deleted = True
-        if not self._may_delete:
-            return
-        subscriptions = self._session.async_client.subscriptions().with_retry(_DELETE_RETRY)
-        with suppress(SprawlError):
-            try:
-                self._session.loop.call(subscriptions.delete(source.name))
-            except NotAllowed:
-                self._may_delete = False
+        self._call(self._session.subscriptions.delete([source.name]))
 
 
 def count_waiting(subscriptions: list[SubscriptionDetails]) -> int:
@@ -248,8 +235,9 @@ def count_waiting(subscriptions: list[SubscriptionDetails]) -> int:
     return sum(max(details.backlog - details.in_flight, 0) for details in subscriptions)
 
 
-def _default_binding(queue: str) -> Binding:
-    return Binding("", "direct", queue, queue)
+def routing_headers(routing_key: str) -> dict[str, str]:
+    """Return the headers by which temporary queues filter a message."""
+    return {_KEY_HEADER: escape(routing_key), _PREFIX_HEADER: _prefix(routing_key)}
 
 
 def _match(bindings: frozenset[Binding], exchange: str, routing_key: str) -> set[str]:

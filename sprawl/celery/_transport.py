@@ -9,8 +9,10 @@ from kombu.transport import base
 
 import sprawl
 from sprawl import errors
+from sprawl.celery import _worker
 from sprawl.celery._channel import EXCHANGE_TYPES, Channel
 from sprawl.celery._inbox import Inbox
+from sprawl.celery._publisher import Publisher
 from sprawl.celery._session import DEFAULT_PORT, Session
 from sprawl.celery._topology import Topology
 
@@ -22,6 +24,7 @@ class Connection:
         self.client: Final = client
         self.session = session
         self.topology = Topology(session)
+        self.publisher = Publisher(session, self.topology)
         self.channels: set[Channel] = set()
         self._channel_ids = itertools.count(1)
         # By process id: a forked child must not touch its parent's pipe or poller.
@@ -41,17 +44,27 @@ class Connection:
         """Deliver messages from Celery's event loop."""
         self._hubs[os.getpid()] = hub
         hub.add_reader(self.inbox.fileno(), self.inbox.run_pending)
+        self.inbox.is_registered = True
+        self.request_replies()
+
+    def request_replies(self) -> None:
+        """Pull from the reply queues, because the application is waiting for a message."""
+        for channel in list(self.channels):
+            channel.request_replies()
 
     def unregister(self) -> None:
-        hub = self._hubs.pop(os.getpid(), None)
-        if hub is not None and self.inbox.fileno() in hub.readers:
-            hub.remove(self.inbox.fileno())
+        if (hub := self._hubs.pop(os.getpid(), None)) is not None:
+            self.inbox.is_registered = False
+            if self.inbox.fileno() in hub.readers:
+                hub.remove(self.inbox.fileno())
 
     def close(self) -> None:
         self.unregister()
-        self.topology.delete_exclusive_queues()
+        self.publisher.flush()
+        self.topology.delete_exclusive_queues()  # This ends their pulls, which channels wait for.
         for channel in list(self.channels):
             channel.close()
+        self.topology.delete_consumed_queues()
 
 
 class Transport(base.Transport):
@@ -63,7 +76,7 @@ class Transport(base.Transport):
     requires_tls = False
     implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
 
-    # Celery reconnects after these. The client has already retried them on every node.
+    # Celery reconnects after these. The client has already tried every node.
     connection_errors = recoverable_connection_errors = (
         *base.Transport.connection_errors,
         errors.BadAnswer,
@@ -81,10 +94,13 @@ class Transport(base.Transport):
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
-        # Workers exchange revoked task ids and heartbeats only on the transports in these sets.
-        if steps := sys.modules.get("celery.worker.consumer"):
-            steps.Mingle.compatible_transports.add(self.driver_type)
-            steps.Gossip.compatible_transports.add(self.driver_type)
+        patcher = sys.modules.get("eventlet.patcher")
+        if patcher is not None and any(map(patcher.is_monkey_patched, ("thread", "select"))):
+            raise RuntimeError(
+                "the Sprawl transport does not support eventlet; "
+                "use the gevent, threads or prefork pool, as in `celery worker --pool gevent`"
+            )
+        _worker.install_hooks()
 
     @property
     def default_connection_params(self) -> dict[str, Any]:
@@ -95,7 +111,7 @@ class Transport(base.Transport):
 
     def establish_connection(self) -> Connection:
         session = Session(self.client, requires_tls=self.requires_tls)
-        session.check_connection(self.client.connect_timeout)
+        session.loop.call(session.outages.check_connection(self.client.connect_timeout))
         return Connection(self.client, session)
 
     def close_connection(self, connection: Connection) -> None:
@@ -105,7 +121,7 @@ class Transport(base.Transport):
         return connection.open_channel()
 
     def drain_events(self, connection: Connection, timeout: float | None = None) -> None:
-        connection.inbox.run_next(timeout)
+        connection.inbox.run_next(timeout, connection.request_replies)
 
     def register_with_event_loop(self, connection: Connection, loop: Any) -> None:
         connection.register(loop)

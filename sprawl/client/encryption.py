@@ -168,8 +168,8 @@ def _require_cryptography() -> None:
         import cryptography.hazmat.primitives.hpke  # noqa: F401
     except ImportError as error:
         raise ImportError(
-            "end-to-end encryption requires cryptography 50 or later; install the `encryption` "
-            "extra or run: pip install 'cryptography>=50'"
+            "end-to-end encryption requires cryptography 47 or later; install the `encryption` "
+            "extra or run: pip install 'cryptography>=47'"
         ) from error
 
 

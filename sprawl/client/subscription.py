@@ -28,6 +28,7 @@ from sprawl.client.http import Request
 from sprawl.client.lease import Lease, LeasedMessage, is_failure
 from sprawl.client.message import Wire, members_of
 from sprawl.client.outage_log import OutageLog
+from sprawl.client.retry import Retry
 from sprawl.client.subscriptions import (
     SubscriptionConfig,
     SubscriptionOptions,
@@ -78,6 +79,7 @@ class Subscription:
         options: SubscriptionOptions,
         encryption: Encryption | None = None,
         worker_name: str | None = None,
+        outage_retry: Retry | None = None,
     ) -> None:
         if not 0 <= prefetch <= bounds.PAGE_MESSAGES_MAX:
             raise InvalidRequest(
@@ -101,7 +103,7 @@ class Subscription:
         self._prefetch = prefetch
         self._worker_name = check_worker_name(worker_name)
         self._path = path_of(name)
-        self.outage_retry: Final = replace(
+        self.outage_retry: Final = outage_retry or replace(
             caller.retry,
             tries_max=1_000_000,
             timeout_s=bounds.RECONNECT_S_MAX,

@@ -65,6 +65,9 @@ class Deployment(ExitStack):
     def celery(self, name, *arguments):
         return self.spawn(name, "-m", "celery", "-A", "tests.celery_transport.tasks", *arguments)
 
+    def run_program(self, name):
+        return self.spawn(name, "-m", "tests.celery_transport.programs", name)
+
     def start_worker(self, name="w1", *options):
         process = self.celery(name, "worker", "-n", f"{name}@test", "-c2", "-linfo", *options)
         until(lambda: " ready." in self.log(name) or process.poll() is not None, name)

@@ -20,7 +20,7 @@ def total(numbers):
 
 
 @app.task(name="record")
-def record(label):
+def record(label, _padding=""):
     with Path("runs").open("a") as file:
         file.write(f"{label}\n")
     return time.time()
@@ -40,6 +40,13 @@ def flaky(self):
     if self.request.retries < 2:
         raise self.retry(countdown=0.2)
     return self.request.retries
+
+
+@app.task(name="retry_once", bind=True)
+def retry_once(self, result, _padding):
+    if not self.request.retries:
+        raise self.retry(countdown=0.2)
+    return result
 
 
 @app.task(name="crash", bind=True)

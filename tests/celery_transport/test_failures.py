@@ -1,5 +1,6 @@
 """Kill workers and nodes while tasks run."""
 
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -8,7 +9,7 @@ import pytest
 from sprawl.client.sync import Client
 from tests.celery_transport.deployment import Deployment, broker_url, kill_group
 from tests.support.nodes.sharded import leader_first, start_sharded
-from tests.support.polling import until
+from tests.support.polling import TIMEOUT_S, until
 
 pytestmark = pytest.mark.long
 QUEUE = "celery.queue.celery"
@@ -69,3 +70,23 @@ def test_a_running_task_is_not_repeated_after_the_node_restarts(tmp_path, nodes)
         deployment.release()
         until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
         assert deployment.runs() == ["running", "running done"]
+
+
+def test_sigterm_stops_a_worker_whose_node_hangs(tmp_path, nodes):
+    node = nodes.start("n0")
+    with Deployment(tmp_path, broker_url([node])) as deployment:
+        worker = deployment.start_worker()
+        node.signal(signal.SIGSTOP)
+        worker.terminate()
+        assert worker.wait(TIMEOUT_S) == 0
+
+
+def test_a_worker_reports_a_lost_quorum_and_still_stops(tmp_path, nodes):
+    cluster = start_sharded(nodes, 4)
+    with Deployment(tmp_path, broker_url(cluster)) as deployment:
+        worker = deployment.start_worker()
+        for node in cluster[1:]:
+            node.kill()
+        until(lambda: "Connection to broker lost" in deployment.log("w1"), timeout_s=2 * TIMEOUT_S)
+        worker.terminate()
+        assert worker.wait(TIMEOUT_S) == 0

@@ -9,7 +9,8 @@ import pytest
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
 
-from sprawl.errors import InvalidRequest
+from sprawl.client.sync import Client
+from sprawl.errors import InvalidRequest, Timeout
 from sprawl.limits import LEASE_S_MAX
 from tests.celery_transport.deployment import broker_url
 from tests.clients.proxy import open_proxy
@@ -201,6 +202,64 @@ def test_temporary_queues_are_deleted_or_expire(url, client, namespace):
     until(lambda: not list(client.subscriptions().list(namespace)))
 
 
+def test_an_auto_delete_queue_ends_with_its_consumers_connection(connection, client, namespace):
+    queue = declare(connection, auto_delete=True)
+    with connection.clone() as other:
+        received = consume(other, queue)
+        publish(connection, 1)
+        receive(other, received)
+    until(lambda: not list(client.subscriptions().list(namespace)))
+    assert declare(connection, auto_delete=True).get() is None
+
+
+def test_an_abandoned_consumer_does_not_keep_replies(connection):
+    queue = declare(connection, auto_delete=True)
+    with connection.clone() as abandoned:
+        consume(abandoned, queue, no_ack=True)
+        with pytest.raises(TimeoutError):
+            abandoned.drain_events(timeout=0.05)
+        publish(connection, 1)
+        assert receive(connection, consume(connection, queue, no_ack=True)).payload == 1
+
+
+def test_priority_steps_are_one_queue_with_its_settings(connection, client, namespace):
+    with connection.clone(transport_options={"priority_steps": [0, 1, 2]}) as producer:
+        declare(producer)
+        client.subscriptions().edit(f"{namespace}.queue.jobs", max_attempts=3)
+        for priority in (7, 2, "1", None):
+            publish(producer, [priority], priority=priority)
+    queue = declare(connection)
+    assert queue.queue_declare(passive=True).message_count == 4
+    assert [queue.get().payload for _ in range(3)] == [[None], ["1"], [7]]
+    assert queue.purge() == 1
+    assert client.subscriptions().get(f"{namespace}.priority.2.queue.jobs").config.max_attempts == 3
+
+
+def test_queues_can_be_consumed_in_order(connection):
+    queues = [declare(connection, name) for name in "ab"]
+    for name in "bbaaa":
+        publish(connection, name, name)
+    with connection.clone(transport_options={"queue_order_strategy": "priority"}) as worker:
+        received = consume(worker, *queues, prefetch_count=1)
+        for _ in range(5):
+            receive(worker, received).ack()
+    assert "".join(message.payload for message in received) == "aaabb"
+
+
+def test_kombus_retry_after_a_lost_response_is_deduplicated(connection, monkeypatch):
+    queue, original = declare(connection), Client.publish
+
+    def lose_response(*arguments, **options):
+        original(*arguments, **options)
+        monkeypatch.undo()
+        raise Timeout("no response")
+
+    monkeypatch.setattr(Client, "publish", lose_response)
+    publish(connection, 1, retry=True)
+    assert Client.publish is original
+    assert queue(connection).queue_declare(passive=True).message_count == 1
+
+
 def test_a_result_queue_without_an_expiry_allows_late_reads(connection, client, namespace):
     declare(connection, "results", auto_delete=True)
     [subscription] = until(lambda: list(client.subscriptions().list(namespace)))
@@ -271,5 +330,7 @@ def test_invalid_settings_are_named(connection):
         connection.clone(virtual_host="a b").connect()
     with pytest.raises(InvalidRequest, match=r"lease_s .* not '5'"):
         connection.clone(transport_options={"lease_s": "5"}).connect()
+    with pytest.raises(InvalidRequest, match=r"priority_steps .* not 3"):
+        connection.clone(transport_options={"priority_steps": 3}).connect()
     with pytest.raises(ChannelError, match="unsupported type 'headers'"):
         declare(connection, "jobs", Exchange("news", "headers"))

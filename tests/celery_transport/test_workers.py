@@ -1,6 +1,7 @@
 """Celery's workers, beat and Flower, and the Django example, as real processes."""
 
 import os
+import re
 import time
 
 import httpx
@@ -145,22 +146,35 @@ def test_tls_and_tokens_with_the_documented_rights(tmp_path, pool):
     auth, topics = tmp_path / "auth.conf", ("celery.>",)
     rights = {"publish": topics, "read": topics, "manage": topics, "subscriptions": ("celery.*",)}
     token = create_token(auth, Principal(name="worker", **rights))
-    web = Principal(name="web", publish=topics, describe=topics, read=("celery.bindings",))
+    reference = (ROOT / "docs/reference/celery.md").read_text()
+    publish = tuple(re.findall(r"--publish '(.+?)'", reference))
+    web = Principal(name="web", publish=publish, describe=topics, read=("celery.bindings",))
     (tmp_path / "web.token").write_text(create_token(auth, web))
     with TlsNode(tmp_path, SPRAWL_AUTH_FILE=auth) as node:
         node.start()
         host, tls = f"127.0.0.1:{node.port}", {"ca_certs": str(node.ca.file)}
-        with Deployment(tmp_path, f"sprawls://:{token}@{host}", broker_use_ssl=tls) as deployment:
+        urls = ";".join([f"sprawls://:{token}@{host}"] * 2)
+        with Deployment(tmp_path, urls, broker_use_ssl=tls) as deployment:
             deployment.start_worker("w1", "-P", pool)
             anonymous_url = f"sprawls://{host}?ssl_ca_certs={node.ca.file}"
             options = {"token_file": tmp_path / "web.token"}
             with Connection(anonymous_url, transport_options=options) as producer:
                 assert deployment.call("flaky", connection=producer) == 2
+                assert deployment.call("flaky", connection=producer, priority=5, countdown=1) == 2
+                with pytest.raises(NotAllowed):
+                    producer.Producer().publish({"method": "shutdown"}, exchange="celery.pidbox")
             assert token not in str(deployment.inspect().stats()["w1@test"]) + deployment.log("w1")
         with pytest.raises(NotAllowed):
             Connection(anonymous_url).connect()
         with pytest.raises(Exception, match="certificate"):
             Connection(f"sprawls://:{token}@{host}").ensure_connection(max_retries=0)
+
+
+@LONG
+def test_the_eventlet_pool_is_rejected(tmp_path):
+    with Deployment(tmp_path, f"sprawl://127.0.0.1:{free_port()}") as deployment:
+        assert deployment.celery("w1", "worker", "-P", "eventlet").wait(TIMEOUT_S) == 1
+        assert "does not support eventlet; use the gevent" in deployment.log("w1")
 
 
 @LONG

@@ -52,6 +52,11 @@ def nginx() -> str | None:
     return shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
 
 
+def redis_server() -> str | None:
+    """Path of the Redis server, against which the Celery transport is compared."""
+    return _working("redis-server")
+
+
 def prometheus() -> str | None:
     """Path of the Prometheus server."""
     return _working("prometheus")
@@ -461,6 +466,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
     "openssl": (openssl, "no openssl on PATH (Debian: apt install openssl)"),
     "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
+    "redis": (redis_server, "no redis-server on PATH (Debian: apt install redis-server)"),
     "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
     "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),

@@ -79,6 +79,21 @@ def test_quick_start_passes_with_the_lower_bounds(uv, tmp_path):
     check_installation(environment)
 
 
+def test_client_and_celery_transport_pass_with_the_clients_lower_bounds(uv, tmp_path):
+    """The nodes of these tests run with the same versions."""
+    client = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
+    extras = [line for lines in client["optional-dependencies"].values() for line in lines]
+    oldest = tmp_path / "oldest"
+    install = [uv, "pip", "install", "--python", sys.executable, "--target", oldest, *LOWEST]
+    run(*install, *client["dependencies"], *extras, "opentelemetry-sdk>=1.27")
+    command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path}/tests"]
+    path = f"{oldest}:{ROOT}"
+    run(*command, "tests/unit/client", PYTHONPATH=path, SPRAWL_TESTS="short")
+    selection = "not (cluster or on-redis or test_failures or test_upgrade or flower or 4-prefork)"
+    command += ["tests/celery_transport", "-k", selection]
+    run(*command, PYTHONPATH=path, SPRAWL_TESTS="short,medium,long")
+
+
 @pytest.mark.parametrize("click", ["click==8.2.0", "click==8.3.0"])
 def test_sprawlctl_works_with_an_older_click(uv, tmp_path, click):
     run(uv, "pip", "install", "--python", sys.executable, "--target", tmp_path / "click", click)

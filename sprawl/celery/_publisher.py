@@ -1,0 +1,184 @@
+"""Publish the messages of one connection, and decide how long each waits for a failing broker.
+
+A full broker empties only if its tasks can finish. Whatever a task publishes may therefore use the
+broker's reserve, and then waits for space. A retry waits indefinitely, or Celery would drop the task.
+"""
+
+import logging
+import math
+import os
+import secrets
+import time
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from typing import Any, ClassVar, Final
+
+from kombu.entity import TRANSIENT_DELIVERY_MODE
+from kombu.exceptions import OperationalError
+
+from sprawl.celery import _envelope, _worker
+from sprawl.celery._outbox import Outbox
+from sprawl.celery._priorities import step_of
+from sprawl.celery._session import Session
+from sprawl.celery._topology import Topology, routing_headers
+from sprawl.errors import SprawlError, StorageFull
+
+# Kombu passes the same properties to every attempt. This one holds the message after a failure.
+_RETRY_PROPERTY: Final = "sprawl_retry"
+_RETRY_PAUSE_S: Final = 0.2
+_TASK_WAIT_S: Final = 30.0
+# After waiting for space in vain, tasks fail at once for this long, so that the queue advances.
+_FAIL_FAST_S: Final = 300.0
+
+_log: Final = logging.getLogger("sprawl.celery")
+
+
+@dataclass(slots=True)
+class _Message:
+    """A message as it is sent on every attempt, so that the broker deduplicates retries."""
+
+    exchange: str
+    routing_key: str
+    data: bytes
+    idempotency_key: str
+    due: datetime | None
+    ttl_s: int | None
+    priority_step: int
+    is_transient: bool
+    uses_reserve: bool
+    created_s: float
+
+
+class Publisher:
+    """Stores each message for every queue that it is routed to."""
+
+    _fail_fast_until_s: ClassVar[float] = -math.inf
+
+    def __init__(self, session: Session, topology: Topology) -> None:
+        self._session = session
+        self._topology = topology
+        self._outboxes: dict[int, Outbox] = {}  # By process id.
+
+    def publish(self, envelope: _envelope.Envelope, exchange: str, routing_key: str) -> None:
+        """Publish a message, and wait until it is durable unless the worker itself sends it."""
+        properties, headers = envelope["properties"], envelope["headers"]
+        task_id, kind = _worker.current_task_id(), _envelope.kind_of(envelope)
+        if message := properties.pop(_RETRY_PROPERTY, None):
+            time.sleep(_RETRY_PAUSE_S)  # Kombu pauses only if it cannot reconnect.
+        else:
+            message = self._prepare(envelope, exchange, routing_key, _uses_reserve(kind, task_id))
+        if kind == "task":  # No other process can read the results of the rpc backend.
+            self._topology.delete_at_exit(properties.get("reply_to"))
+        elif kind in {"event", "control"} and _worker.is_worker_process() and not task_id:
+            if os.getpid() not in self._outboxes:
+                self._outboxes[os.getpid()] = Outbox(self._session)
+            self._outboxes[os.getpid()].put(partial(self._send_async, message))
+            return
+        try:
+            if task_id and message.uses_reserve:
+                self._send_from_task(message, is_retry=headers.get("id") == task_id)
+            else:
+                self._send_until(message, time.monotonic() + self._session.outage_wait_s)
+        except SprawlError:
+            properties[_RETRY_PROPERTY] = message
+            raise
+
+    def flush(self) -> None:
+        """Wait briefly for the messages that are sent in the background."""
+        if outbox := self._outboxes.get(os.getpid()):
+            outbox.flush()
+
+    def _prepare(
+        self, envelope: _envelope.Envelope, exchange: str, routing_key: str, uses_reserve: bool
+    ) -> _Message:
+        properties = envelope["properties"]
+        return _Message(
+            exchange=exchange,
+            routing_key=routing_key,
+            data=_envelope.encode(envelope, exchange, routing_key),
+            idempotency_key=secrets.token_hex(16),
+            due=_envelope.due_time(envelope),
+            ttl_s=_envelope.ttl_s(envelope),
+            priority_step=step_of(properties.get("priority"), self._session.priority_steps),
+            is_transient=properties.get("delivery_mode") == TRANSIENT_DELIVERY_MODE,
+            uses_reserve=uses_reserve,
+            created_s=time.monotonic(),
+        )
+
+    def _send_from_task(self, message: _Message, *, is_retry: bool) -> None:
+        deadline_s = message.created_s + max(_TASK_WAIT_S, self._session.outage_wait_s)
+        has_warned = False
+        while True:
+            try:
+                return self._send(message)
+            except SprawlError as error:
+                now_s = time.monotonic()
+                if not isinstance(error, StorageFull):
+                    # Celery itself retries a result for long enough.
+                    if not error.retryable or now_s >= deadline_s or message.is_transient:
+                        raise
+                elif is_retry:
+                    deadline_s = now_s + _TASK_WAIT_S
+                elif now_s >= deadline_s or now_s < Publisher._fail_fast_until_s:
+                    if now_s >= deadline_s:
+                        Publisher._fail_fast_until_s = now_s + _FAIL_FAST_S
+                    raise OperationalError(str(error)) from error  # Kombu does not retry this.
+                if not has_warned:
+                    has_warned = True
+                    _log.warning("A task is waiting to publish: %s", error)
+            time.sleep(_RETRY_PAUSE_S)
+
+    def _send_until(self, message: _Message, deadline_s: float) -> None:
+        while True:
+            try:
+                return self._send(message)
+            except SprawlError as error:
+                if not error.retryable or time.monotonic() >= deadline_s:
+                    raise
+            time.sleep(_RETRY_PAUSE_S)
+
+    def _send(self, message: _Message) -> None:
+        """Publish from the calling thread, which is faster, if routing needs no request."""
+        queues = self._topology.cached_route(message.exchange, message.routing_key)
+        steps = {queue: self._cached_step(queue, message) for queue in queues or ()}
+        if not steps or None in steps.values():
+            self._session.loop.call(self._send_async(message))
+            return
+        for queue, step in steps.items():
+            self._session.client.publish(**self._arguments(message, queue, step or 0))
+
+    async def _send_async(self, message: _Message) -> None:
+        topology, route = self._topology, (message.exchange, message.routing_key)
+        queues = topology.cached_route(*route)
+        for queue in queues or await topology.route(*route, is_transient=message.is_transient):
+            if (step := self._cached_step(queue, message)) is None:
+                step = await topology.durable.resolve_step(queue, message.priority_step)
+            await self._session.async_client.publish(**self._arguments(message, queue, step))
+
+    def _cached_step(self, queue: str, message: _Message) -> int | None:
+        if not queue or not message.priority_step:
+            return 0
+        return self._topology.durable.resolved_steps.get((queue, message.priority_step))
+
+    def _arguments(self, message: _Message, queue: str, step: int) -> dict[str, Any]:
+        """Return the arguments of ``Client.publish``. An empty ``queue`` is all temporary ones."""
+        arguments = {
+            "data": message.data,
+            "content_type": "application/json",
+            "ttl_s": message.ttl_s,
+            "idempotency_key": message.idempotency_key,
+            "use_reserve": message.uses_reserve,
+        }
+        if queue:
+            topic = self._topology.durable.topic(queue, step, is_delayed=message.due is not None)
+            return arguments | {"topic": topic, "at": message.due}
+        topic = self._topology.exchange_topic(message.exchange)
+        return arguments | {"topic": topic, "headers": routing_headers(message.routing_key)}
+
+
+def _uses_reserve(kind: _envelope.Kind, task_id: str | None) -> bool:
+    if kind == "event":  # Events could take more space than their tasks free.
+        return False
+    # A worker's main process stores the results of revoked and killed tasks.
+    return bool(task_id) or kind == "control" or (kind == "other" and _worker.is_worker_process())

@@ -1,0 +1,243 @@
+"""The open subscriptions of a process, which its connections share.
+
+Celery replaces its connection after an outage, while tasks keep running. Their leases and pending
+acks live here, so that the new connection recognizes a redelivery. Unless noted otherwise, methods
+run on the client's event loop.
+"""
+
+import asyncio
+import logging
+import math
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+from weakref import WeakSet
+
+import msgspec
+
+from sprawl.celery._outage import OutageDetector
+from sprawl.celery._source import Source
+from sprawl.client import LeasedMessage, Subscription, bounds, forking
+from sprawl.client.ack_batcher import Effect
+from sprawl.client.exit_flush import UNFLUSHED
+from sprawl.client.lease import Lease
+from sprawl.client.outage_log import OutageLog
+from sprawl.client.retry import Retry
+from sprawl.client.sync import Client
+from sprawl.errors import NotAllowed, NotFound, SprawlError
+
+Settle = Callable[[LeasedMessage], "asyncio.Future[Effect]"]
+ACK: Final[Settle] = LeasedMessage.ack
+REQUEUE: Final[Settle] = partial(LeasedMessage.nack, delay_s=0)
+RELEASE: Final[Settle] = partial(LeasedMessage.nack, untried=True)
+
+_IDLE_S: Final = 10.0
+_REDECLARE_S: Final = 1.0
+_DELETE_RETRY: Final = Retry(tries_max=1, timeout_s=2.0)
+# The age at which a node has stored a lease.
+_LEASE_STORED_S: Final = 2.0
+# A pull that overlaps a successful ack can still return the message.
+_ACK_OVERLAP_S: Final = 2.0
+_ACKS_MAX: Final = 20_000
+
+# Until when to suppress a redelivery, by subscription and message id.
+_acks: Final[OrderedDict[tuple[str, str], float]] = OrderedDict()
+_log: Final = logging.getLogger("sprawl.celery")
+
+
+class SharedSubscription:
+    """An open subscription that suppresses redeliveries of what this process has acknowledged."""
+
+    def __init__(self, subscription: Subscription, outages: OutageDetector) -> None:
+        self.name: Final = subscription.name
+        self.close: Final = subscription.close
+        self.settling: Final[set[asyncio.Future[Effect]]] = set()
+        self.reader: Callable[[str], None] | None = None
+        """For a reply queue, releases the messages that its latest reader has buffered."""
+        self._subscription = subscription
+        self._outages = outages
+        self._leases: WeakSet[Lease] = WeakSet()
+        self._pulls_count = 0
+        self._pulled_s = time.monotonic()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether there has been no pull for a while."""
+        return not self._pulls_count and time.monotonic() - self._pulled_s >= _IDLE_S
+
+    @property
+    def has_messages(self) -> bool:
+        """Whether any message is leased or being settled."""
+        return bool(self._leases or self.settling)
+
+    def set_reader(self, reader: Callable[[str], None] | None) -> None:
+        """Replace ``reader``, and make the previous one release its messages."""
+        previous, self.reader = self.reader, reader
+        if previous is not None and previous != reader:
+            previous(self.name)
+
+    async def fetch(self, count: int, wait_s: float) -> list[LeasedMessage]:
+        """Lease up to ``count`` messages."""
+        self._pulls_count += 1
+        try:
+            pulled = await self._subscription.fetch(count, wait_s)
+        finally:
+            self._pulls_count -= 1
+            self._pulled_s = time.monotonic()
+        self._outages.record_success()
+        messages = []
+        for message in pulled:
+            if _acks.get((self.name, message.id), 0) > self._pulled_s:
+                self.settle(message, ACK)
+            else:
+                message.lease.hold_s = math.inf  # Only Celery's time limits end a task.
+                self._leases.add(message.lease)
+                messages.append(message)
+        return messages
+
+    def settle(self, message: LeasedMessage, action: Settle) -> "asyncio.Future[Effect]":
+        """Queue an ack or nack. Requests are batched."""
+        lease = message.lease
+        self._leases.discard(lease)
+        if action is ACK:
+            self._record_ack(message, math.inf)
+        elif self._outages.is_unreachable and action in {REQUEUE, RELEASE}:
+            # A crashed node reuses the attempt number of a lease that it had not stored, so a late
+            # nack could end the next consumer's lease. Let such a lease expire instead.
+            lease.is_settled |= asyncio.get_running_loop().time() - lease.since_s < _LEASE_STORED_S
+        result = action(message)
+        self.settling.add(result)
+        result.add_done_callback(partial(self._on_settled, message, action is ACK))
+        return result
+
+    def _record_ack(self, message: LeasedMessage, until_s: float) -> None:
+        _acks[self.name, message.id] = until_s
+        if len(_acks) > _ACKS_MAX:
+            _acks.popitem(last=False)
+
+    def _on_settled(
+        self, message: LeasedMessage, is_ack: bool, done: "asyncio.Future[Effect]"
+    ) -> None:
+        self.settling.discard(done)
+        if done.cancelled() or isinstance(error := done.exception(), NotFound) or not is_ack:
+            return
+        if error is not None or done.result() is False:
+            _log.warning(
+                "Could not acknowledge message %s of %s, which may be delivered again: %s",
+                message.id,
+                message.topic,
+                error or "its lease has ended",
+            )
+        elif done.result():
+            self._record_ack(message, time.monotonic() + _ACK_OVERLAP_S)
+
+
+class SubscriptionPool:
+    """Opens a client's subscriptions on demand, closes idle ones and deletes temporary ones."""
+
+    def __init__(self, client: Client, outages: OutageDetector) -> None:
+        self.client: Final = client
+        self.outages: Final = outages
+        self._loop = client._loop  # noqa: SLF001
+        self._async_client = client._client  # noqa: SLF001
+        self._may_delete = True
+        self.reset_after_fork()
+        forking.register(self)
+
+    def reset_after_fork(self) -> None:
+        """Leave the parent's leases and temporary queues to the parent."""
+        self.pull_tasks: set[asyncio.Task[None]] = set()
+        self.is_exiting = False
+        self._open: dict[tuple[str, float], SharedSubscription] = {}
+        self._declared: set[str] = set()
+        self._declared_s = -math.inf
+        self._deleted_at_exit: set[str] = set()
+        self._sweep_task: asyncio.Task[None] | None = None
+
+    def declare(self, source: Source) -> None:
+        """Create a temporary subscription, from the application's thread.
+
+        The result is cached briefly, because the rpc backend declares its queue before every task.
+        """
+        if time.monotonic() - self._declared_s >= _REDECLARE_S:
+            self._declared, self._declared_s = set(), time.monotonic()
+        if source.name not in self._declared:
+            self._loop.call(source.ensure(self._async_client))
+            self._declared.add(source.name)
+
+    async def open(self, source: Source, lease_s: float) -> SharedSubscription:
+        """Return an open subscription. It stays open while it has pulls or messages."""
+        if (key := (source.name, lease_s)) not in self._open:
+            config = (await source.ensure(self._async_client)).config
+            if key not in self._open:
+                subscription = self._create(source.name)
+                config = msgspec.structs.replace(config, lease_s=lease_s)
+                subscription.open_with(config, for_worker=True)
+                self._open[key] = SharedSubscription(subscription, self.outages)
+            if self._sweep_task is None or self._sweep_task.done():
+                self._sweep_task = asyncio.create_task(self._close_idle())
+                UNFLUSHED.add(self)
+        return self._open[key]
+
+    async def delete(self, names: list[str], *, if_unused: bool = False) -> None:
+        """Try to delete the subscriptions of a temporary queue, which otherwise expire."""
+        self._deleted_at_exit.difference_update(names)
+        self._declared.difference_update(names)
+        if not self._may_delete or self.outages.is_unreachable:
+            return
+        subscriptions = self._async_client.subscriptions().with_retry(_DELETE_RETRY)
+        try:
+            for name in names if if_unused else ():
+                details = await subscriptions.get(name)
+                if details.consumers or details.in_flight:
+                    return
+            for name in names:
+                await subscriptions.delete(name)
+        except NotAllowed:
+            self._may_delete = False
+        except SprawlError as error:
+            self.outages.record_failure(error)
+
+    def delete_at_exit(self, names: Iterable[str]) -> None:
+        """Delete these subscriptions at exit if they are unused then. Any thread may call this."""
+        self._deleted_at_exit.update(names)
+        UNFLUSHED.add(self)
+
+    def flush_at_exit(self, timeout_s: float) -> None:
+        """Clean up after the connections that the application did not close."""
+        with suppress(TimeoutError):
+            self._loop.call(self._close(), timeout_s)
+
+    def _create(self, name: str) -> Subscription:
+        caller, outages = self._async_client._caller, self.outages  # noqa: SLF001
+        log = OutageLog(name)
+
+        def on_retry(error: SprawlError, tries: int) -> None:
+            log.record_retry(error, tries)
+            outages.record_failure(error)
+
+        retry = replace(caller.retry, timeout_s=bounds.RECONNECT_S_MAX, on_retry=on_retry)
+        return Subscription(caller, name, topics=None, prefetch=0, options={}, outage_retry=retry)
+
+    async def _close_idle(self) -> None:
+        while self._open:
+            await asyncio.sleep(_IDLE_S)
+            for key, subscription in list(self._open.items()):
+                if subscription.is_idle:
+                    subscription.set_reader(None)
+                    if not subscription.has_messages:
+                        await self._open.pop(key).close()
+        if not self._deleted_at_exit:
+            UNFLUSHED.discard(self)
+
+    async def _close(self) -> None:
+        self.is_exiting = True
+        await self.outages.wait(self.pull_tasks, _DELETE_RETRY.timeout_s)
+        closing = [asyncio.create_task(one.close()) for one in self._open.values()]
+        await self.outages.wait(closing, bounds.DRAIN_S_MAX)
+        for name in list(self._deleted_at_exit):
+            await self.delete([name], if_unused=True)
