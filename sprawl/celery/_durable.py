@@ -52,7 +52,11 @@ class DurableQueues:
 
     async def declare(self, queue: str) -> list[SubscriptionDetails]:
         """Create a queue unless it exists, and describe its subscriptions."""
-        details = [await source.ensure(self._client) for source in await self.sources(queue)]
+        first, *others = await self.sources(queue)
+        details = [await first.ensure(self._client)]
+        for source in others:
+            with suppress(NotAllowed):  # A consumer has yet to create it.
+                details.append(await source.ensure(self._client))
         if default_binding(queue) not in (bindings := await self._bindings.get()):
             # A queue without the marker suggests that the application has older workers.
             if all(_marker(binding.queue) in bindings for binding in bindings if binding.queue):
