@@ -12,7 +12,11 @@ _Value = TypeVar("_Value")
 _LOWER_CASE: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
-def header_values(headers: Iterable[tuple[str, _Value]], name: str) -> list[_Value]:
-    """Return the values of all headers with this name."""
+def header_values(headers: Iterable[tuple[str | bytes, _Value]], name: str) -> list[_Value]:
+    """Return the values of all headers with this name. A name in bytes is not UTF-8."""
     wanted = name.translate(_LOWER_CASE)
-    return [value for other, value in headers if other.translate(_LOWER_CASE) == wanted]
+    return [
+        value
+        for other, value in headers
+        if isinstance(other, str) and other.translate(_LOWER_CASE) == wanted
+    ]

@@ -106,10 +106,12 @@ class LossWarnings:
     async def _check_limits(
         self, topic: TopicInfo, limits: Retention, principal: Principal | None, warnings: list[str]
     ) -> None:
+        topic_id = topic_id_parse(topic["topic_id"])
+        assert topic_id is not None
+
         async def check(one: SubscriptionInfo) -> list[str]:
             try:
-                request = DescribeBacklog(one.name, topic_id_parse(topic["topic_id"]))
-                backlog = await self._router.run(request)
+                backlog = await self._router.run(DescribeBacklog(one.name, topic_id))
             except SprawlError:
                 return [_INCOMPLETE]
             is_visible = rights.may_describe_subscription(principal, one.name, one.config.topics)

@@ -2,7 +2,7 @@
 
 use sprawl_core::batch::{Builder, Producer, Record};
 use sprawl_core::cursor::{self, Entry};
-use sprawl_core::edge::read::encode::{write_frame, write_label};
+use sprawl_core::edge::read::encode::{write_frame, write_label, write_position, Form};
 use sprawl_core::edge::{Connection, Edge, Step};
 use sprawl_core::ids::{slot_of, slot_of_topic_id, MessageId, Position};
 use sprawl_core::limits::{
@@ -745,6 +745,31 @@ fn ndjson_resumes_with_its_position_and_remaining_limit() {
     let (seen, resumed) = pair.fail_over(&(begin(lines, 2) + &chunk(&delivered) + &chunk("{\"id\"")));
     assert_eq!(seen, begin(lines, 2) + &chunk(&delivered));
     assert!(resumed.contains("?limit=3&limit=1 ") && resumed.contains(&cursor(9)), "{resumed}");
+}
+
+#[test]
+fn ndjson_resumes_with_the_labelled_stamp_and_only_its_newest_cursor() {
+    let lines = "application/x-ndjson";
+    let entry = |next| Entry { epoch: 1 << 31 | 77, ..cursor::decode(&cursor(next)).unwrap()[0] };
+    let label = |next| {
+        let (mut label, mut out) = (Vec::new(), Vec::new());
+        write_position(&mut label, Form::Ndjson, entry(next));
+        sprawl_core::http::response::chunk(&mut out, &label);
+        out
+    };
+    let gap = chunk("{\"gap\":{\"partition\":0,\"from\":6,\"to\":3,\"reason\":\"restored\"}}\n");
+    for (is_rewound, next) in [(false, 6), (true, 3)] {
+        let mut pair = Pair::new();
+        pair.send(&stream(&format!("?from=cursor%3A{}", cursor(5)), lines));
+        pair.receive_upstream(begin(lines, 5).as_bytes());
+        let message = chunk(&line(5));
+        assert_eq!(pair.receive_upstream(&[&label(5), message.as_bytes()].concat()), message);
+        if is_rewound {
+            assert_eq!(pair.receive_upstream(&[gap.as_bytes(), &label(3)].concat()), gap);
+        }
+        let (_, resumed) = pair.fail_over("");
+        assert!(resumed.contains(&cursor::encode(&[entry(next)])) && !resumed.contains("from="), "{resumed}");
+    }
 }
 
 #[test]

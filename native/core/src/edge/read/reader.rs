@@ -929,7 +929,7 @@ impl Pull<'_, '_> {
             }
             Form::WsJson => {
                 encode::write_frame(out, 1, |out| {
-                    encode::write_message(out, self.clock, origin, record, append_ns)
+                    encode::write_message(out, self.clock, origin, record, append_ns);
                 });
             }
             Form::WsBinary => {
