@@ -25,6 +25,7 @@ from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.explain import Explanation, explain_message
 from sprawl.client.job_runner import JobRunner
 from sprawl.client.message import Outgoing, Receipt
+from sprawl.client.outage_log import retry_during_outage
 from sprawl.client.partitions import Partitions
 from sprawl.client.producer import OnFull, Producer, TracedProducer
 from sprawl.client.publish import (
@@ -448,6 +449,7 @@ class Client:
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
         worker_name: str | None = None,
+        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -458,6 +460,7 @@ class Client:
                 subscription must exist.
             prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
             worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
+            outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
             **options: Settings for a new subscription. See ``SubscriptionOptions``.
 
         Returns:
@@ -472,6 +475,9 @@ class Client:
             topics=topics,
             prefetch=prefetch,
             worker_name=worker_name,
+            outage_retry=retry_during_outage(
+                self._caller.retry, name, to_seconds(outage_timeout_s)
+            ),
             options=options,
             encryption=self._encryption,
         )
@@ -487,6 +493,7 @@ class Client:
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
         worker_name: str | None = None,
+        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
         **options: Unpack[SubscriptionOptions],
     ) -> Worker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -504,6 +511,7 @@ class Client:
             drain_timeout_s: Time that running handlers get to finish when the worker stops.
             update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
             worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
+            outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
             **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.
 
         Returns:
@@ -515,7 +523,7 @@ class Client:
         """
         return Worker(
             [
-                self.subscription(one, worker_name=worker_name)
+                self.subscription(one, worker_name=worker_name, outage_timeout_s=outage_timeout_s)
                 for one in ([name] if isinstance(name, str) else name)
             ],
             self.subscriptions(),

@@ -1,10 +1,15 @@
-"""Report a long retry loop, so that a waiting consumer does not look idle."""
+"""Retry through an outage and report it, so that a waiting consumer does not look idle."""
 
 import logging
+import math
+import sys
 import time
+from dataclasses import replace
 from typing import Final
 
-from sprawl.errors import SprawlError
+from sprawl.client import bounds
+from sprawl.client.retry import Retry
+from sprawl.errors import InvalidRequest, SprawlError
 
 _log: Final = logging.getLogger(__name__)
 _INTERVAL_S: Final = 10.0
@@ -22,3 +27,18 @@ class OutageLog:
         if tries > 1 and (now_s := time.monotonic()) >= self._next_s:
             self._next_s = now_s + _INTERVAL_S
             _log.warning("%s: waiting for the broker: %s", self._consumer, error.detail)
+
+
+def retry_during_outage(
+    retry: Retry, subscription: str, timeout_s: float | None = bounds.RECONNECT_S_MAX
+) -> Retry:
+    """Return the retry limits of a consumer that waits for ``timeout_s``, or indefinitely."""
+    if timeout_s is not None and not timeout_s > 0:
+        detail = f"outage_timeout_s must be positive, or None to wait indefinitely, not {timeout_s}"
+        raise InvalidRequest(detail, code="invalid_parameter")
+    return replace(
+        retry,
+        tries_max=sys.maxsize,
+        timeout_s=timeout_s or math.inf,
+        on_retry=OutageLog(subscription).record_retry,
+    )

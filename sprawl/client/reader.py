@@ -37,6 +37,7 @@ from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFou
 
 OnGap = Literal["raise", "skip"]
 
+WAIT_HINT: Final = "; pass wait_for_topic=True to wait until it is created"
 _log: Final = logging.getLogger(__name__)
 
 # Longer cursors are sent in a header, because older nodes limit the request line to 8 KiB.
@@ -273,10 +274,14 @@ class Reader:
             self.gaps_count += 1
             return _Page([], cursor, is_up_to_date=False, gaps=[])
         except NotFound as error:
-            if self._is_awaiting_topic and error.code == "topic_not_found":
-                return await self._on_not_created()
-            if not self._has_position or error.code != "topic_not_found":
+            if error.code != "topic_not_found":
                 raise
+            if self._is_awaiting_topic:
+                return await self._on_not_created()
+            if not self._has_position:
+                raise NotFound(
+                    error.detail + WAIT_HINT, code=error.code, members=error.members
+                ) from None
             return await self._on_deleted()
         except InvalidRequest as error:
             if (

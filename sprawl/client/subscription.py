@@ -27,7 +27,7 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
 from sprawl.client.lease import Lease, LeasedMessage, is_failure
 from sprawl.client.message import Wire, members_of
-from sprawl.client.outage_log import OutageLog
+from sprawl.client.outage_log import retry_during_outage
 from sprawl.client.retry import Retry
 from sprawl.client.subscriptions import (
     SubscriptionConfig,
@@ -103,12 +103,7 @@ class Subscription:
         self._prefetch = prefetch
         self._worker_name = check_worker_name(worker_name)
         self._path = path_of(name)
-        self.outage_retry: Final = outage_retry or replace(
-            caller.retry,
-            tries_max=1_000_000,
-            timeout_s=bounds.RECONNECT_S_MAX,
-            on_retry=OutageLog(name).record_retry,
-        )
+        self.outage_retry: Final = outage_retry or retry_during_outage(caller.retry, name)
         self._acks = AckBatcher(caller, self._path, self.outage_retry)
         self._seek_counter = caller.seeks.counter(name)
         # The values of ``_revocation_count`` when the pulls of the page and of ``_pull_task`` started.
@@ -331,7 +326,7 @@ class Subscription:
         )
         response = await self._caller.call_alone(
             request,
-            retry=self.outage_retry,
+            retry=replace(self.outage_retry, timeout_s=self.outage_retry.timeout_s + wait_s),
             answer_timeout_s=wait_s + self._caller.answer_timeout_s,
         )
         try:

@@ -376,6 +376,7 @@ class Client:
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
         worker_name: str | None = None,
+        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -386,6 +387,7 @@ class Client:
                 subscription must exist.
             prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
             worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
+            outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
             **options: Settings for a new subscription. See ``SubscriptionOptions``.
 
         Returns:
@@ -397,7 +399,12 @@ class Client:
 
         async def create() -> AsyncSubscription:
             return self._client.subscription(
-                name, topics=topics, prefetch=prefetch, worker_name=worker_name, **options
+                name,
+                topics=topics,
+                prefetch=prefetch,
+                worker_name=worker_name,
+                outage_timeout_s=outage_timeout_s,
+                **options,
             )
 
         return Subscription(self._loop, self._loop.call(create()))
@@ -413,6 +420,7 @@ class Client:
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
         worker_name: str | None = None,
+        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
         **options: Unpack[SubscriptionOptions],
     ) -> BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -428,6 +436,7 @@ class Client:
             drain_timeout_s=drain_timeout_s,
             update=update,
             worker_name=worker_name,
+            outage_timeout_s=outage_timeout_s,
             **options,
         )
         return BlockingWorker(worker)

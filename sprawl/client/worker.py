@@ -110,7 +110,7 @@ class Worker:
             NotFound: The subscription does not exist or was deleted.
             Conflict: It exists with settings that differ from the given ones, and ``update`` is off.
             Timeout: Too many threads are stuck in handlers that have timed out.
-            ConnectionFailed: No node was reachable for five minutes.
+            ConnectionFailed: No node was reachable for ``outage_timeout_s``.
             InvalidRequest: The worker is already running, or the ack mode is not ``explicit``.
         """
         if self._loop is not None:

@@ -377,6 +377,26 @@ def test_a_valid_token_is_used_while_its_renewal_is_slow(driver, node, security,
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize(("timeout_s", "event"), [(None, "start"), (600, "error")])
+def test_a_worker_waits_for_its_outage_timeout(
+    driver, relay, admin, security, name, timeout_s, event
+):
+    with connected(driver, [relay.url], [security[1]]):
+        driver.start_worker(name, {"outage_timeout_s": timeout_s, "lease_s": 3})
+        admin.publish(name, "before")
+        wait_for(driver.events, "the first job")
+        wait_until_settled(admin, name)
+        relay.is_down = True
+        wait_for(lambda: relay.rejected_count > 3, "a retry")
+        driver.advance_clock(86_400)
+        count = relay.rejected_count
+        wait_for(lambda: relay.rejected_count > count + 1 or driver.events()[1:], "more retries")
+        admin.publish(name, "during")
+        relay.is_down = timeout_s is not None
+        assert wait_for(lambda: driver.events()[1:], "an event")[0][0] == event
+
+
+@pytest.mark.medium
 def test_a_reader_continues_after_a_long_outage(driver, relay, admin, security, name):
     admin.topics().put(name)
     with connected(driver, [relay.url], [security[1]]):
@@ -394,7 +414,7 @@ def test_a_reader_continues_after_a_long_outage(driver, relay, admin, security, 
 @pytest.mark.medium
 @pytest.mark.parametrize("position", ["earliest", "latest"])
 def test_a_reader_can_wait_for_its_topic(client, admin, name, position):
-    with pytest.raises(DriverError, match="topic_not_found"):
+    with pytest.raises(DriverError, match=r"topic_not_found.*pass (wait_for_t|waitForT)opic"):
         client.follow(name, position)
     client.follow(name, position, {"wait_for_topic": True})
     admin.topics().put(name, partitions=3)

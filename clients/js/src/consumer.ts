@@ -1,5 +1,4 @@
 /** A worker's requests to one subscription: pulls, lease extensions and settlements. */
-import { OUTAGE_MS_MAX } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
 import { decryptAll } from "./encrypted-messages.js";
 import { describeError, SprawlError } from "./errors.js";
@@ -14,6 +13,7 @@ export interface ConsumerContext {
   workerName: string;
   /** The time after which a lease is no longer extended, so that a stuck handler loses it. */
   holdMsMax: number;
+  outageTimeoutMs: number;
   onRetry: NonNullable<CallOptions["onRetry"]>;
   report(error: unknown): void;
   /** Makes the worker wait for a request before it ends. */
@@ -230,7 +230,7 @@ export class Consumer {
       body: { ...fields, ack_ids: leases.length ? leases.map((lease) => lease.ackId) : undefined },
       headers: this.#headers,
       waitMs: PULL_WAIT_S * 1000,
-      timeoutMs: OUTAGE_MS_MAX,
+      timeoutMs: this.#context.outageTimeoutMs + PULL_WAIT_S * 1000,
       onRetry: (error, failures) => {
         isRepeat = true;
         this.#context.onRetry(error, failures);

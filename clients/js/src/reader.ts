@@ -135,7 +135,9 @@ export class Reader implements AsyncIterable<Message> {
     } catch (error) {
       this.#closeSocket();
       // With a cursor, the topic did exist, and has been deleted.
-      if (waitForTopic && !this.#cursor && hasCode(error, "topic_not_found")) {
+      if (!this.#cursor && hasCode(error, "topic_not_found")) {
+        const detail = `${error.message}; pass waitForTopic: true to wait until it is created`;
+        if (!waitForTopic) throw new SprawlError({ ...error.problem, detail });
         this.#wasTopicMissing = true;
         return;
       }

@@ -1,4 +1,5 @@
 /** A worker's options, startup and shutdown. `Puller` leases messages, and `JobRunner` runs them. */
+import { OUTAGE_MS_MAX } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { Condition } from "./condition.js";
 import { Consumer } from "./consumer.js";
@@ -24,6 +25,8 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   timeoutMs?: number;
   /** Time that running handlers get to finish after `stop`. The default is 25,000. */
   drainTimeoutMs?: number;
+  /** Time to retry an unreachable cluster. The default is 300,000; `Infinity` waits indefinitely. */
+  outageTimeoutMs?: number;
   /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
   workerName?: string;
   /** Fail a request, instead of warning, if JSON would lose part of the handler's result. */
@@ -32,7 +35,8 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   onError?: (error: unknown, job?: Job) => void;
 }
 
-const OPTIONS = "topics settings update concurrency timeoutMs drainTimeoutMs workerName strictReplies onError".split(" ");
+const OPTIONS =
+  "topics settings update concurrency timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
 const HOLD_MS_MAX = 3_600_000;
@@ -89,6 +93,7 @@ export class Worker {
       caller,
       workerName,
       holdMsMax: Math.max(HOLD_MS_MAX, timeoutMs ?? 0),
+      outageTimeoutMs: checkRange("outageTimeoutMs", options.outageTimeoutMs ?? OUTAGE_MS_MAX, 1, Infinity),
       report: this.#report,
       track: this.#track,
       onRetry: (error, failures) => {
@@ -99,7 +104,7 @@ export class Worker {
   }
 
   /**
-   * Processes messages until `stop`. It waits up to five minutes for an unreachable cluster.
+   * Processes messages until `stop`. It waits up to `outageTimeoutMs` for an unreachable cluster.
    *
    * Rejects after that, or if a subscription is missing, deleted or has other settings.
    */
@@ -154,8 +159,8 @@ export class Worker {
   }
 
   async #ensureSubscriptions(): Promise<Map<string, SubscriptionConfig>> {
-    const { caller, onRetry } = this.#context;
-    const options = { signal: this.#stopping.signal, onRetry };
+    const { caller, onRetry, outageTimeoutMs } = this.#context;
+    const options = { signal: this.#stopping.signal, onRetry, timeoutMs: outageTimeoutMs };
     const configs = new Map<string, SubscriptionConfig>();
     for (const [name, topics] of this.#topics) {
       const config = await ensureSubscription(caller, name, { ...this.#options, topics }, options);

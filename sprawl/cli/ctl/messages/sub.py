@@ -18,7 +18,7 @@ from sprawl.cli.ctl.messages.last_messages import find_last, read_batch, split_b
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.client import Client, Message
 from sprawl.client.encryption import Encryption
-from sprawl.client.reader import Reader
+from sprawl.client.reader import WAIT_HINT, Reader
 from sprawl.errors import Expired, LogDamaged, NotFound
 
 _TOPIC_POLL_S: Final = 0.25
@@ -134,7 +134,8 @@ def sub(
                     reader = await _wait_for_topic(read, "earliest" if from_ == "latest" else from_)
                 else:
                     raise NotFound(
-                        f"{missing.detail}; use --wait to wait for it", code=missing.code
+                        f"{missing.detail.removesuffix(WAIT_HINT)}; use --wait to wait for it",
+                        code=missing.code,
                     )
                 async for message in reader:
                     print_message(message)
