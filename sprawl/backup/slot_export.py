@@ -4,15 +4,17 @@ Internal topics are exported as state records, and client batches as log entries
 so call them on pool threads.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, compress, takewhile
+from operator import attrgetter
 from typing import Final
 
 from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
 from sprawl.backup.range_comparison import RangeComparison
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
-from sprawl.limits import SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
+from sprawl.limits import EXPORT_PAGE_WINDOWS_MAX, SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
@@ -148,16 +150,14 @@ class SlotExport:
 
         Raises Unavailable if the remaining windows have changed, and IndexCorrupted.
         """
-        frozen = [one for one in self._frozen_windows if one.end_lsn > self._next_lsn]
-        current = [
-            one
-            for one in self._windows.all
-            if one.end_lsn > self._next_lsn and one.first_lsn < self._end_lsn
-        ]
-        deleted_count = len(frozen) - len(current)
-        if _window_versions(frozen[deleted_count:]) != _window_versions(current):
+        current = self._windows.overlapping(self._next_lsn, self._end_lsn)
+        frozen, end_lsn = self._frozen_windows, attrgetter("end_lsn")
+        at = len(frozen) - len(current)
+        # Later windows are compared before their own pages.
+        current = current[:EXPORT_PAGE_WINDOWS_MAX]
+        if _window_versions(frozen[at : at + len(current)]) != _window_versions(current):
             raise _log_changed_error()
-        if deleted_count:
+        if at > bisect_right(frozen, self._next_lsn, key=end_lsn):
             self._next_lsn = current[0].first_lsn if current else self._end_lsn
             self._require_transaction_markers()
             if self._has_cloud and self._has_deleted_exported_entries():

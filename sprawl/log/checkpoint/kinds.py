@@ -53,7 +53,7 @@ def _codes_of(*scopes: str) -> tuple[bytes, ...]:
 
 BROADCAST_KINDS: Final = _codes_of("Broadcast")
 """The kinds that a node keeps even for the slots that it does not store."""
-BULK_KINDS: Final = _codes_of("Bulk", "Disk")
+BULK_KINDS: Final[tuple[bytes, ...]] = _codes_of("Bulk", "Disk")
 """The kinds that can be too large to read with the others."""
 DISK_ONLY_KINDS: Final = _codes_of("Disk")
 """The kinds that a slot's leader does not load."""

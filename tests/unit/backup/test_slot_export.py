@@ -158,7 +158,7 @@ async def test_a_chain_of_incremental_backups_matches_the_source(tmp_path, monke
     monkeypatch.setattr("sprawl.backup.merged_log.MIB", 50_000)
     monkeypatch.setattr("sprawl.backup.range_comparison._STEP_S", 0)
     monkeypatch.setattr("sprawl.backup.client.OFFERED_RANGES_MAX", 1)
-    monkeypatch.setattr("sprawl.log.export.ranges._PAGE_WINDOWS_MAX", 1)
+    monkeypatch.setattr("sprawl.log.export.ranges.EXPORT_PAGE_WINDOWS_MAX", 1)
     rng, base = Random(seed), None
     (tmp_path / "source").mkdir()
     source = await lived(tmp_path / "source", rng)
