@@ -16,7 +16,7 @@ from sprawl.log.store.state_store import StateStore
 
 
 class Totals(Struct, frozen=True, array_like=True):
-    """What recovery needs of a group's batches, in the encodings of ``SummaryBuilder``."""
+    """The offsets, sizes and sequences of a group, in the encodings of ``SummaryBuilder``."""
 
     runs: bytes
     ttls: bytes

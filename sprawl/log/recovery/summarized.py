@@ -49,7 +49,7 @@ class Summaries:
     def __init__(self, ranges: Sequence[SummarizedRange] = ()) -> None:
         self._ranges: Final = ranges
         self.replacing: Final = [one for one in ranges if one.replaces_indexes]
-        """Those whose indexes recovery neither reads nor verifies."""
+        """The summaries whose indexes recovery neither reads nor verifies."""
 
     def covering(self, lsn: int) -> SummarizedRange | None:
         """Return the summary that replaces the index at a log position, if there is one."""

@@ -23,6 +23,8 @@ PROFILES: Final = {
         "cloud.connection.outage.CLOUD_OUTAGE_POLL_S": 1,
         "cloud.connection.outage.CLOUD_LOCAL_OUTAGE_S": 1,
     },
+    # Summarizes every two windows at once.
+    "small-summaries": {"limits.SUMMARY_WINDOWS_COUNT": 2, "limits.SUMMARY_INTERVAL_S": 0.2},
     # Scrubs at startup instead of after a minute.
     "scrub-at-start": {"log.recovery.scrub.SCRUB_START_S": 0},
     # Reports persistent object store faults quickly. The worker timeout tolerates CPU starvation.
