@@ -1,0 +1,139 @@
+"""On a merged bucket, the tools of each release return all messages or fail."""
+
+import json
+import os
+import secrets
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from tests.cluster.backup_workload import bucket_options
+from tests.compat.builds import with_release
+from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
+from tests.support.api.calls import payloads, store
+from tests.support.cloud.merging import merge_segments
+from tests.support.cloud.queries import settings_of
+from tests.support.nodes.cluster import Nodes
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(1_800),
+    pytest.mark.needs("older-revision", "duckdb"),
+]
+
+# The points at which a merge is interrupted: before its commit, after it, and with part of its inputs.
+STEPS = "copy manifest", "copy topics", "trash segment"
+QUERY = "select count(*) as total, count(distinct value) as different from messages"
+
+
+class Source:
+    """A node with a merged history, and copies of its bucket with their message counts, by step."""
+
+    def __init__(self, nodes, folder):
+        self.objects = folder / "objects"
+        self.node = nodes.make("source", **settings_of(self.objects))
+        self.node.program = "compacting"
+        self.node.start()
+        self.expected, self.copies = {topic: [] for topic in "abc"}, {}
+        self._upload()
+        for step in (*STEPS, ""):
+            self._upload()
+            merge_segments([self.node], step)
+            if step:
+                assert f"killed after {step}" in self.node.log.read_text()
+            else:
+                assert self.node.stop() == 0
+            copy = shutil.copytree(self.objects, folder / f"copy-{len(self.copies)}")
+            self.copies[step] = copy, sum(map(len, self.expected.values()))
+            self.node.start()
+        assert {path.name[:12] for path in copy.rglob("*.parquet")} == {"f" * 12}
+
+    def _upload(self):
+        for topic, values in self.expected.items():
+            values.append(secrets.token_hex(1_000))
+            store(self.node, topic, values[-1])
+        move_to("cloud", self.node, "a")
+
+    def assert_restored(self, node):
+        assert {topic: payloads(node, topic) for topic in self.expected} == self.expected
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("source")
+    with closing(Nodes(folder)) as nodes:
+        yield Source(nodes, folder)
+
+
+@pytest.fixture
+def target(tmp_path):
+    with closing(Nodes(tmp_path)) as nodes:
+        yield nodes.make("restored", **settings_of(tmp_path / "objects"))
+
+
+def run_release(release, *words, status=0):
+    command = [sys.executable, "-m", "sprawl.cli.ctl", *map(str, words), "-o", "json"]
+    variables = os.environ | {"PYTHONPATH": str(release)}
+    done = subprocess.run(
+        command, cwd=release, env=variables, check=False, capture_output=True, text=True
+    )
+    assert done.returncode == status and "Traceback" not in done.stderr, done.stderr
+    return json.loads(done.stdout or "null")
+
+
+@with_release("0.1.0", "0.2.0", "0.3.0", "0.4.0")
+def test_released_tools_read_a_merged_bucket(release, source, target, tmp_path):
+    copy, count = source.copies[""]
+    options = bucket_options(shutil.copytree(copy, tmp_path / "objects"))
+    assert run_release(release, "tier", "verify", *options)["records"] == count
+    rows = run_release(release, "tier", "query", QUERY, *options)
+    assert rows == [{"total": count, "different": count}]
+    run_release(
+        release,
+        "tier",
+        "restore",
+        "--path",
+        target.directory,
+        "--bindPort",
+        target.bind_port,
+        "--node-id",
+        target.name,
+        *options,
+    )
+    target.start()
+    source.assert_restored(target)
+
+
+@with_release("0.1.0", "0.2.0", "0.3.0", "0.4.0")
+def test_released_tools_omit_nothing_after_an_interrupted_merge(release, source, tmp_path):
+    for copy, count in map(source.copies.get, STEPS):
+        options = bucket_options(copy)
+        assert run_release(release, "tier", "verify", *options, status=1)["faults"]
+        run_release(release, "tier", "restore", "--path", tmp_path / "data", *options, status=1)
+        # Like other SQL engines, these releases can see a row twice.
+        assert run_release(release, "tier", "query", QUERY, *options)[0]["different"] == count
+
+
+@with_release("0.2.0", "0.3.0", "0.4.0")
+def test_a_released_backup_has_the_merged_history_and_serves_as_a_base(
+    release, source, target, tmp_path
+):
+    old, new = tmp_path / "old", tmp_path / "new"
+    run_release(release, "backup", "create", old, "-n", source.node.url)
+    source.assert_restored(restore_and_start(target, old, *bucket_options(tmp_path / "objects")))
+    create_backup(source.node, new, "--base", old)
+    assert {path.stat().st_nlink for path in new.rglob("*.parquet")} == {2}
+
+
+def test_current_tools_count_each_message_once(source, tmp_path):
+    def run(copy, *words):
+        return json.loads(sprawlctl("tier", *words, *bucket_options(copy), "-o", "json").stdout)
+
+    for copy, count in source.copies.values():
+        verified = run(copy, "verify")
+        assert (verified["records"], verified["removed_segments"]) == (count, 0)
+        assert run(copy, "query", QUERY) == [{"total": count, "different": count}]
+        assert run(copy, "restore", "--path", tmp_path / copy.name)["records"] == count
