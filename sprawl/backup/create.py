@@ -4,6 +4,7 @@ Its log is assembled from the slot leaders. The cloud objects that the log refer
 downloaded. An incremental backup takes what is unchanged from its base instead.
 """
 
+import shutil
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -79,21 +80,25 @@ def create_backup(
     source data unless ``skip_damaged`` is set. A failed backup leaves no files.
     """
 
-    def attempt() -> Manifest:
-        with archive.staging_directory(path) as staging:
-            manifest = _Backup(url, staging, progress, clock, skip_damaged=skip_damaged).run(
-                copy_raw_log, base
-            )
-            archive.commit(staging, manifest)
-            return manifest
+    def attempt(staging: Path) -> Manifest:
+        backup = _Backup(url, staging, progress, clock, skip_damaged=skip_damaged)
+        manifest = backup.run(copy_raw_log, base)
+        archive.commit(staging, manifest)
+        return manifest
 
-    for _ in range(_BACKUP_ATTEMPTS_MAX - 1):
-        try:
-            return attempt()
-        except (Unavailable, NotFound) as error:  # NotFound: the session expired.
-            progress.start(f"Retrying in {_RETRY_DELAY_S} s: {error.detail}")
-            time.sleep(_RETRY_DELAY_S)
-    return attempt()
+    with archive.staging_directory(path) as staging:
+        for _ in range(_BACKUP_ATTEMPTS_MAX - 1):
+            try:
+                return attempt(staging)
+            except (Unavailable, NotFound) as error:  # NotFound: the session expired.
+                for folder in (
+                    (staging / archive.STATES_FILE).parent,
+                    staging / archive.OBJECTS_PREFIX,
+                ):
+                    shutil.rmtree(folder, ignore_errors=True)
+                progress.start(f"Retrying in {_RETRY_DELAY_S} s: {error.detail}")
+                time.sleep(_RETRY_DELAY_S)
+        return attempt(staging)
 
 
 class _Backup:
@@ -170,7 +175,11 @@ class _Backup:
             objects.reuse(base, trimmer)
         open_build = log.open_build if started.has_cloud else ""
         if log.segments or open_build:
-            objects.download(self._client, open_build)
+            try:
+                objects.download(self._client, open_build)
+            except Unavailable:
+                objects.retain_segments()
+                raise
         if trimmer is not None:
             objects.trim(trimmer)
         return objects

@@ -1,6 +1,7 @@
 """Copy the cloud objects that a backup's log refers to, from the base backup or through the node."""
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -12,8 +13,10 @@ from sprawl.backup.segment_trim import SegmentTrimmer
 from sprawl.cloud.store.layout import (
     TOPICS_PREFIX,
     build_name,
+    first_part,
     locate_objects,
     manifest_key,
+    object_day,
     object_name,
     segment_name,
 )
@@ -23,6 +26,8 @@ from sprawl.errors import LogDamaged
 
 # The node relays each download, next to its own uploads and reads.
 _DOWNLOADS_MAX: Final = 16
+# The segments of failed attempts, named by their SHA-256.
+_RETAINED_FOLDER: Final = "retained"
 
 
 class ObjectCopy:
@@ -96,15 +101,37 @@ class ObjectCopy:
                 self._progress.advance(len(chunk))
                 yield chunk
 
+        def copy(key: str) -> Digest:
+            target, expected = self._folder / OBJECTS_PREFIX / key, missing.get(key)
+            if expected is not None:
+                target.parent.mkdir(parents=True, exist_ok=True)
+                with suppress(FileNotFoundError):
+                    (self._folder / _RETAINED_FOLDER / expected.sha256).rename(target)
+                    self._progress.advance(expected.size_bytes)
+                    return expected
+            return write_file(target, read(key))
+
+        def urgency(key: str) -> tuple[bool, bool, str]:
+            # A replaced object is deleted after a day, and recent uploads are merged soon.
+            is_merged = first_part(object_name(key).partition("-")[0])
+            return key != located[key], not is_merged, object_day(key)
+
         for key, digest in run_concurrently(
-            lambda key: write_file(self._folder / OBJECTS_PREFIX / key, read(key)),
-            filter(is_needed, located),
+            copy,
+            sorted(filter(is_needed, located), key=urgency, reverse=True),
             threads_count=_DOWNLOADS_MAX,
         ):
             self.files[OBJECTS_PREFIX + key] = digest.result()
         for key, expected in missing.items():
             if self.files.get(OBJECTS_PREFIX + key) != expected:
                 self._report_corruption(f"cloud object {key} is missing or corrupt")
+
+    def retain_segments(self) -> None:
+        """Keep the finished segments for the next attempt in the same folder."""
+        (retained := self._folder / _RETAINED_FOLDER).mkdir(exist_ok=True)
+        for key, digest in self._segments.items():
+            if self.files.get(OBJECTS_PREFIX + key) == digest:
+                (self._folder / OBJECTS_PREFIX / key).replace(retained / digest.sha256)
 
     def trim(self, trimmer: SegmentTrimmer) -> None:
         """Remove purged rows from the intact segments."""

@@ -15,9 +15,16 @@ from sprawl.backup.client import BackupClient
 from sprawl.backup.create import create_backup as create_in_process
 from sprawl.clock import SystemClock
 from sprawl.cloud.tools.progress import NO_PROGRESS
+from sprawl.errors import Unavailable
 from sprawl.limits import MIB
 from tests.cluster.backup_workload import bucket_options
-from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
+from tests.support.api.backups import (
+    create_backup,
+    create_backup_with_hook,
+    move_to,
+    restore_and_start,
+    sprawlctl,
+)
 from tests.support.api.calls import call, payloads, store
 from tests.support.api.compaction import send
 from tests.support.api.erasure import Removals, labels_in, tier_compact
@@ -151,3 +158,21 @@ def test_corrupt_and_missing_files_of_the_base_are_copied_again(nodes, tmp_path)
         received, written = replace_backup(node, backup)
     assert received < 0.2 * DAY_BYTES and written > 3 * DAY_BYTES
     assert_restores(nodes, node, backup)
+
+
+def test_a_retry_keeps_the_segments_that_were_downloaded(nodes, tmp_path, monkeypatch):
+    monkeypatch.setattr("sprawl.backup.objects._DOWNLOADS_MAX", 1)
+    node, requested = nodes.start("source", **settings_of(tmp_path / "objects")), []
+    for _ in range(2):
+        store(node, "a", "message")
+        move_to("cloud", node, "a")
+
+    def fail_second_segment(step, fields):
+        if step == "read_object" and fields["key"].startswith("data/") and not fields["position"]:
+            requested.append(fields["key"])
+            if len(requested) == 2:
+                raise Unavailable("cannot read the bucket", retry_after_s=1)
+
+    assert len(create_backup_with_hook(node, tmp_path / "backup", fail_second_segment)) == 1
+    assert requested[2:] == [requested[1]]
+    sprawlctl("backup", "verify", tmp_path / "backup")

@@ -42,10 +42,11 @@ from sprawl.cloud.tools.listing import (
     list_segments,
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
-from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
+from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import BUCKET_CHUNK_BYTES, MANIFEST_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
 
+_PASSES_MAX: Final = 20
 _PARTITION_KEY: Final = struct.Struct(">QH")
 _OFFSET_STRUCT: Final = struct.Struct(">Q")
 _MISSING_SEGMENT_MESSAGE: Final = (
@@ -53,6 +54,8 @@ _MISSING_SEGMENT_MESSAGE: Final = (
 )
 _CREATE_TABLES_SQL: Final = """
     create table parts (cover text, part integer, parts integer, covers blob, key text);
+    create table totals (records integer, size integer, oldest integer, newest integer, key text);
+    create table replaced (key text primary key) without rowid;
     create table copies (key text primary key) without rowid;
     create table ranges (place blob, first blob, last blob, key text);
     create table finished (cover text primary key) without rowid;
@@ -96,10 +99,10 @@ def verify(bucket: Bucket, fault: Fault, progress: Progress = NO_PROGRESS) -> Ve
 
     with closing(_ManifestDatabase()) as ledger:
         found.history = _read_history(bucket, report)
-        listing = list_segments(bucket, report, progress)
-        for key, manifest in _verify_segments(bucket, listing.segments, ledger, report, progress):
-            ledger.add(key, manifest)
-            _add_to_summary(found, manifest)
+        listing = _verify_current_segments(bucket, ledger, report, progress)
+        found.manifests, found.records, found.bytes, found.oldest_ns, found.newest_ns = (
+            ledger.totals()
+        )
         _check_topic_objects(bucket, listing, ledger, report, progress)
         progress.start("Checking receipts, offsets and the inventory")
         _check_receipts(bucket, report)
@@ -120,14 +123,33 @@ def _read_history(bucket: Bucket, report: Fault) -> str:
         return ""
 
 
+def _verify_current_segments(
+    bucket: Bucket, ledger: "_ManifestDatabase", report: Fault, progress: Progress
+) -> Listing:
+    """Verify all segments, and the replacements of those that are removed before they are read."""
+    checked: set[str] = set()
+    for _ in range(_PASSES_MAX):
+        listing = list_segments(bucket, report, progress)
+        if replaced := checked - {one.manifest_key for one in listing.segments}:
+            ledger.remove(replaced)
+            checked -= replaced
+        unchecked = [one for one in listing.segments if one.manifest_key not in checked]
+        checked.update(_verify_segments(bucket, unchecked, ledger, report, progress))
+        if len(checked) == len(listing.segments):
+            return listing
+    raise Unavailable(
+        "segments keep being replaced before they are read; try again later", retry_after_s=1
+    )
+
+
 def _verify_segments(
     bucket: Bucket,
     segments: Sequence[ListedSegment],
     ledger: "_ManifestDatabase",
     report: Fault,
     progress: Progress,
-) -> Iterator[tuple[str, SegmentManifest]]:
-    """Report the faults of each segment and its manifest. Yield the valid manifests with their keys."""
+) -> Iterator[str]:
+    """Report the faults of each segment and its manifest. Yield the manifest keys that still exist."""
 
     def check(segment: ListedSegment) -> tuple[SegmentManifest, list[str]]:
         if segment.manifest_bytes > MANIFEST_BYTES_MAX:
@@ -151,19 +173,13 @@ def _verify_segments(
             continue  # Deleted since the listing.
         except (LogDamaged, ObjectDamaged) as error:
             report(segment.manifest_key, error.detail)
+            yield segment.manifest_key
             continue
         for why in faults:
             report(manifest.key, why)
         progress.advance(manifest.size)
-        yield segment.manifest_key, manifest
-
-
-def _add_to_summary(found: VerificationSummary, manifest: SegmentManifest) -> None:
-    found.manifests += 1
-    found.records += manifest.records
-    found.bytes += manifest.size
-    found.oldest_ns = min(found.oldest_ns or manifest.oldest_ns, manifest.oldest_ns)
-    found.newest_ns = max(found.newest_ns, manifest.newest_ns)
+        ledger.add(segment.manifest_key, manifest)
+        yield segment.manifest_key
 
 
 def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
@@ -175,8 +191,9 @@ def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
             yield from sums.feed(chunk)
     except ObjectNotFound:
         # If the manifest is gone too, the segment was deleted concurrently.
-        if bucket.has(manifest_key(manifest.key)):
-            yield "it has a manifest but is missing"
+        if not bucket.has(manifest_key(manifest.key)):
+            raise
+        yield "it has a manifest but is missing"
         return
     except ObjectDamaged as error:
         yield error.detail
@@ -335,6 +352,10 @@ class _ManifestDatabase:
             "insert into parts values (?, ?, ?, ?, ?)",
             (cover, part, manifest.part[1] - first_part(cover), covers, key),
         )
+        self._database.execute(
+            "insert into totals values (?, ?, ?, ?, ?)",
+            (manifest.records, manifest.size, manifest.oldest_ns, manifest.newest_ns, key),
+        )
         self._database.executemany(
             "insert into ranges values (?, ?, ?, ?)",
             (
@@ -347,6 +368,21 @@ class _ManifestDatabase:
                 for span in manifest.partitions
             ),
         )
+
+    def remove(self, keys: set[str]) -> None:
+        """Undo ``add`` for these manifests."""
+        self._database.executemany("insert into replaced values (?)", ((key,) for key in keys))
+        self._database.executescript(
+            "delete from parts where key in replaced; delete from ranges where key in replaced;"
+            "delete from totals where key in replaced; delete from replaced;"
+        )
+
+    def totals(self) -> list[int]:
+        """Return the number of segments, records and bytes, and the oldest and newest append time."""
+        row = self._database.execute(
+            "select count(*), sum(records), sum(size), min(nullif(oldest, 0)), max(newest) from totals"
+        ).fetchone()
+        return [value or 0 for value in row]
 
     def add_topics(self, keys: Iterator[bytes]) -> None:
         """Record that these topic ids have a configuration in the bucket."""

@@ -201,6 +201,21 @@ def test_concurrent_deletion_is_not_a_fault(tmp_path: Path, seen: str) -> None:
     assert verified(made, RacingStore(made, seen, remove))[1] == []
 
 
+def test_the_replacement_of_an_unread_segment_is_verified(tmp_path: Path) -> None:
+    made = filled(tmp_path)
+    inputs = list(made.top.glob("**/day=*/*"))
+
+    def replace() -> None:
+        (output,) = made.move(segment.window(count=12))
+        made.put(output.key, b"x" + made.read(output.key)[1:])
+        for path in inputs:
+            path.unlink()
+
+    found, faults = verified(made, RacingStore(made, "-0001", replace))
+    assert (found.manifests, found.records) == (1, 36)
+    assert "its SHA-256 does not match its manifest" in dict(faults).values()
+
+
 def test_duplicate_offsets_are_reported(tmp_path: Path) -> None:
     made = filled(tmp_path)
     # Another build with different slot sequences repeats the same offsets.
