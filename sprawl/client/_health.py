@@ -30,9 +30,13 @@ class HealthMonitor:
     Args:
         pools: The configured nodes.
         prefer: Called with the index of the node to fail over to.
+        may_resend: Whether the client retries at all. If not, no connection is given up as stale.
     """
 
-    def __init__(self, pools: list[Pool], prefer: Callable[[int], None]) -> None:
+    def __init__(
+        self, pools: list[Pool], prefer: Callable[[int], None], *, may_resend: bool
+    ) -> None:
+        self._may_resend = may_resend
         self._pools = pools
         self._prefer = prefer
         self._loop = asyncio.get_running_loop()
@@ -53,8 +57,10 @@ class HealthMonitor:
         """Check a node now, and return whether the client has failed over from it."""
         return not self._is_closed and await asyncio.shield(self._start_check(pool))
 
-    async def accepts_requests(self, pool: Pool) -> bool:
-        """Return whether a node passes a health check on a new connection."""
+    async def can_resend(self, pool: Pool) -> bool:
+        """Return whether retries are on, and a node passes a health check on a new connection."""
+        if not self._may_resend:
+            return False
         try:
             async with asyncio.timeout(bounds.HEALTH_TIMEOUT_S):
                 with closing(await _connect(pool)) as connection:
@@ -95,7 +101,7 @@ class HealthMonitor:
 
     async def _check_connections(self, pool: Pool, since_s: float) -> None:
         try:
-            if await self.accepts_requests(pool):
+            if await self.can_resend(pool):
                 await asyncio.sleep(bounds.HEALTH_TIMEOUT_S)
                 if stale := pool.silent_connections(since_s):
                     pool.drop_stale(stale)

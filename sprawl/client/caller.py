@@ -77,7 +77,7 @@ class Caller:
                 if other.is_closed():
                     self._states.pop(other, None)
             pools = [Pool(address) for address in self.addresses]
-            health = HealthMonitor(pools, self._prefer)
+            health = HealthMonitor(pools, self._prefer, may_resend=self.retry.tries_max > 1)
             state = self._states[loop] = LoopState(
                 pools,
                 Leaders(self.call, lambda: self.pool.address, health.watch),

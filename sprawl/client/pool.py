@@ -5,6 +5,7 @@ producers use dedicated connections, which avoids head-of-line blocking.
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -102,6 +103,8 @@ class Pool:
     ) -> Response:
         """Send ``request`` like ``exchange``, but on a dedicated connection."""
         is_idempotent = request.is_idempotent or request.method in {"GET", "PUT"}
+        if "mode=create" in request.target:
+            wait_s = math.inf  # If it is only slow, a second request would report a conflict.
         connection = await self.lend()
         try:
             async with self.deadline(timeout_s, is_idempotent=is_idempotent, wait_s=wait_s) as used:

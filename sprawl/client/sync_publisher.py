@@ -166,7 +166,7 @@ class BlockingPublisher:
                 pool.drop_stale(set())
                 raise stale_error(pool.address)
             health = self._caller.state.health
-            is_healthy = health is not None and await health.accepts_requests(pool)
+            is_healthy = health is not None and await health.can_resend(pool)
 
         def check(left_s: float) -> bool:
             if self._is_unresponsive(pool, left_s):

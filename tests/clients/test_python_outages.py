@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from sprawl.client import Client, bounds, sync
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, Timeout
 from sprawl.testing import Node
 from tests.clients.proxy import Relay, open_proxy
 from tests.support.security.tls import TlsNode
@@ -44,17 +44,30 @@ def test_a_blocking_publish_fails_over_from_a_frozen_node(node, size):
 def test_a_blocking_publish_replaces_forgotten_connections(node):
     with (
         open_proxy(node.url, Relay) as relay,
-        sync.Client(relay.url, timeout_s=10, tries_max=1) as client,
+        sync.Client(relay.url, timeout_s=10, tries_max=2) as client,
     ):
         topic, offset = warm_up(client)
         relay.generation += 1
         assert client.publish(topic, "x").offset == offset
 
 
+def test_a_client_without_retries_resends_nothing(node):
+    with (
+        open_proxy(node.url, Relay) as relay,
+        sync.Client(relay.url, timeout_s=5, tries_max=1) as client,
+    ):
+        topic, offset = warm_up(client)
+        relay.generation += 1
+        with pytest.raises(Timeout):
+            client.publish(topic, "x")
+    with sync.Client(node.url) as direct:
+        assert direct.publish(topic, "x").offset == offset
+
+
 async def test_a_full_pool_of_forgotten_connections_is_replaced_at_once(node):
     topic = uuid.uuid4().hex
     with open_proxy(node.url, Relay) as relay:
-        async with Client(relay.url, timeout_s=10, tries_max=1) as client:
+        async with Client(relay.url, timeout_s=10, tries_max=2) as client:
             for _ in range(2):
                 await asyncio.gather(*(client.publish(topic, "x") for _ in range(50)))
                 await asyncio.gather(*(client.topics().get(topic) for _ in range(8)))
@@ -64,7 +77,7 @@ async def test_a_full_pool_of_forgotten_connections_is_replaced_at_once(node):
 
 async def test_a_slow_request_on_a_reused_connection_completes(node):
     topic = uuid.uuid4().hex
-    async with Client(node.url, tries_max=1) as client:
+    async with Client(node.url, tries_max=2) as client:
         await client.topics().put(topic)
         page = await client.get(f"/v1/topics/{topic}/messages?from=latest&wait=5")
         assert page["messages"] == []

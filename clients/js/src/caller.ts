@@ -141,7 +141,9 @@ export class Caller {
     let response: HttpResponse;
     signal?.throwIfAborted();
     if (this.closeSignal.aborted) throw closed("client");
-    const staleCheck = isIdempotent ? { waitMs, healthUrl: this.nodes.healthUrlOf(url) } : undefined;
+    // If these are only slow, a second request would report that the first has succeeded as an error.
+    const canResend = isIdempotent && method !== "DELETE" && !url.includes("mode=create");
+    const staleCheck = canResend ? { waitMs, healthUrl: this.nodes.healthUrlOf(url) } : undefined;
     const request = (signal?: AbortSignal) =>
       body instanceof Uint8Array
         ? this.transport.sendBinary!({ method, url, headers, body, timeoutMs, signal, staleCheck })
