@@ -256,6 +256,25 @@ class Subscriptions:
                 raise
         return await self._read_and_replace(name, fields)
 
+    async def check_patch(self, name: str, fields: Mapping[str, Any]) -> Sequence[str]:
+        """Return how a ``patch`` could discard unacknowledged messages, without applying it.
+
+        Args:
+            name: Subscription name.
+            fields: As for ``patch``.
+
+        Returns:
+            The warnings. A node before 0.5.0 has none.
+        """
+        target = f"{path_of(name)}?dry_run=true"
+        try:
+            response = await self._caller.call_json("PATCH", target, dict(fields), dict[str, Any])
+        except SprawlError as error:
+            if error.code != "method_not_allowed":
+                raise
+            return ()
+        return tuple(response["warnings"])
+
     async def _read_and_replace(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
         """Emulate a patch for a node before 0.5.0, where the last of two concurrent edits wins."""
         current = msgspec.to_builtins((await self.get(name)).config)

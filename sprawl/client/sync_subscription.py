@@ -241,6 +241,18 @@ class Subscriptions:
         """
         return self._loop.call(self._subscriptions.patch(name, fields))
 
+    def check_patch(self, name: str, fields: Mapping[str, Any]) -> Sequence[str]:
+        """Return how a ``patch`` could discard unacknowledged messages, without applying it.
+
+        Args:
+            name: Subscription name.
+            fields: As for ``patch``.
+
+        Returns:
+            The warnings. A node before 0.5.0 has none.
+        """
+        return self._loop.call(self._subscriptions.check_patch(name, fields))
+
     def get(self, name: str) -> SubscriptionDetails:
         """Describe a subscription.
 

@@ -69,6 +69,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="patch_subscription",
         summary="Change the given settings of a subscription, and keep the others.",
         permission="consume",
+        parameters=(Parameter("dry_run", bool, "Only return the `warnings`, and change nothing."),),
         handler=v1_subscriptions.patch,
         request=requests.SubscriptionPatch,
         responses={200: responses.Subscription},

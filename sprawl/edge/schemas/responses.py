@@ -190,6 +190,7 @@ class Subscription(TypedDict):
     name: str
     paused: bool
     config: SubscriptionConfig
+    warnings: NotRequired[list[str]]
     backlog: Count
     backlog_bytes: Count
     backlog_s: Seconds

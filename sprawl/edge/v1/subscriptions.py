@@ -66,6 +66,9 @@ async def put(call: Call) -> Response:
 async def patch(call: Call) -> Response:
     """Change the given settings of a subscription, and keep the others."""
     changes, warnings_count = decode_patch(call.body), len(call.warnings)
+    if not changes.keys().isdisjoint(("push", "dead_letter")):
+        # Otherwise a patch without effect would confirm a setting that the caller may not see.
+        access.require_manage(call.principal, call.broker.delivery, call.path["name"])
     # Each repetition means that another edit has succeeded.
     while True:
         base = call.broker.delivery.table.get(call.path["name"]).config
@@ -113,8 +116,10 @@ async def _store(
     elif "from" in fields and config.start != call.broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         call.warnings.append(ignored("field", "from", reason))
-    if replaces:
-        call.warnings.extend(await call.broker.loss_warnings.check_subscription(name, config))
+    losses = await call.broker.loss_warnings.check_subscription(name, config) if replaces else []
+    call.warnings.extend(losses)
+    if base is not None and flag(call.query, "dry_run"):
+        return await _describe(call, warnings=losses)
     is_new = await put_subscription(
         call.broker.delivery,
         call.broker.push,
@@ -326,7 +331,7 @@ async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
     return json_response({"results": await call.broker.acks.execute(name, command)})
 
 
-async def _describe(call: Call, status: int = 200) -> Response:
+async def _describe(call: Call, status: int = 200, **fields: object) -> Response:
     live = call.broker.delivery.table.get(call.path["name"])
     access.require_describe(call.principal, call.broker.delivery, live.name)
     stats = await call.broker.delivery.stats(live)
@@ -337,7 +342,9 @@ async def _describe(call: Call, status: int = 200) -> Response:
     endpoint = (
         call.broker.push.circuit_status(live.name) if rights.is_admin(call.principal) else None
     )
-    return json_response(details if endpoint is None else details | {"endpoint": endpoint}, status)
+    return json_response(
+        fields | details if endpoint is None else details | {"endpoint": endpoint}, status
+    )
 
 
 def _config(call: Call, name: str, config: SubscriptionConfig) -> dict[str, object]:
