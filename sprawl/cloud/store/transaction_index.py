@@ -53,6 +53,10 @@ class BuildTransactions(Struct, array_like=True):
     commits: list[PartitionCommit] = []
 
 
+# msgspec can crash if two threads are the first to decode a struct type, so it is prepared here.
+_DECODER: Final = msgpack.Decoder(BuildTransactions)
+
+
 def find_commits(entries: bytes, slots: Container[int]) -> list[PartitionCommit]:
     """Group the batches of ``slots`` by their commit markers. ``entries`` are in log order."""
     ongoing: dict[tuple[int, int, int], PartitionCommit] = {}
@@ -95,6 +99,6 @@ def decode_index(keys: Iterable[bytes]) -> BuildTransactions | None:
         return BuildTransactions()
     data = b"".join(chunk[_KEY_HEADER_BYTES:] for chunk in chunks)
     try:
-        return msgpack.decode(zlib.decompress(data), type=BuildTransactions)
+        return _DECODER.decode(zlib.decompress(data))
     except (zlib.error, MsgspecError) as error:
         raise ObjectDamaged(f"corrupt transaction index: {error}") from error

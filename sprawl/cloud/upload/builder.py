@@ -72,6 +72,10 @@ class _BuildResponse(msgspec.Struct):
     manifests: list[int]
 
 
+# msgspec can crash if two threads are the first to decode a struct type. A decoder prepares it.
+msgspec.msgpack.Decoder(_BuildResponse)
+
+
 class SegmentBuilder:
     """Converts sealed log windows to Parquet, then uploads and verifies them, in the worker."""
 

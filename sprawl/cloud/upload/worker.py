@@ -87,6 +87,10 @@ class _TransferRequest(msgspec.Struct):
     cpu_percent: int = 100
 
 
+# msgspec can crash if two threads are the first to decode a struct type. A decoder prepares it.
+msgspec.msgpack.Decoder(tuple[_BuildRequest, _TransferRequest, StoredRanges])
+
+
 class _BuiltObject(msgspec.Struct):
     data: Bytes
     sha256: bytes | None = None
