@@ -115,6 +115,7 @@ class DiskTier(OpenLog):
         """The end of the latest downtime interval that came with a snapshot."""
         self._boot_number: Final = recovered.boot_number
         self._limits: Final = limits
+        self._day: int | None = None
         self._time_saved_at_ns = clock.monotonic_ns()
         self._listener: Listener | None = None
         self._on_progress: Callable[[], None] | None = None
@@ -219,7 +220,10 @@ class DiskTier(OpenLog):
         )
         if is_due and self.checkpointer.submit_time():
             self._time_saved_at_ns = self.clock.monotonic_ns()
-        if self.sealer.seal_if_older(self._limits.seal_age_s):
+        previous_day, self._day = self._day, self.now_ns() // (86_400 * SECOND_NS)
+        # A window that spans midnight would leave the new day with a second segment for good.
+        ends_day = self._limits.cloud_age_s is not None and previous_day not in (None, self._day)
+        if self.sealer.seal_if_older(0 if ends_day else self._limits.seal_age_s):
             # Chunks are evicted whole. Under light traffic an open chunk would pin old messages.
             self.engine.end_chunk()
         await self.sealer.evict_sealed(self.now_ns() - int(self._limits.memory_age_s * SECOND_NS))

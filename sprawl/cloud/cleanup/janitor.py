@@ -46,7 +46,7 @@ _SEGMENTS_PER_REQUEST: Final = 2_000
 
 
 RepairMerges = Callable[[Collection[str], Collection[str], int | None], Awaitable[None]]
-"""See ``MergeCommitter.repair_slots``."""
+"""See ``MergeRepair.repair_slots``."""
 
 
 class Janitor:

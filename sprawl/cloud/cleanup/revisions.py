@@ -125,7 +125,8 @@ class Revisions:
         if epoch == self._recovered_epoch and not is_full:
             return
         self._recovered_epoch = None
-        days = None if is_full else self._recorder.ownership.unfinished_days(self.stray_days)
+        other_days = self.stray_days.union(await self._recorder.recent_days())
+        days = None if is_full else self._recorder.ownership.unfinished_days(other_days)
         objects = [info.key for info in await self._prefix.build_objects(days)]
         referenced = await self._recorder.inventory.referenced(days, epoch)
         for key, stale, orphans in await asyncio.to_thread(

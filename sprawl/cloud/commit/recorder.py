@@ -39,6 +39,7 @@ from sprawl.cloud.store.layout import (
     TOPICS_PREFIX,
     build_name,
     days_by_name,
+    first_part,
     object_day,
     object_name,
     segment_name,
@@ -380,7 +381,8 @@ class Recorder:
                 continue
             lasts = {slot: last for slot, _, _, last in manifest.covers}
             report = await self.leaders.require(LocateUpload(lasts), epoch, lasts)
-            if report.ahead:
+            # A merged build also has the only copy of earlier uploads, so it is never redundant.
+            if report.ahead or (report.pending and first_part(build[0])):
                 return True, set()
             if report.pending:
                 redundant |= object_names_of([manifest.key])

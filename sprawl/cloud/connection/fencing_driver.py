@@ -20,6 +20,7 @@ from sprawl.cloud.fencing.history import put_history
 from sprawl.cloud.fencing.ownership import POLL_S
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.stats import NON_ATOMIC_FENCING
+from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     CONDITIONAL_PUT_KEY,
     DATA_PREFIX,
@@ -31,6 +32,8 @@ from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.catalogue.bucket_identity import OwnerRecord
 
 _log: Final = logging.getLogger("sprawl.log")
+# The worker holds each object in memory twice.
+_FORK_COPIES_MAX: Final = 4
 
 
 class _OwnershipSyncRequest(msgspec.Struct, frozen=True):
@@ -71,6 +74,7 @@ class Fencing:
         self._switch_prefix = switch_prefix
         # Kept after a failed fork, so that a retry leaves no second partial copy.
         self._fork_id = ""
+        self.prepare_fork: Callable[[int | None], Awaitable[None]] | None = None
         self.is_forking = False
         self.fork_status = ""
         """Progress of the running fork, or why the last one failed."""
@@ -201,18 +205,25 @@ class Fencing:
             recorder.lead(epoch)
             await recorder.catch_up()
             await recorder.finish_builds(epoch)
+        if self.prepare_fork is not None:
+            await self.prepare_fork(epoch)
+        async with recorder.commit_lock:
             report = await recorder.leaders.require(ListSegments(), epoch)
             names = await asyncio.to_thread(object_names_of, report.segments)
             # The owner may have compacted some segments and moved them to the trash.
             located = locate_objects(info.key for info in await source.objects())
             keys = [key for key in located if object_name(key) in names]
             missing = {name for name in names if "-" in name}
-            for count, key in enumerate(keys):
+
+            async def copy(numbered: tuple[int, str]) -> None:
+                count, key = numbered
                 self.fork_status = f"copied {count} of {len(keys)} objects to {target}"
                 recorder.require_leading(epoch)
                 is_copied = await source.remote.copy(source.path + located[key], target + key)
                 if is_copied and key.startswith(DATA_PREFIX):
                     missing.discard(object_name(key))
+
+            await map_concurrently(copy, enumerate(keys), _FORK_COPIES_MAX)
             await put_history(source.remote, fork_id, self._ownership.record.history)
             await self._ownership.commit_fork(fork_id, epoch)
             self._fork_id = ""

@@ -26,7 +26,13 @@ from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
-from sprawl.cloud.store.layout import TOPICS_PREFIX, cluster_prefix, is_merge_record_key
+from sprawl.cloud.store.layout import (
+    TOPICS_PREFIX,
+    build_name,
+    cluster_prefix,
+    first_part,
+    is_merge_record_key,
+)
 from sprawl.cloud.store.merge_record import decode_merge_record
 from sprawl.errors import (
     LogDamaged,
@@ -364,6 +370,9 @@ class BucketSession:
 
         ``ends`` has each slot's last local (epoch, sequence).
         """
+        if first_part(build_name(manifest.key)):
+            # The log cannot upload a merged build again: it has dropped the earlier inputs.
+            ends = {}
         return any(
             last > self._catalogue.watermark(slot) and (epoch, last) > ends.get(slot, (0, 0))
             for slot, epoch, _, last in manifest.covers

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -10,13 +11,14 @@ from typing import Final, NamedTuple
 from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.covers import join_covers, list_covered
+from sprawl.cloud.commit.inventory import decode_inventory
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import ListSegments
 from sprawl.cloud.merge.selection import Build, describe_build
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.concurrency import map_concurrently
-from sprawl.cloud.store.layout import DATA_PREFIX, build_name, object_day
-from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.cloud.store.layout import INVENTORY_PREFIX, build_name, object_day
+from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.checkpoint.records import last_deleted_sequence
 
@@ -24,6 +26,10 @@ _log: Final = logging.getLogger("sprawl.log")
 _SIZE_LIMIT_CLASS: Final = 1
 # By retention class, how long a merge waits for rows to be removed.
 _SHORT_RETENTION_S: Final = {_SIZE_LIMIT_CLASS: 86_400, 2: 86_400, 3: 8 * 86_400}
+# A leader reads every manifest part of the segments whose sizes it reports.
+_SEGMENTS_PER_REQUEST: Final = 256
+
+_Sizes = dict[str, tuple[int, int, int]]
 
 
 @dataclass(slots=True)
@@ -48,13 +54,25 @@ class Candidates:
 
     def __init__(self, log: LocalLog, recorder: Recorder) -> None:
         self._local_log: Final = log
+        self._recorder: Final = recorder
         self._leaders: Final = recorder.leaders
         self._prefix: Final = recorder.prefix
+        # What the leaders have reported about the days that still get uploads.
+        self._sizes_by_day: Final[dict[str, _Sizes]] = {}
 
-    async def list_day(self, day: str, epoch: int) -> list[ListedBuild]:
+    async def list_day(self, day: str, epoch: int, *, is_final: bool) -> list[ListedBuild]:
         """Return the builds with a segment in ``day``, oldest first."""
-        request = ListSegments(f"{DATA_PREFIX}day={day}", with_sizes=True)
-        sizes = (await self._leaders.require(request, epoch)).sizes
+        try:
+            keys = decode_inventory(await self._prefix.get(f"{INVENTORY_PREFIX}day={day}") or b"")
+        except ObjectDamaged:
+            keys = await self._recorder.inventory.referenced([day], epoch)
+        known = self._sizes_by_day.pop(day, {})
+        sizes = {key: known[key] for key in keys if key in known}
+        for prefix in _request_prefixes(keys, sizes) if len(keys) > 1 else ():
+            request = ListSegments(prefix, with_sizes=True)
+            sizes |= (await self._leaders.require(request, epoch)).sizes
+        if not is_final:
+            self._sizes_by_day[day] = sizes
         return await asyncio.to_thread(_group_by_build, sizes)
 
     async def describe(self, listed: Sequence[ListedBuild], epoch: int) -> DescribedBuilds:
@@ -130,7 +148,16 @@ class Candidates:
         return {one.key: one for one in await map_concurrently(download, keys) if one is not None}
 
 
-def _group_by_build(sizes: Mapping[str, tuple[int, int, int]]) -> list[ListedBuild]:
+def _request_prefixes(keys: Sequence[str], known: _Sizes) -> list[str]:
+    """Return prefixes that match a day's unknown keys, a few each. Build names are random."""
+    unknown = [key for key in keys if key not in known]
+    if len(unknown) < len(known):
+        return unknown
+    digits = max(0, math.ceil(math.log(len(keys) / _SEGMENTS_PER_REQUEST, 16)))
+    return sorted({key[: key.rfind("/") + 1 + digits] for key in unknown})
+
+
+def _group_by_build(sizes: _Sizes) -> list[ListedBuild]:
     builds: dict[str, ListedBuild] = {}
     for key, (size_bytes, ranges_count, _) in sorted(sizes.items(), key=lambda item: item[1][2]):
         name = build_name(key)

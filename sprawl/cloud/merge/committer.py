@@ -9,12 +9,10 @@ Invariants:
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl._native import SegmentManifest
-from sprawl.cloud.commit.covers import list_covered
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import Append
 from sprawl.cloud.store.concurrency import map_concurrently
@@ -23,7 +21,6 @@ from sprawl.cloud.store.layout import (
     MANIFESTS_PREFIX,
     TOPICS_PREFIX,
     build_name,
-    first_part,
     is_merge_record_key,
     manifest_key,
     object_day,
@@ -32,7 +29,7 @@ from sprawl.cloud.store.layout import (
     trash_key,
 )
 from sprawl.cloud.store.merge_record import MergeRecord, decode_merge_record
-from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
+from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import MANIFEST_BATCH_BYTES, REVISION_SLOT_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import (
     Record,
@@ -41,7 +38,6 @@ from sprawl.log.catalogue.manifest_records import (
     slot_records,
 )
 
-_log: Final = logging.getLogger("sprawl.log")
 _BACKUP_POLL_S: Final = 1.0
 # If the store cannot copy an object, the worker holds it in memory twice.
 _SEGMENT_COPIES_MAX: Final = 4
@@ -102,46 +98,6 @@ class MergeCommitter:
                 await self._finish(decode_merge_record(key, data), (), epoch)
         self._unrecorded_keys = unrecorded
 
-    async def repair_slots(
-        self, missing: Collection[str], stored: Collection[str], epoch: int | None
-    ) -> None:
-        """Repeat finished merges in the slots that still reference their inputs.
-
-        A slot loses a replacement if only a lagging replica survives. ``missing`` are the referenced
-        segments that are not among the ``stored`` objects. The caller is in ``Recorder.maintenance``.
-        """
-        newest: dict[str, dict[str, str]] = {}
-        names, days = set(map(object_name, stored)), _days_of(missing)
-        for key in sorted(stored):
-            if key.startswith(DATA_PREFIX) and object_name(key) and manifest_key(key) in stored:
-                newest.setdefault(build_name(key), {})[original_key(key)] = key
-        for build, keys in newest.items():
-            if first_part(build) and build in names and days & _days_of(keys):
-                try:
-                    outputs = await map_concurrently(self._prefix.manifest, keys.values())
-                except (LogDamaged, ObjectNotFound) as error:
-                    _log.warning("cannot check the merged build %s: %s", build, error.detail)
-                else:
-                    await self._repair_slots_of(outputs, set(missing), epoch)
-
-    async def _repair_slots_of(
-        self, outputs: Sequence[SegmentManifest], missing: set[str], epoch: int | None
-    ) -> None:
-        leaders, build = self._recorder.leaders, build_name(outputs[0].key)
-        missing = missing - _of_builds(missing, {build})
-        if missing.isdisjoint((await list_covered(leaders, outputs[0].covers, epoch)).segments):
-            return
-        keys_by_slot: dict[int, list[str]] = {}
-        # A manifest that was not listed would leave a gap.
-        if len(outputs) == outputs[0].part[1] - first_part(build):
-            for cover in outputs[0].covers:
-                (slot, _, _, last), report = cover, await list_covered(leaders, [cover], epoch)
-                if last in report.sequences.get(slot, ()) and missing.issuperset(report.segments):
-                    keys_by_slot[slot] = report.segments
-        if keys_by_slot:
-            _log.warning("repeating the merge into %s in %d slots", build, len(keys_by_slot))
-            await self._install(keys_by_slot, outputs, epoch)
-
     def _announced_keys(self) -> list[str]:
         days = self._ownership.disposable_days
         keys = (f"{MANIFESTS_PREFIX}day={day}/{name}" for name, day in days.items())
@@ -154,7 +110,11 @@ class MergeCommitter:
             await self._delete_staged(record)
             return False
         await self._recorder.begin_upload([record.key])
-        await self._prefix.put_verified(record.key, record.encode())
+        try:
+            await self._prefix.put_verified(record.key, record.encode())
+        except ObjectDamaged:
+            # A corrupt record would block all maintenance.
+            await self._prefix.put_verified(record.key, record.encode())
         return await self._finish(record, inputs, epoch)
 
     async def _finish(
@@ -173,7 +133,7 @@ class MergeCommitter:
             if remaining:
                 inputs = inputs or await map_concurrently(self._download_input_manifest, remaining)
                 outputs = await map_concurrently(self._prefix.manifest, record.outputs)
-                await self._install(await asyncio.to_thread(_keys_by_slot, inputs), outputs, epoch)
+                await self.install(await asyncio.to_thread(_keys_by_slot, inputs), outputs, epoch)
             await self._update_inventory(record, epoch)
             await self._trash_builds(record.inputs)
             await self._delete_staged(record)
@@ -210,7 +170,7 @@ class MergeCommitter:
                 raise
             return SegmentManifest(data)
 
-    async def _install(
+    async def install(
         self,
         keys_by_slot: Mapping[int, list[str]],
         outputs: Sequence[SegmentManifest],

@@ -117,7 +117,7 @@ class Merger:
         """Merge the builds that start on a day. Return when its postponed builds are due."""
         listed = [
             one
-            for one in await self._candidates.list_day(day, epoch)
+            for one in await self._candidates.list_day(day, epoch, is_final=is_final)
             if is_fragmented(one.name, one.size_bytes, one.ranges_count, is_final=is_final)
         ]
         left = [one for one in listed if one.name not in self._postponed]
@@ -139,11 +139,11 @@ class Merger:
         builds, committed = await self._candidates.describe(listed, epoch)
         self._postponed |= await asyncio.to_thread(self._find_waiting, builds, metadata.covers)
         ready = [one for one in builds if one.name not in self._postponed]
-        select = partial(asyncio.to_thread, select_merges, ready, committed)
+        select = partial(select_merges, ready, committed)
         # A merge that is not full may still grow with the builds that follow.
-        merges = [] if is_final and is_last else await select(is_final=False)
+        merges = [] if is_final and is_last else await asyncio.to_thread(select, is_final=False)
         if is_final and not merges:
-            merges = await select(is_final=True)
+            merges = await asyncio.to_thread(select, is_final=True)
         done: set[str] = set()
         for merge in merges:
             if await self._merge(merge, metadata.transaction_recovery_point_ns, epoch):

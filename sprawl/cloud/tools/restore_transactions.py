@@ -7,14 +7,14 @@ follows all batches of its transaction, so one marker up to that point proves it
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.read.hidden_rows import contains_offset, hidden_states
-from sprawl.cloud.store.transaction_index import BuildTransactions, PartitionCommit
-
-# Above the highest -transactionMaxTimeout. Older builds have only complete transactions.
-_TRANSACTION_DURATION_NS_MAX: Final = 25 * 3600 * SECOND_NS
+from sprawl.cloud.store.transaction_index import (
+    INDEX_LIFETIME_NS,
+    BuildTransactions,
+    PartitionCommit,
+)
 
 
 class OffsetCommit(NamedTuple):
@@ -75,7 +75,7 @@ def find_partial_transactions(
     )
     late: list[PartitionCommit] = []
     builds = []
-    since_ns = point_ns - _TRANSACTION_DURATION_NS_MAX
+    since_ns = point_ns - INDEX_LIFETIME_NS
     recent = [build for build, newest_ns in newest_ns_by_build.items() if newest_ns >= since_ns]
     recent.sort(key=newest_ns_by_build.__getitem__, reverse=True)
     for build, index in zip(recent, read_indexes(recent), strict=True):

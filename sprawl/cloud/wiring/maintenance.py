@@ -12,6 +12,7 @@ from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.cleanup.usage_meter import UsageMeter
 from sprawl.cloud.merge.committer import MergeCommitter
 from sprawl.cloud.merge.merger import Merger
+from sprawl.cloud.merge.repair import MergeRepair
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.wiring.connection import Connection
 from sprawl.features import Feature
@@ -50,6 +51,8 @@ class Maintenance:
             now_ns=log.now_ns,
         )
         recorder.finish_merges = self._merge_committer.finish_interrupted
+        self._merge_repair: Final = MergeRepair(recorder, self._merge_committer)
+        connection.fencing.prepare_fork = self._prepare_fork
         self.merger: Final = Merger(
             log,
             recorder,
@@ -61,7 +64,7 @@ class Maintenance:
             log,
             recorder,
             on_stray_revisions=self.revisions.invalidate,
-            repair_merges=self._merge_committer.repair_slots,
+            repair_merges=self._merge_repair.repair_slots,
             supports=membership.supports,
         )
         self.usage_meter: Final = UsageMeter(log)
@@ -78,6 +81,10 @@ class Maintenance:
     def _epoch_if_may_merge(self) -> int | None:
         is_supported = self._connection.membership.supports(Feature.SEGMENT_MERGES)
         return self._connection.epoch_if_may_write() if is_supported else None
+
+    async def _prepare_fork(self, epoch: int | None) -> None:
+        if self._connection.membership.supports(Feature.SEGMENT_MERGES):
+            await self._merge_repair.prepare_fork(epoch)
 
     async def _finish_replacements(self) -> None:
         epoch = self._connection.epoch_if_may_write()

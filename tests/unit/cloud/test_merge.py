@@ -9,13 +9,13 @@ import pytest
 from sprawl.clock import SystemClock
 from sprawl.cloud.cleanup import reclaimer, trash
 from sprawl.cloud.commit import grace_periods
-from sprawl.cloud.merge import committer, merger, selection, staging
+from sprawl.cloud.merge import candidates, committer, merger, selection, staging
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import cluster_prefix, object_day
 from sprawl.cloud.tools.verify import verify
 from sprawl.cloud.wiring.maintenance import Maintenance
-from sprawl.errors import Unavailable
+from sprawl.errors import StartError, Unavailable
 from sprawl.features import Feature
 from tests.support.nodes.variants.merging import STEPS, after_step
 from tests.support.storage.local import SECOND, Storage
@@ -119,9 +119,24 @@ async def test_each_day_is_merged_once_after_its_uploads(storage, cloud, place, 
 
 async def test_a_full_merge_does_not_wait_for_the_day(storage, cloud, place, monkeypatch):
     monkeypatch.setattr(selection, "MERGE_BUILDS_MAX", 3)
+    monkeypatch.setattr(candidates, "_SEGMENTS_PER_REQUEST", 2)
     await upload_builds(storage, cloud, 8)
     await merge(storage, cloud, after_days=0)
     assert contents(cloud, place) == (4, 24)
+    await merge(storage, cloud, after_days=0)
+    await upload_builds(storage, cloud, 2)
+    await merge(storage, cloud, after_days=0)
+    assert contents(cloud, place) == (4, 30)
+
+
+@pytest.mark.usefixtures("kind")
+async def test_a_window_is_sealed_at_midnight(storage):
+    await storage.publish("a", 1)
+    for count in range(2):
+        await storage.tier.tick()
+        assert storage.tier.sealer._is_sealing + len(storage.tier.windows.all) == count
+        storage.now_ns += DAY
+    await until(lambda: storage.tier.windows.all)
 
 
 async def test_merging_waits_for_the_feature_and_for_short_retention(storage, cloud, place):
@@ -143,6 +158,7 @@ async def test_a_failure_at_each_step_is_recovered(storage, cloud, place, monkey
     for count, step in enumerate(STEPS, 1):
         await upload_builds(storage, cloud, 2)
         await interrupt_merge(storage, cloud, step)
+        assert verified_rows(place) == 6 * count, step
         await cloud.janitor.clean_up()
         await merge(storage, cloud)
         assert contents(cloud, place) == (4 * count, 6 * count), step
@@ -223,6 +239,50 @@ async def test_a_slot_that_lost_a_replacement_gets_it_again(storage, cloud, plac
     assert contents(cloud, place) == (1, 9)
 
 
+@pytest.mark.parametrize("copied_at", ["before the merge", "first slot", "before the last upload"])
+async def test_an_old_copy_of_the_log_loses_no_merged_rows(
+    storage, cloud, worker, place, top, monkeypatch, copied_at
+):
+    copy = Storage(storage.directory.with_name("copy"), 2, cloud_age_s=3_600)
+
+    async def copy_log(moment):
+        if moment == copied_at and not copy.directory.exists():
+            await storage.tier.committer.execute(
+                lambda: shutil.copytree(storage.directory, copy.directory)
+            )
+
+    monkeypatch.setattr(committer, "MANIFEST_BATCH_BYTES", 1)
+    await upload_builds(storage, cloud, 2)
+    await storage.publish("a", 1)
+    await storage.tier.evict_memory()
+    await copy_log("before the last upload")
+    await upload(storage, cloud)
+    await copy_log("before the merge")
+    with after_step("first slot", lambda: copy_log("first slot")):
+        await merge(storage, cloud)
+    shutil.rmtree(top / "_sprawl/trash")
+    copy.now_ns = storage.now_ns
+    copy.open()
+    try:
+        async with running(copy, worker, place) as other:
+            await until(lambda: other.stats().is_fenced)
+            await other.fork()
+            await until(lambda: not other.fencing.is_forking)
+            if copied_at == "before the last upload":
+                assert "has merged" in other.fencing.fork_status
+                assert await other.recorder.unknown_builds(only_recent=False) == (True, set())
+                with pytest.raises(StartError, match="tier restore"):
+                    await other.session._require_bucket_not_ahead(
+                        dict.fromkeys(range(4096), (9, 9))
+                    )
+            else:
+                (key,) = other.catalogue.segment_keys()
+                assert other.stats().prefix != cloud.stats().prefix
+                assert (await other.recorder.prefix.manifest(key)).records == 7
+    finally:
+        await copy.tier.stop()
+
+
 async def test_a_full_trash_is_emptied_in_the_background(storage, cloud, top, monkeypatch):
     await upload_builds(storage, cloud)
     await merge(storage, cloud)
@@ -232,6 +292,7 @@ async def test_a_full_trash_is_emptied_in_the_background(storage, cloud, top, mo
     await until(lambda: not list(top.glob("_sprawl/trash/**/day=*/*")))
 
 
+@pytest.mark.long
 async def test_maintenance_lists_only_a_few_days(storage, cloud, top, monkeypatch):
     for _ in range(12):
         await upload(storage, cloud, a=1)
