@@ -31,14 +31,15 @@ class Deployment:
         self.bucket = bucket
         self.has_bucket = bucket is not None
         self.is_cluster = count > 1
+        default = "merging" if self.has_bucket else "sprawl"
         if self.is_cluster:
             # A cluster keeps its local data for ten minutes before it compacts or drops it. The
             # variant "compacting" does not wait.
-            program = program or ("compacting" if seed % 4 >= 2 else "sprawl")
+            program = program or ("compacting" if seed % 4 >= 2 else default)
             self.nodes = start_sharded(nodes, count, program, **settings)
         else:
             self.nodes = [node := nodes.make("n0", **settings)]
-            node.program = program or node.program
+            node.program = program or default
             node.start()
         self.stopped: list[NodeProcess] = []
         self.was_retried = False

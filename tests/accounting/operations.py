@@ -16,6 +16,8 @@ from tests.accounting.context import TOPIC_CONFIGS, VERBS, Context, NotApplicabl
 from tests.accounting.deployment import DEADLINE_S
 from tests.accounting.model import DeadLetter, Delivery, Message, Subscription, Topic, Violation
 from tests.support.api.transactions import open_transaction, send, send_together
+from tests.support.cloud.merging import merge_segments
+from tests.support.nodes.variants.merging import STEPS
 
 Operation = Callable[[Context], None]
 
@@ -496,6 +498,30 @@ def move_to_cloud(context: Context) -> None:
     if not context.deployment.has_bucket:
         raise NotApplicable
     _move(context, context.choose(context.model.live_topics), "cloud")
+
+
+@operation(1.5)
+def merge(context: Context) -> None:
+    _prepare_merge(context)
+    merge_segments(context.deployment.running)
+
+
+@operation(1)
+def interrupt_merge(context: Context) -> None:
+    """Kill the coordinator after a step of a merge. A cluster runs the next steps without it."""
+    _prepare_merge(context)
+    deployment, step = context.deployment, context.choose(list(STEPS))
+    context.log(f"SIGKILL after {step}")
+    deployment.stop(merge_segments(deployment.running, step), is_graceful=False)
+    if not deployment.is_cluster:
+        deployment.start_stopped()
+    context.model.reload()
+
+
+def _prepare_merge(context: Context) -> None:
+    if context.deployment.stopped:
+        raise NotApplicable
+    move_to_cloud(context)
 
 
 def _move(context: Context, topic: Topic, tier: str) -> None:

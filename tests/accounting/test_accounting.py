@@ -55,6 +55,20 @@ def test_incremental_backups(nodes, tmp_path, has_bucket):
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_merges(nodes, tmp_path, count):
+    steps = [
+        *(op.commit_transaction, op.move_to_cloud, op.abort_transaction, op.expire, op.merge),
+        *(op.settle, op.lower_retention, op.publish, op.interrupt_merge, op.purge_topic, op.rejoin),
+        *(op.compact, op.erase, op.delete_topic, op.publish, op.merge, op.undelete_topic),
+        *(op.restart, op.seek, op.back_up, op.restore_bucket),
+    ]
+    run(nodes, count, tmp_path / "bucket", 1, steps)
+    assert any("segments into" in node.log.read_text() for node in nodes.all)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_restore_from_the_bucket(nodes, tmp_path, count):
     steps = [
         *(op.commit_transaction, op.move_to_cloud, op.purge_topic, op.abort_transaction),

@@ -17,6 +17,7 @@ from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links.links import Links
 from sprawl.errors import ConnectionFailed
+from tests.support.nodes.variants import merging
 
 _open, _write = Links._open, Gossip._write
 _KILL_POINTS = {
@@ -45,9 +46,12 @@ def _write_to_seed(self, data, address):
 if __name__ == "__main__":
     if point := os.environ.get("COMPAT_KILL_AT"):
         patch(_KILL_POINTS[point], lambda *_: os.kill(os.getpid(), signal.SIGKILL)).start()
+    merging.install()
     offset_ns = int(os.environ.get("COMPAT_CLOCK_OFFSET_NS", "0"))
     with (
         patch.object(SystemClock, "now_ns", staticmethod(lambda: time.time_ns() + offset_ns)),
+        # Builds with and without a transaction index would be merged only after a day.
+        patch("sprawl.cloud.merge.staging.INDEX_LIFETIME_NS", 0),
         patch.object(Links, "_open", _open_to_seed),
         patch.object(Gossip, "_write", _write_to_seed),
         patch("sprawl.portable.boot_id", return_value=os.environ["COMPAT_BOOT_ID"]),

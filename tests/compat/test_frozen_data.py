@@ -22,6 +22,7 @@ from tests.compat.deployment import (
 from tests.compat.features import check_features, check_messages
 from tests.compat.old_logs import file_contents
 from tests.support.api.compaction import compact
+from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, until_settled
@@ -135,6 +136,9 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
         call(node, "POST", "/store/tiers", {"topic": "orders", "tier": "cloud"})
         # Followers count an upload later than the node that commits it.
         until(lambda: _is_uploaded(case, nodes, len(ids)))
+        assert_readable(node, expected)
+        merge_segments(nodes)
+        assert any("segments into" in one.log.read_text() for one in nodes)
         assert_readable(node, expected)
 
     if case.log_format < 5 and case.nodes > 1:

@@ -58,6 +58,7 @@ async def _merge(tier, trigger):
         trigger.unlink()
         os.kill(os.getpid(), signal.SIGKILL)
 
+    await tier.recorder.reconcile()
     await tier.flush_metadata()
     with ExitStack() as patches:
         patches.enter_context(patch.object(merger.Merger, "_final_ns", lambda *_: 0))
