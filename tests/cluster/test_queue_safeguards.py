@@ -152,6 +152,18 @@ def test_sprawlctl_asks_on_a_terminal_even_without_a_subscription(node):
         assert ask(node, "/v1/topics/unread")["config"]["retention"]["age_s"] == age_s
 
 
+def test_sprawlctl_asks_before_a_filter_discards_the_backlog(node):
+    queue = make_queue(node, "narrowed", {"partitions": 1})
+    add(node, "narrowed", 3)
+    command = "subscription", "edit", queue.name, "--header", "tenant=7", "-n", node.url
+    for answer, expected in (("n", {"headers": {}}), ("y", TENANT)):
+        with sprawlctl_on_terminal(*command) as terminal:
+            terminal.read_until("anyway?")
+            terminal.type_line(answer)
+            terminal.wait()
+        assert queue.stat("config")["filter"] == expected
+
+
 def test_every_limit_warns_only_while_it_threatens_a_backlog(node):
     queue = make_queue(node, "limits", {"partitions": 1}, **{"from": "latest"})
     add(node, "limits", 20)

@@ -236,3 +236,17 @@ def test_retention_that_deletes_waiting_jobs_needs_a_confirmation(page, node, ap
     assert api.ok("GET", "topics/reminders")["config"]["retention"]["age_s"] == 86_400
     page.open(node, "subscriptions/reminders")
     page.expect("before they are due")
+
+
+def test_a_filter_that_discards_waiting_jobs_needs_a_confirmation(page, node, api):
+    path = "subscriptions/narrowed"
+    api.ok("PUT", path, topics=["narrowed"])
+    api.publish("narrowed", [{"payload": "job"}])
+    page.open(node, path)
+    page.click("Edit")
+    page.click("More settings", "summary")
+    page.fill(filter_headers="tenant: 7", max_attempts="3" + ENTER)
+    page.expect("Save anyway", "dialog button")
+    assert api.ok("GET", path)["config"]["filter"] == {"headers": {}}
+    page.submit()
+    assert api.ok("GET", path)["config"]["filter"] == {"headers": {"tenant": "7"}}

@@ -338,13 +338,12 @@ async def _describe(call: Call, status: int = 200, **fields: object) -> Response
     depth = await call.broker.dead_letter_depth.measure(live)
     diagnosis = await call.broker.diagnoses.diagnose(live, stats, call.principal)
     details = _details(call, live, stats, depth) | {"diagnosis": diagnosis and asdict(diagnosis)}
+    details |= fields
     # The status can quote the webhook's address.
     endpoint = (
         call.broker.push.circuit_status(live.name) if rights.is_admin(call.principal) else None
     )
-    return json_response(
-        fields | details if endpoint is None else details | {"endpoint": endpoint}, status
-    )
+    return json_response(details if endpoint is None else details | {"endpoint": endpoint}, status)
 
 
 def _config(call: Call, name: str, config: SubscriptionConfig) -> dict[str, object]:

@@ -1,5 +1,6 @@
 """``sprawlctl subscription``: manage subscriptions."""
 
+import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, cast
@@ -11,6 +12,7 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.options import (
     Range,
+    confirm,
     nodes_option,
     output_option,
     yes_options,
@@ -128,15 +130,22 @@ def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **give
 @config_options
 @click.option("--no-filter", is_flag=True, help="Remove the header filter.")
 @click.option("--no-push", is_flag=True, help="Remove the webhook.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @nodes_option
 @output_option
 def edit(
-    name: str, nodes: tuple[str, ...], output: str, no_filter: bool, no_push: bool, **given: Any
+    name: str,
+    nodes: tuple[str, ...],
+    output: str,
+    no_filter: bool,
+    no_push: bool,
+    yes: bool,
+    **given: Any,
 ) -> None:
     """Change the given options of a subscription and keep the others.
 
     TOPICS, --retry and --header each replace the whole list. The subscription keeps its position,
-    and messages in flight keep their leases.
+    and messages in flight keep their leases. On a terminal, it asks before it discards messages.
     """
     changes = given_options(given)
     if not (changes or no_filter or no_push):
@@ -150,6 +159,9 @@ def edit(
     async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
         if "push" in changes and (no_push or not (await subscriptions.get(name)).config.push):
             require_push_url(changes)
+        is_risky = not yes and sys.stdin.isatty() and await subscriptions.check_patch(name, fields)
+        if is_risky and not confirm(f"Change {name} anyway?"):
+            raise click.Abort
         return await subscriptions.patch(name, fields)
 
     _show(nodes, output, work)

@@ -94,6 +94,18 @@ function put(name, config, changes, query) {
   return request("PUT", subscriptionPath(name), { query, body });
 }
 
+/**
+ * @param {string} name
+ * @param {Changes} changes
+ * @param {{dry_run?: boolean}} query
+ */
+function patch(name, changes, query) {
+  const body = applyChanges({}, new Map([...changes].map(([path, value]) => [path, value ?? null])));
+  if (changes.has("/push/url") && !changes.get("/push/url")) body.push = null;
+  if (changes.has("/filter/headers") && !changes.get("/filter/headers")) body.filter = null;
+  return request("PATCH", subscriptionPath(name), { query, body });
+}
+
 /** @param {Changes} fields */
 async function create(fields) {
   const [name, changes] = takeName(fields);
@@ -122,10 +134,7 @@ export function EditSubscription({ subscription: { name, config }, reload }) {
   const settings = [TOPICS, start, ...deliverySettings(useRights().admin)];
   /** @param {Changes} changes */
   async function save(changes) {
-    const body = applyChanges({}, new Map([...changes].map(([path, value]) => [path, value ?? null])));
-    if (changes.has("/push/url") && !changes.get("/push/url")) body.push = null;
-    if (changes.has("/filter/headers") && !changes.get("/filter/headers")) body.filter = null;
-    await request("PATCH", subscriptionPath(name), { body }).catch(async (/** @type {RequestError} */ error) => {
+    await patch(name, changes, {}).catch(async (/** @type {RequestError} */ error) => {
       // During an upgrade, the subscription's owner may need all settings.
       if (error.problem?.code !== "method_not_allowed") throw error;
       const current = await get(subscriptionPath(name));
@@ -133,7 +142,12 @@ export function EditSubscription({ subscription: { name, config }, reload }) {
     });
     reload();
   }
-  return html`<${SettingsButton} label="Edit" title="Edit subscription" ...${{ settings, config, save }} />`;
+  const check = (/** @type {Changes} */ changes) =>
+    patch(name, changes, { dry_run: true }).then(({ warnings }) => warnings, (/** @type {RequestError} */ error) => {
+      if (error.problem?.code === "method_not_allowed") return [];
+      throw error;
+    });
+  return html`<${SettingsButton} label="Edit" title="Edit subscription" ...${{ settings, config, save, check }} />`;
 }
 
 /** @param {{subscription: Subscription}} props */
