@@ -65,6 +65,7 @@ class Feature(IntEnum):
 
     # Version 0.5.0.
     FILTER_RESULTS = 11  # Progress records count filtered messages.
+    HELD_RANGES = 11  # Progress records store the keys of held messages.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.

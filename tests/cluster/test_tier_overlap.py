@@ -13,8 +13,9 @@ from tests.support.polling import until
 @pytest.mark.long
 @pytest.mark.single_leader
 def test_a_new_leader_schedules_each_delayed_job_once(nodes, tmp_path):
-    settings = settings_of(tmp_path / "objects") | START
-    leader = nodes.start("n0", **settings, SPRAWL_STORAGE_DISK_TO_CLOUD_AGE="5")
+    settings = settings_of(tmp_path / "objects")
+    leader = nodes.start("n0", **settings, **START, SPRAWL_STORAGE_DISK_TO_CLOUD_AGE="5")
+    settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "3"
     followers = [nodes.make(name, leader, **settings) for name in ("n1", "n2")]
     for node in followers:
         # This variant drops a window as soon as it is uploaded.
@@ -27,22 +28,20 @@ def test_a_new_leader_schedules_each_delayed_job_once(nodes, tmp_path):
     # A new leader reloads the schedule at once if a job is due within ten minutes.
     jobs = [job | {"delay_s": 590} for job in jobs_of([None], 30)]
 
-    def seal_followers(count):
+    def until_followers_seal(count):
         for node in followers:
             until(lambda node=node: sum(row["messages"] for row in tiers(node).values()) == count)
-            to_disk(node, "jobs")
+            until(lambda node=node: not tiers(node)["memory"]["messages"])
 
     ids = broker.publish(jobs[:10])
-    seal_followers(10)
+    until_followers_seal(10)
     ids += broker.publish(jobs[10:20])
     to_disk(leader, "jobs")
     ids += broker.publish(jobs[20:])
     assert queue.pull() == []
-    seal_followers(30)
-    until(lambda: tiers(leader)["cloud"]["messages"] == 20)
-    for node in followers:
-        # A follower applies the manifest when it seals a window.
-        until(lambda node=node: to_disk(node, "jobs") or tiers(node)["cloud"]["messages"])
+    until_followers_seal(30)
+    # The segment has offsets 0 to 19, and the followers keep their window with 10 to 29.
+    until(lambda: all(tiers(node)["cloud"]["messages"] for node in followers))
     assert leader.stop() == 0
 
     ask(queue.node, queue.path)

@@ -20,6 +20,7 @@ class DeliveryModel:
 
     now_ns: int
     jobs: dict[int, Job] = field(default_factory=dict)
+    lost: int = 0
 
     def state(self, offset: int) -> str:
         job = self.jobs[offset]
@@ -47,6 +48,13 @@ class DeliveryModel:
         job = self.jobs[offset]
         job.attempts += 1
         job.is_leased, job.has_timed_out, job.until_ns = True, False, self.now_ns + lease_ns
+
+    def remove(self, offsets: range, *, ends_leases: bool, is_loss: bool) -> None:
+        """Settle the messages that the log no longer has."""
+        for offset in offsets:
+            if offset in self.jobs and (ends_leases or self.state(offset) != "leased"):
+                del self.jobs[offset]
+                self.lost += is_loss
 
     def promote(self, offset: int) -> bool:
         is_delayed = offset in self.offsets("delayed")

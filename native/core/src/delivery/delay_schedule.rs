@@ -25,6 +25,8 @@ pub(super) struct Schedule {
     /// Restored ranges that are still to be read, and the number of pending records in them.
     unloaded: Vec<Range<u64>>,
     unloaded_count: u64,
+    /// Whether that number may include purged records.
+    is_purged: bool,
     /// No record in `unloaded` is due before this time.
     unloaded_due_ns: i64,
     /// Pending records that a previous leader delivered and that were acknowledged since.
@@ -177,6 +179,15 @@ impl Schedule {
         before - self.count()
     }
 
+    /// Notes that the records below `end` were purged, so that the reload does not count them as lost.
+    pub fn mark_purged_below(&mut self, end: u64) {
+        self.is_purged |= self.unloaded.first().is_some_and(|range| range.start < end);
+    }
+
+    pub fn may_count_purged(&self) -> bool {
+        self.is_purged
+    }
+
     /// Returns the next range to read with [`Schedule::reload`] and [`Schedule::advance_reload`].
     pub fn next_unloaded(&self) -> Option<Range<u64>> {
         self.unloaded.first().cloned()
@@ -201,10 +212,14 @@ impl Schedule {
             *range = range.start.max(kept.start)..range.end.min(kept.end);
             range.start < range.end
         });
-        if self.unloaded.is_empty() {
-            std::mem::take(&mut self.unloaded_count)
-        } else {
+        if !self.unloaded.is_empty() {
+            return 0;
+        }
+        let missing = std::mem::take(&mut self.unloaded_count);
+        if std::mem::take(&mut self.is_purged) {
             0
+        } else {
+            missing
         }
     }
 

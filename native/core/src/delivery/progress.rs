@@ -5,7 +5,7 @@
 //! | Place | Records | Persisted as |
 //! |---|---|---|
 //! | `open` | Ready, leased, dead, or waiting for a retry | A list in the progress record |
-//! | `queues` | *Held*: never delivered, and waiting for their key | Implied by the list, or a range per key |
+//! | `queues` | *Held*: never delivered, and waiting for their key | An offset range per key |
 //! | `parked` | Waiting for a retry, once there are many | Progress pages |
 //! | `schedule` | Delayed and not yet due | A watermark and offset ranges |
 //!
@@ -14,7 +14,8 @@
 //! - At most `in_flight_max` records are leased, and `SUBSCRIPTION_OPEN_MAX` are open.
 //!
 //! The list has offsets but usually no keys, so restoring it *replays* the log from the first listed
-//! offset. See `docs/design/delivery.md`.
+//! offset. The replay infers nothing from one record about another, because any of them may have been
+//! removed; only progress from before feature level 11 needs that. See `docs/design/delivery.md`.
 //!
 //! `attempts` has leases, retries and dead records, and `parking` the distant retries. `key_order`
 //! enforces ordering, `key_queues` holds the waiting records of each key, and `turns` implements
@@ -29,6 +30,7 @@ mod cross_partition_waits;
 mod delayed;
 mod encoding;
 mod expired_leases;
+mod held_ranges;
 mod inspect;
 mod invalid;
 mod invariants;
@@ -41,6 +43,7 @@ mod pages;
 mod parking;
 mod policy;
 mod promotion;
+mod removal;
 mod replay;
 mod rescan;
 mod turns;
@@ -116,6 +119,10 @@ pub struct Progress {
     pages: Pages,
     /// Whether the subscription has a filter.
     has_filter: bool,
+    /// Whether compaction may remove records from the partition.
+    pub(super) is_compacted: bool,
+    /// Held records that a rescan or a replay did not find, and that are not counted as lost yet.
+    missing_count: u64,
     pub(super) filter_history: FilterHistory,
     dead_count: usize,
     fenced_count: usize,
@@ -134,8 +141,8 @@ pub struct Progress {
     due_ns: i64,
     /// Consumer id and size of each record that is no longer in flight.
     released: Vec<(u32, u32)>,
-    /// Records below this offset were delivered without key order. All open ones are persisted, and
-    /// count towards the in-flight limit even if held.
+    /// From this offset on, a replay infers the held records from the keys of the listed ones. Below it,
+    /// the restored state describes every unsettled record.
     keyed_from: u64,
     /// Offsets and keys of records settled while an earlier record of the key is open. This happens
     /// when the earlier record's acknowledgement was lost in a restart.
@@ -201,6 +208,8 @@ impl Progress {
             turns_count: 0,
             pages: Pages::default(),
             has_filter: false,
+            is_compacted: false,
+            missing_count: 0,
             filter_history: FilterHistory::default(),
             dead_count: 0,
             fenced_count: 0,
@@ -283,18 +292,23 @@ impl Progress {
         listed.map_or(u64::MAX, |(offset, _)| *offset).min(after).min(self.floor())
     }
 
-    /// Counts the unsettled records below `end`. Restored held records are missing until replayed.
+    /// Counts the unsettled records below `end`. This is an estimate until [`Progress::is_counted`].
     #[must_use]
     pub fn left_count(&self, end: u64) -> u64 {
         let listed = self.resumed.listed.range(self.next..).filter(|(_, known)| **known != Saved::Settled);
         let unseen = end.saturating_sub(self.unread_from()) - self.cancelled_count(self.unread_from(), end);
-        self.tracked_count() + listed.count() as u64 + self.delayed_count() + unseen
+        self.tracked_count()
+            + listed.count() as u64
+            + self.resumed.held.count()
+            + self.delayed_count()
+            + unseen
     }
 
-    /// Returns `true` if [`Progress::left_count`] includes all held records.
+    /// Returns `true` if [`Progress::left_count`] has the exact number of held records.
     #[must_use]
     pub fn is_counted(&self) -> bool {
-        self.next.max(self.keyed_from) >= self.resumed.end
+        !self.is_replaying()
+            || !self.infers_keys() && !self.resumed.is_ordered && self.resumed.held.is_empty()
     }
 
     /// Returns the number of open records that the persisted state lists.
@@ -403,6 +417,9 @@ impl Progress {
         let (is_replayed, is_detached) = (self.is_replaying(), offset < self.resumed.replay_from);
         let is_listed = is_replayed && self.resumed.listed.contains_key(&offset);
         let known = self.resumed.replay(offset, key, self.keyed_from);
+        if is_replayed && !is_listed {
+            self.resumed.held.uncount(offset, key);
+        }
         let leased_until_ns = self.resumed.leased_until_ns;
         self.advance(offset + 1);
         if let Some(offer) = (is_replayed && !is_listed).then(|| self.paged_offer(offset, origin)).flatten() {
@@ -436,17 +453,17 @@ impl Progress {
         let open = Open { is_detached, ..Open::with_origin(origin, attempts, status) };
         let is_ordered = policy.by_key && key != 0;
         if is_listed {
-            if is_ordered && !self.claim_key(offset, key, is_detached) {
-                self.due_ns = self.due_ns.min(status.until_ns());
-                self.early.insert(offset, open);
+            if !self.reopen(offset, open, is_ordered) {
                 return Offer::Blocked;
             }
         } else if !origin.was_delayed && self.hold(policy, offset, key) {
             return Offer::Blocked;
-        } else if is_ordered {
-            self.set_blocker(key, offset);
+        } else {
+            if is_ordered {
+                self.set_blocker(key, offset);
+            }
+            self.enter(offset, open);
         }
-        self.enter(offset, open);
         if matches!(status, Status::InFlight { .. }) {
             self.begin_turn(policy, offset);
         }
@@ -455,6 +472,18 @@ impl Progress {
         } else {
             Offer::Blocked
         }
+    }
+
+    /// Opens a listed record. Returns `false` if it must wait for an earlier record of its key.
+    fn reopen(&mut self, offset: u64, open: Open, is_ordered: bool) -> bool {
+        let is_first = !is_ordered || self.claim_key(offset, open.key, open.is_detached);
+        if is_first {
+            self.enter(offset, open);
+        } else {
+            self.due_ns = self.due_ns.min(open.status.until_ns());
+            self.early.insert(offset, open);
+        }
+        is_first
     }
 
     /// Returns the state of a replayed, unlisted record if the progress pages determine it.
@@ -531,7 +560,7 @@ impl Progress {
     }
 
     /// Skips the next scanned record, and returns 1 if it is known to be unsettled.
-    /// A replay cannot tell a held record from a skipped one that was already counted.
+    /// A held record is counted at the end of the replay instead, if it is missing from its range.
     pub(crate) fn skip_and_count(&mut self, offset: u64, key: u64) -> u64 {
         let listed = self.resumed.listed.get(&offset);
         let is_unsettled = listed.map_or(offset >= self.resumed.end, |known| *known != Saved::Settled);
@@ -541,8 +570,12 @@ impl Progress {
 
     /// Advances to `to`, skipping offsets that have no record.
     pub fn pass(&mut self, to: u64) {
-        if self.next < to {
-            self.resumed.mark_unreadable(self.next, to);
+        if self.next < to && self.is_replaying() {
+            if self.infers_keys() {
+                self.resumed.mark_unreadable(self.next, to);
+            } else {
+                self.reopen_unreadable_leases(to);
+            }
         }
         self.advance(to);
     }
@@ -551,6 +584,7 @@ impl Progress {
         self.next = self.next.max(to);
         let is_needless = self.resumed.end == 0 && self.resumed.listed.is_empty();
         if self.next >= self.resumed.end && !is_needless {
+            self.missing_count += if self.resumed.held.is_purged { 0 } else { self.resumed.held.count() };
             // Keep only records that were acknowledged before being scanned.
             let listed = self.resumed.listed.split_off(&self.next);
             self.resumed =
@@ -592,46 +626,6 @@ impl Progress {
                     self.released.push((consumer, size));
                 }
             }
-        }
-    }
-
-    /// Settles everything below `start_offset` and returns the number of records that were unsettled.
-    pub fn settle_below(&mut self, start_offset: u64) -> u64 {
-        let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
-        let before = self.tracked_count();
-        for key in self.remove_backlogs_below(start_offset) {
-            self.unblock(key);
-        }
-        for (due, parked) in self.parked.remove_below(start_offset) {
-            self.forget_parked(due, parked);
-        }
-        while let Some(offset) = self.oldest_tracked().filter(|offset| *offset < start_offset) {
-            self.settle(offset);
-        }
-        count += before - self.tracked_count();
-        count += self.skip_removed(start_offset);
-        self.forget_cancellations_below(start_offset);
-        count
-    }
-
-    /// Like [`Progress::skip_lost`], for records that cannot become readable again. The next restore
-    /// does not count them a second time.
-    pub(crate) fn skip_removed(&mut self, to: u64) -> u64 {
-        let from = self.next.min(to);
-        let count = self.skip_lost(to);
-        self.resumed.listed.range_mut(from..to).for_each(|(_, known)| *known = Saved::Settled);
-        count
-    }
-
-    /// Skips unreadable offsets up to `to` and returns how many were unsettled.
-    pub fn skip_lost(&mut self, to: u64) -> u64 {
-        let left = self.left_count(to);
-        self.pass(to);
-        // Until a seek by time is resolved, it is unknown whether these records were wanted.
-        if self.since_ns == 0 {
-            left - self.left_count(to)
-        } else {
-            0
         }
     }
 }

@@ -201,7 +201,12 @@ impl Subscription {
     }
 
     /// Updates in-flight counts and queues a partition for expiry, dead-lettering and persistence.
-    fn schedule(&mut self, at: u32, unwritten: Unwritten) {
+    fn schedule(&mut self, at: u32, mut unwritten: Unwritten) {
+        let lost = self.sources[at as usize].progress.take_missing();
+        if lost > 0 {
+            self.tally(at, Totals { lost, ..Totals::default() });
+            unwritten = unwritten.max(Unwritten::Delivered);
+        }
         let source = &mut self.sources[at as usize];
         source.progress.park_retries(&self.policy);
         // With a retention hold, skipped records must be persisted too so that the hold advances.
@@ -251,7 +256,8 @@ impl Subscription {
     /// Allows newer progress formats once every member of the cluster can read them.
     fn apply_features(&mut self, log: &Log) {
         self.policy.allows_pages = log.replication.features.supports(Feature::QUEUES);
-        self.policy.allows_level_11 = log.replication.features.supports(Feature::FILTER_RESULTS);
+        self.policy.allows_filter_results = log.replication.features.supports(Feature::FILTER_RESULTS);
+        self.policy.allows_held_ranges = log.replication.features.supports(Feature::HELD_RANGES);
     }
 
     /// Returns the source index for a log partition handle, if it is served here.

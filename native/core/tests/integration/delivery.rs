@@ -425,14 +425,18 @@ fn held_record_is_delivered_if_its_predecessor_vanishes_in_a_restart() {
     assert_eq!(progress.offer(&policy, 3, 1, 0), Offer::Ready);
     again.offer(&policy, 0, 1, 0);
     assert_eq!(again.offer(&policy, 3, 1, 0), Offer::Ready);
-    // Retention deleted it, so any keyed record may have been held by it, even after another
-    // restart.
-    let mut progress = one_in_flight(&policy);
-    for _ in 0..2 {
-        progress.settle_below(1);
-        let offers = [(1, 2), (2, 0), (3, 1)].map(|(at, key)| progress.clone().offer(&policy, at, key, 0));
-        assert_eq!(offers, [Offer::Ready, Offer::Settled, Offer::Ready]);
-        progress = Progress::decode(&progress.encode(&policy)).unwrap();
+    // Retention deleted it. Without held ranges, any keyed record may have been held by it, even after
+    // another restart.
+    for (allows_held_ranges, other_key) in [(true, Offer::Settled), (false, Offer::Ready)] {
+        let policy = Policy { allows_held_ranges, ..policy.clone() };
+        let mut progress = one_in_flight(&policy);
+        for _ in 0..2 {
+            progress.settle_below(1);
+            let offers =
+                [(1, 2), (2, 0), (3, 1)].map(|(at, key)| progress.clone().offer(&policy, at, key, 0));
+            assert_eq!(offers, [other_key, Offer::Settled, Offer::Ready]);
+            progress = Progress::decode(&progress.encode(&policy)).unwrap();
+        }
     }
 }
 

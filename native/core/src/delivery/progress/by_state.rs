@@ -94,7 +94,9 @@ impl Progress {
 
     /// Returns `false` until a seek by time is resolved, and a replay has found the keys that block others.
     pub(crate) fn are_states_known(&self, policy: &Policy) -> bool {
-        self.since_ns == 0 && self.unreplayed(policy, self.unread_from()).next().is_none()
+        self.since_ns == 0
+            && self.resumed.held.is_empty()
+            && self.unreplayed(policy, self.unread_from(), 0).next().is_none()
     }
 
     /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.

@@ -76,6 +76,9 @@ impl Progress {
         } else if due.is_some() && !self.schedule.as_mut().is_some_and(|schedule| schedule.cancel(offset)) {
             return CancelOutcome::Settled;
         }
+        if listed.is_none() && due_ns.is_none() && !is_parked {
+            self.uncount_held(offset, key);
+        }
         self.cancelled.insert(offset);
         self.pages.note_cancelled(offset);
         if let Some((from, count)) = self.cancelled_ahead.get_mut() {

@@ -1,5 +1,6 @@
 //! Encodes and decodes progress records. See `docs/design/formats.md`.
 
+use super::held_ranges::HeldRanges;
 use super::paged_record::unbundle;
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
@@ -20,6 +21,9 @@ const VERSION_WITH_CANCELLATIONS: u32 = 5;
 const VERSION_WITH_FILTER: u8 = 16;
 /// Above this many listed records, retry times are rounded up to seconds and the record is compressed.
 const PRECISE_COUNT_MAX: usize = 4_000;
+/// Held ranges always fit in the progress record up to this many listed records. Only a cluster that was
+/// upgraded from below feature level 10 lists more, until it has parked them.
+const LISTED_WITH_RANGES_MAX: usize = 16_000;
 const MS_NS: u64 = 1_000_000;
 /// Encoded record states. Open records use values from `OPEN` upwards.
 const SETTLED: u64 = 0;
@@ -83,16 +87,28 @@ impl Progress {
     #[must_use]
     pub fn encode_record(&self, policy: &Policy, with_leases: bool) -> (Vec<u8>, Option<Vec<u8>>) {
         let listed = self.listed();
-        let (replay_from, origins) = self.replay_from(&listed);
-        let record = self.add_filter_results(policy, self.write(policy, &listed, replay_from));
-        let record = self.add_paged_state(record, &origins);
+        let (replay_from, mut origins) = self.replay_from(&listed);
+        let held = self.held_ranges();
+        // A replay cannot infer the ranges that were restored as such.
+        let has_ranges = policy.allows_held_ranges && listed.len() <= LISTED_WITH_RANGES_MAX
+            || held.iter().any(|(_, range)| range.first < self.keyed_from);
+        let is_inferred = policy.by_key && !has_ranges;
+        let keyed_from = if is_inferred { self.keyed_from } else { self.keyed_from.max(self.next) };
+        let mut record = self.write(&listed, keyed_from, replay_from);
+        if has_ranges {
+            record = HeldRanges::encode(&held, self.may_count_purged(), record);
+            if policy.by_key {
+                origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
+            }
+        }
+        let record = self.add_paged_state(self.add_filter_results(policy, record), &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
         let leases = with_leases.then(|| lease_record::encode(&record, self.last_lease_ns(&listed), ends));
         (record, leases.flatten())
     }
 
     fn add_filter_results(&self, policy: &Policy, record: Vec<u8>) -> Vec<u8> {
-        if !policy.allows_level_11 || self.totals.filtered == 0 && !self.filter_history.has_matched {
+        if !policy.allows_filter_results || self.totals.filtered == 0 && !self.filter_history.has_matched {
             return record;
         }
         let mut out = vec![VERSION_WITH_FILTER];
@@ -127,11 +143,9 @@ impl Progress {
         listed
     }
 
-    fn write(&self, policy: &Policy, listed: &[(u64, Saved)], replay_from: u64) -> Vec<u8> {
+    fn write(&self, listed: &[(u64, Saved)], keyed_from: u64, replay_from: u64) -> Vec<u8> {
         self.check_invariants();
         let end = self.next.max(self.resumed.end);
-        // Without key order, records are settled in any order and all open ones are listed.
-        let keyed_from = if policy.by_key { self.keyed_from } else { self.keyed_from.max(self.next) };
         let is_long = listed.len() > SUBSCRIPTION_IN_FLIGHT_MAX
             && listed.iter().filter(|(_, known)| *known != Saved::Settled).count()
                 > SUBSCRIPTION_IN_FLIGHT_MAX;
@@ -174,7 +188,7 @@ impl Progress {
         Self::decode_with_pages(record, pages)
     }
 
-    /// Parses a record of version 2 to 5, with or without filter results.
+    /// Parses a record of version 2 to 5, with or without filter results and held ranges.
     pub(super) fn decode_unpaged(mut bytes: &[u8]) -> Option<Self> {
         let (mut totals, mut filter_history) = (Totals::default(), FilterHistory::default());
         if let [VERSION_WITH_FILTER, rest @ ..] = bytes {
@@ -182,6 +196,7 @@ impl Progress {
             totals.filtered = leb128::read(&mut bytes)?;
             filter_history = FilterHistory::decode(&mut bytes)?;
         }
+        let held = HeldRanges::decode(&mut bytes)?;
         let bytes = compression::decompress(bytes)?;
         let (head, rest) = bytes.split_first_chunk()?;
         let (count, rest) = rest.split_first_chunk()?;
@@ -201,7 +216,7 @@ impl Progress {
             VERSION_WITH_CANCELLATIONS => read_offsets(&mut rest)?.into_iter().collect(),
             _ => BTreeSet::new(),
         };
-        let (replay_from, schedule, listed) = match head & 0xff {
+        let (replay_from, mut schedule, listed) = match head & 0xff {
             VERSION => (0, Schedule::default(), read_listed_v2(rest, count as usize)?),
             VERSION_WITH_DELAYS | VERSION_WITH_CANCELLATIONS => (
                 leb128::read(&mut rest)?,
@@ -213,16 +228,22 @@ impl Progress {
         if replay_from > end || listed.range(end..).any(|(_, known)| *known != Saved::Settled) {
             return None;
         }
+        if held.count() > end || held.iter_from(0).any(|(_, it)| !(replay_from..end).contains(&it.first)) {
+            return None;
+        }
+        if held.is_purged {
+            schedule.mark_purged_below(end);
+        }
         let release_ns = schedule.reload_ns();
         let schedule = schedule.floor().map(|_| Box::new(schedule));
-        let next = listed.keys().next().copied().unwrap_or(end).min(end);
+        let next = listed.keys().next().copied().unwrap_or(end).min(end).min(held.first());
         let leased_until_ns = i64::from_le_bytes(*leased_until_ns);
         let dead = listed
             .iter()
             .filter(|(_, known)| matches!(known, Saved::Dead(..)))
             .map(|(offset, _)| *offset)
             .collect();
-        let resumed = Resumed { end, replay_from, listed, dead, leased_until_ns, ..Resumed::default() };
+        let resumed = Resumed { end, held, replay_from, listed, dead, leased_until_ns, ..Resumed::default() };
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
         Some(Self {

@@ -111,8 +111,16 @@ impl Progress {
     }
 
     /// Returns the restored records whose keys are unknown, and which may block the one at `offset`.
-    pub(crate) fn unreplayed(&self, policy: &Policy, offset: u64) -> impl Iterator<Item = u64> + '_ {
-        let end = if policy.by_key && offset >= self.keyed_from { offset.max(self.next) } else { self.next };
+    pub(crate) fn unreplayed(
+        &self,
+        policy: &Policy,
+        offset: u64,
+        key: u64,
+    ) -> impl Iterator<Item = u64> + '_ {
+        let may_be_held = offset >= self.keyed_from
+            || self.is_in_held_range(offset, key)
+            || self.is_in_backlog(offset, key);
+        let end = if policy.by_key && may_be_held { offset.max(self.next) } else { self.next };
         self.resumed.listed.range(self.next..end).map(|(offset, _)| *offset)
     }
 
@@ -199,10 +207,7 @@ impl Progress {
     /// Returns `true` if a record that the scan has not reached, and that is not listed, is known to be
     /// unsettled.
     fn is_unscanned(&self, offset: u64, key: u64) -> bool {
-        if offset < self.next {
-            return false;
-        }
-        let follows_listed = self.resumed.has_unknown_keys || self.resumed.keys.contains_key(&key);
-        offset >= self.resumed.end || (key != 0 && offset >= self.keyed_from && follows_listed)
+        offset >= self.next
+            && (offset >= self.resumed.end || self.resumed.is_held(offset, key, self.keyed_from))
     }
 }

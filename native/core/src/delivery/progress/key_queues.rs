@@ -53,7 +53,7 @@ pub(super) struct KeyQueue {
     pub last_turn: u64,
     /// Whether the key has a blocker.
     pub is_blocked: bool,
-    /// Whether the backlog is in the progress pages. Otherwise a replay infers it from the blocker.
+    /// Whether the backlog is in the progress pages. Otherwise a replay finds it.
     pub is_stored: bool,
 }
 
@@ -73,6 +73,7 @@ struct Indexed {
     trimmable: usize,
     /// Records of the backlog that are behind a blocker.
     blocked: u64,
+    is_purged: bool,
 }
 
 impl KeyQueue {
@@ -118,6 +119,7 @@ impl KeyQueue {
             starved: self.overflow.filter(|rest| is_starved && !rest.is_loading).map(|rest| rest.from),
             trimmable: self.held.len().saturating_sub(1),
             blocked: backlog.filter(|_| self.is_blocked).map_or(0, |backlog| backlog.count),
+            is_purged: self.overflow.is_some_and(|rest| rest.is_purged),
         }
     }
 }
@@ -137,6 +139,7 @@ pub(super) struct KeyQueues {
     backlog_count: u64,
     blocked_count: u64,
     trimmable_count: usize,
+    purged_count: usize,
     /// The keys whose stored backlog has changed; `None` while the progress has no pages.
     pub changed: Option<BTreeSet<u64>>,
 }
@@ -208,9 +211,32 @@ impl KeyQueues {
         self.backlog_count = self.backlog_count - count(before) + count(after);
         self.blocked_count = self.blocked_count - before.blocked + after.blocked;
         self.trimmable_count = self.trimmable_count - before.trimmable + after.trimmable;
+        self.purged_count = self.purged_count - usize::from(before.is_purged) + usize::from(after.is_purged);
         if let Some(changed) = self.changed.as_mut().filter(|_| stored(before) != stored(after)) {
             changed.insert(key);
         }
+    }
+
+    /// Returns the keys that may have evicted records below `end`.
+    pub fn evicted_below(&self, end: u64) -> impl Iterator<Item = u64> + '_ {
+        let keys = self.by_first.range(..(end, 0)).map(|(_, key)| *key);
+        keys.filter(move |key| self.queues[key].overflow.is_some_and(|rest| rest.from < end))
+    }
+
+    /// Notes that the evicted records below `end` were purged.
+    pub fn mark_purged_below(&mut self, end: u64) {
+        for key in self.evicted_below(end).collect::<Vec<_>>() {
+            self.update(key, |queue| queue.overflow.iter_mut().for_each(|rest| rest.is_purged = true));
+        }
+    }
+
+    pub fn has_purged(&self) -> bool {
+        self.purged_count > 0
+    }
+
+    /// Returns `true` if some backlog is not in the progress pages.
+    pub fn has_unstored(&self) -> bool {
+        self.by_first.len() > self.stored.len()
     }
 
     /// Returns the number of records in all backlogs.

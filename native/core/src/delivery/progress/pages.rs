@@ -122,7 +122,7 @@ impl Progress {
             EntryId::Promoted(offset) => Change::Promoted(offset, self.is_promoted(offset)),
             EntryId::Backlog(key) => {
                 // A replay has yet to find the rest of the backlog.
-                let unseen = if self.is_replaying() { self.resumed.end - 1 } else { 0 };
+                let unseen = if self.infers_keys() { self.resumed.end - 1 } else { 0 };
                 let widen = |backlog: Backlog| Backlog { last: backlog.last.max(unseen), ..backlog };
                 Change::Backlog(key, self.queues.stored_backlog(key).map(widen))
             }
@@ -238,7 +238,7 @@ impl Progress {
                     count,
                     is_loading: false,
                     is_restored: true,
-                    is_purged: false,
+                    is_purged: self.resumed.held.is_purged,
                 });
             }),
         }

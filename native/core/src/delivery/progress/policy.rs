@@ -23,8 +23,10 @@ pub struct Policy {
     pub in_flight_per_key_max: usize,
     /// Whether every node that may restore the progress can read pages.
     pub allows_pages: bool,
-    /// Whether every such node can read the formats of feature level 11.
-    pub allows_level_11: bool,
+    /// Whether every such node can read filter results.
+    pub allows_filter_results: bool,
+    /// Whether every such node can read held ranges.
+    pub allows_held_ranges: bool,
     /// Retries that the progress record lists before they are parked, and changes that it carries
     /// before they become a page.
     pub listed_retries_max: usize,
@@ -42,7 +44,8 @@ impl Default for Policy {
             is_fair: false,
             in_flight_per_key_max: 0,
             allows_pages: true,
-            allows_level_11: true,
+            allows_filter_results: true,
+            allows_held_ranges: true,
             listed_retries_max: 128,
         }
     }

@@ -1,5 +1,6 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
+use super::held_ranges::{HeldRange, HeldRanges};
 use super::{Attempts, Cause, Policy, Progress, Status, RESTORED_CONSUMER};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -90,9 +91,12 @@ impl Origin {
 /// Restored state, kept until the log has been replayed up to `end`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Resumed {
-    /// An unlisted record below this offset is settled, unless key order applies and an earlier
-    /// record of its key is listed.
+    /// An unlisted record below this offset is settled, unless it is in the pages or in `held`, or
+    /// [`Progress::infers_keys`] and an earlier record of its key is listed.
     pub end: u64,
+    pub held: HeldRanges,
+    /// Whether key order applies.
+    pub is_ordered: bool,
     /// Listed records below this offset are reopened without reading the log. Those that have no
     /// entry in `origins` were delayed, and have no key.
     pub replay_from: u64,
@@ -135,14 +139,17 @@ impl Resumed {
                 }
                 Some(open)
             }
-            None if key != 0
-                && offset >= keyed_from
-                && (self.has_unknown_keys || self.keys.contains_key(&key)) =>
-            {
+            None if self.is_held(offset, key, keyed_from) => {
                 Some(Saved::Open { attempts: Attempts::default(), is_in_flight: false, until_ns: 0 })
             }
             None => Some(Saved::Settled),
         }
+    }
+
+    /// Returns `true` if an unlisted record below `end` is known to be held, as far as the replay has come.
+    pub(super) fn is_held(&self, offset: u64, key: u64, keyed_from: u64) -> bool {
+        self.held.contains(offset, key)
+            || key != 0 && offset >= keyed_from && (self.has_unknown_keys || self.keys.contains_key(&key))
     }
 
     /// Notes that `[from, to)` is unreadable. The keys of listed records in it are unknown, so all
@@ -170,6 +177,38 @@ impl Progress {
     #[inline]
     pub(crate) fn is_replaying(&self) -> bool {
         self.next < self.resumed.end
+    }
+
+    /// Returns `true` while a replay needs the keys of the listed records to find the held ones. That is
+    /// the case for progress from before feature level 11.
+    pub(super) fn infers_keys(&self) -> bool {
+        self.next.max(self.keyed_from) < self.resumed.end
+    }
+
+    /// Returns `true` if a record that awaits the replay is in the held range of its key.
+    pub(crate) fn is_in_held_range(&self, offset: u64, key: u64) -> bool {
+        (self.next..self.resumed.end).contains(&offset) && self.resumed.held.contains(offset, key)
+    }
+
+    /// Stops counting a record that awaits the replay as held, because it will not be delivered.
+    pub(crate) fn uncount_held(&mut self, offset: u64, key: u64) {
+        if self.is_in_held_range(offset, key) && !self.is_cancelled(offset) {
+            self.resumed.held.uncount(offset, key);
+        }
+    }
+
+    /// Returns the held records that are not in the pages, by key.
+    pub(super) fn held_ranges(&self) -> Vec<(u64, HeldRange)> {
+        let mut ranges: Vec<_> = self.resumed.held.iter_from(self.next).collect();
+        if self.queues.has_unstored() {
+            // Each such key has one open record or an anchor, whereas millions can have a stored backlog.
+            let open = self.open.values().filter(|open| !open.was_delayed).map(|open| open.key);
+            ranges.extend(open.chain(self.anchors.keys().copied()).filter_map(|key| {
+                let backlog = self.queues.get(key).filter(|queue| !queue.is_stored)?.backlog()?;
+                Some((key, HeldRange { first: backlog.first, count: backlog.count }))
+            }));
+        }
+        ranges
     }
 
     /// Returns where a replay of `listed` can start if that is after its first record, and otherwise 0.
@@ -213,6 +252,7 @@ impl Progress {
     /// Applies the subscription's settings to freshly decoded state.
     pub(crate) fn configure(&mut self, policy: &Policy, has_filter: bool) {
         self.has_filter = has_filter;
+        self.resumed.is_ordered = policy.by_key;
         self.mark_exhausted(policy);
         self.adopt_parked(policy);
     }
@@ -251,6 +291,7 @@ impl Progress {
     pub fn up_to(mut self, end: u64) -> Self {
         debug_assert!(self.open.is_empty(), "the replay has already started");
         self.resumed.listed.split_off(&end);
+        self.resumed.held.truncate(end);
         self.truncate_paged_state(end);
         self.resumed.end = self.resumed.end.min(end);
         self.resumed.replay_from = self.resumed.replay_from.min(end);

@@ -17,8 +17,6 @@ pub(super) struct Rescan {
     position: u64,
     /// The length to which the longest queues were last trimmed; 0 if they never were.
     trimmed_len: usize,
-    /// Evicted records that were not found, and are not reported yet.
-    lost: u64,
 }
 
 impl Progress {
@@ -104,31 +102,10 @@ impl Progress {
         if rest.from > rest.last {
             // A purge or a new filter may account for the records that are missing.
             let is_explained = rest.is_purged || rest.is_restored && self.has_filter;
-            self.rescan.lost += if is_explained { 0 } else { rest.count };
+            self.missing_count += if is_explained { 0 } else { rest.count };
             self.queues.update(key, |queue| queue.overflow = None);
             self.unblock(key);
         }
-    }
-
-    /// Returns the keys that may have evicted records below `end`.
-    fn keys_evicted_below(&self, end: u64) -> impl Iterator<Item = u64> + '_ {
-        let keys = self.queues.by_first().range(..(end, 0)).map(|(_, key)| *key);
-        keys.filter(move |key| {
-            self.queues.get(*key).and_then(|queue| queue.overflow).is_some_and(|rest| rest.from < end)
-        })
-    }
-
-    /// Returns `true` if [`Progress::settle_below`] may remove records that only a rescan can count.
-    pub(crate) fn has_evicted_below(&self, end: u64) -> bool {
-        self.keys_evicted_below(end).next().is_some()
-    }
-
-    /// Settles everything below `end`, so that none of it counts as lost.
-    pub(crate) fn purge_below(&mut self, end: u64) {
-        for key in self.keys_evicted_below(end).collect::<Vec<_>>() {
-            self.queues.update(key, |queue| queue.overflow.iter_mut().for_each(|rest| rest.is_purged = true));
-        }
-        self.settle_below(end);
     }
 
     /// Returns the offset from which the caller must rescan the log up to `next`, using
@@ -170,6 +147,6 @@ impl Progress {
         if to >= self.next {
             self.record_rescan_position();
         }
-        std::mem::take(&mut self.rescan.lost)
+        self.take_missing()
     }
 }

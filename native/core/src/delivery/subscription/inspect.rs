@@ -27,7 +27,7 @@ impl Subscription {
         let hash = key.map_or(0, |key| xxh3_64(key).max(1));
         let state = progress.state_of(&self.policy, offset, hash, due_ns, now_ns);
         let may_follow = key.is_some() && due_ns.is_none() && state.is_inferred;
-        Some((state, progress.unreplayed(&self.policy, offset).take_while(|_| may_follow).collect()))
+        Some((state, progress.unreplayed(&self.policy, offset, hash).take_while(|_| may_follow).collect()))
     }
 
     /// Returns `true` if the last attempt of a record that has ended was ended by a lease timeout.

@@ -156,6 +156,7 @@ impl Subscription {
         let (partition_id, is_redrive, next) = (source.id(), source.is_redrive(log), source.progress.next());
         self.index.remove_below(partition_id, || source.progress.floor());
         source.progress.filter_history = source.progress.filter_history.of(self.filter_id);
+        source.progress.is_compacted = log.topics().may_have_compacted(source.topic);
         let before = pass.out.len();
         let mut scan = Scan {
             subscription: self.id,

@@ -220,6 +220,10 @@ impl Scan<'_> {
             || to - next > LOST_TAIL_OFFSETS / 2
             || self.log.partition(self.source.handle).may_be_hidden(next..to)
         {
+            if self.source.progress.is_replaying() {
+                // As without a restore, a record that awaited redelivery is lost.
+                self.count_expired(|progress| progress.skip_removed(to.min(progress.unread_from())));
+            }
             self.source.progress.pass(to);
         } else {
             let hidden = self.source.unread_hidden_count(self.log, to);
@@ -425,13 +429,17 @@ impl Scan<'_> {
             }
             let due_ns = delay::due_ns(record.headers, batch.append_ns);
             let wall_due_ns = self.wall_due_ns(batch, &record);
-            let is_ordered = due_ns.is_none() && (wall_due_ns.is_none() || self.policy.is_fair);
+            let is_ordered = due_ns.is_none()
+                && (wall_due_ns.is_none()
+                    || self.policy.is_fair
+                    || self.source.progress.is_in_held_range(offset, key_hash(&record)));
             let key = if is_ordered { key_hash(&record) } else { 0 };
             let is_expired = self.is_expired(batch, &record);
             // A new filter does not apply to a record that is leased or dead.
             let is_match = self.matches_filter(&record);
             let is_unwanted = !is_match || self.source.progress.is_cancelled(offset);
             if is_unwanted && !self.source.progress.outlives_ttl(offset) {
+                self.source.progress.uncount_held(offset, key);
                 let count = self.source.progress.skip_and_count(offset, key);
                 self.count_filtered(if is_match { 0 } else { count });
                 continue;

@@ -17,11 +17,16 @@ impl Queue {
     }
 
     pub fn publish(&mut self, key: Option<u8>, delay_s: i64) {
+        self.publish_with_ttl(key, delay_s, None);
+    }
+
+    pub fn publish_with_ttl(&mut self, key: Option<u8>, delay_s: i64, ttl_s: Option<u32>) {
         let Harness { log, now_ns, .. } = &mut self.0;
         let delay = format!("sprawl-delay={delay_s}");
         let headers = [(&b""[..], delay.as_bytes())];
         let key = key.as_ref().map(std::slice::from_ref);
-        let record = NewRecord { key, headers: &headers[..usize::from(delay_s > 0)], ..NewRecord::default() };
+        let record =
+            NewRecord { key, ttl_s, headers: &headers[..usize::from(delay_s > 0)], ..NewRecord::default() };
         let topic = log.topic(b"jobs.a").unwrap();
         log.publish(topic, &record, &Options::default(), *now_ns).unwrap();
     }

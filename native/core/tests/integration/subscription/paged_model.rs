@@ -1,4 +1,4 @@
-//! A reference model for progress pages and fair delivery, under crashes, edits and retention.
+//! A reference model for progress pages and fair delivery, under crashes, edits and removals.
 //!
 //! The model is one list of messages. The subscription is restored only from the records that it wrote,
 //! up to any point in a write.
@@ -83,7 +83,8 @@ fn options() -> impl Strategy<Value = Options> {
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Publish(Option<u8>, i64),
+    /// The key, the delay, and the TTL beyond the delay.
+    Publish(Option<u8>, i64, Option<u32>),
     Pull(u64),
     /// Acknowledge a leased record, or nack it for some seconds.
     Respond(usize, Option<i64>),
@@ -95,14 +96,19 @@ enum Step {
     /// Restore from a write that ended before its progress record.
     Crash,
     Edit(Options),
-    Retain(u64),
+    /// Keep some records, by a purge or by retention.
+    Retain(u64, bool),
+    /// Free the expired records.
+    Sweep,
+    Upgrade,
     Seek,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let delay_s = prop_oneof![8 => Just(0), 1 => 1..30i64];
     prop_oneof![
-        30 => (prop::option::weighted(0.85, 0..4u8), delay_s).prop_map(|(key, s)| Step::Publish(key, s)),
+        30 => (prop::option::weighted(0.85, 0..4u8), delay_s, prop::option::weighted(0.2, 1..40u32))
+            .prop_map(|(key, delay_s, ttl_s)| Step::Publish(key, delay_s, ttl_s)),
         18 => prop_oneof![1..4u64, Just(1_000)].prop_map(Step::Pull),
         24 => (any::<usize>(), prop::option::weighted(0.5, 0..40i64)).prop_map(|(at, s)| Step::Respond(at, s)),
         4 => any::<usize>().prop_map(Step::Cancel),
@@ -111,7 +117,12 @@ fn step() -> impl Strategy<Value = Step> {
         5 => any::<bool>().prop_map(Step::Failover),
         2 => Just(Step::Crash),
         3 => options().prop_map(Step::Edit),
-        1 => prop_oneof![(1..30u64).prop_map(Step::Retain), Just(Step::Seek)],
+        5 => prop_oneof![
+            4 => (1..30u64, prop::bool::weighted(0.3)).prop_map(|(count, is_purge)| Step::Retain(count, is_purge)),
+            8 => Just(Step::Sweep),
+            1 => Just(Step::Upgrade),
+            1 => Just(Step::Seek),
+        ],
     ]
 }
 
@@ -120,6 +131,8 @@ struct Message {
     key: Option<u8>,
     delayed_until_ns: Option<i64>,
     due_ns: i64,
+    expiry_ns: i64,
+    is_lost: bool,
     ack_id: Option<Vec<u8>>,
     was_delivered: bool,
     is_settled: bool,
@@ -140,8 +153,12 @@ struct Model {
     /// The messages at the last write.
     written: Vec<Message>,
     start_offset: usize,
-    /// Retention may have removed a listed record, after which a replay may redeliver settled ones.
-    may_repeat: bool,
+    has_ttls: bool,
+    has_removed: bool,
+    was_below_level_11: bool,
+    /// Whether a purge or a seek may have preceded the discovery of a lost message.
+    may_undercount: bool,
+    lost_before_seek: usize,
 }
 
 impl Model {
@@ -149,8 +166,18 @@ impl Model {
         let mut queue = Queue::new(in_flight_max, held_max, false);
         queue.0.policy.listed_retries_max = listed_retries_max;
         let (messages, written) = (Vec::new(), Vec::new());
-        let mut model =
-            Self { queue, store: Store::default(), messages, written, start_offset: 0, may_repeat: false };
+        let mut model = Self {
+            queue,
+            store: Store::default(),
+            messages,
+            written,
+            start_offset: 0,
+            has_ttls: false,
+            has_removed: false,
+            was_below_level_11: false,
+            may_undercount: false,
+            lost_before_seek: 0,
+        };
         model.edit(options);
         model
     }
@@ -199,19 +226,19 @@ impl Model {
 
     fn pull(&mut self, count: u64) {
         let policy = self.queue.0.policy.clone();
-        let is_exact = policy.held_max == 999 && !self.may_repeat;
+        let is_exact = policy.held_max == 999 && !self.has_removed;
         for (offset, ack_id) in self.queue.pull(count) {
-            if self.may_repeat && self.messages[offset].is_settled {
+            if self.may_repeat() && self.messages[offset].is_settled {
                 self.queue.respond(&ack_id, AckAction::Ack);
                 continue;
             }
             assert!(
-                self.is_deliverable(offset, false),
+                self.is_deliverable(offset, false) || self.may_repeat(),
                 "{offset} is early or repeated: {:?}",
                 self.messages[offset]
             );
             let message = &self.messages[offset];
-            if !message.was_delivered && message.delayed_until_ns.is_none() && !self.may_repeat {
+            if !message.was_delivered && message.delayed_until_ns.is_none() && !self.may_repeat() {
                 let skipped = |(at, it): &(usize, &Message)| {
                     *at < offset
                         && !it.was_delivered
@@ -236,7 +263,7 @@ impl Model {
         }
         let leased = self.unsettled().filter(|(_, it)| it.ack_id.is_some()).count();
         assert!(leased <= policy.in_flight_max);
-        if count == 1_000 && policy.in_flight_max == 999 && !self.may_repeat {
+        if count == 1_000 && policy.in_flight_max == 999 && !self.has_removed {
             assert_eq!(
                 (0..self.messages.len()).find(|at| self.is_deliverable(*at, true)),
                 None,
@@ -261,7 +288,12 @@ impl Model {
         let Some(&offset) = leased.get(which % leased.len().max(1)) else { return };
         let message = &mut self.messages[offset];
         let action = retry_s.map_or(AckAction::Ack, |s| AckAction::Nack(Some(s * SECOND)));
-        self.queue.respond(&message.ack_id.take().unwrap(), action);
+        let Harness { subscription, keys, now_ns, .. } = &mut self.queue.0;
+        let result = subscription.acknowledge(keys, &message.ack_id.take().unwrap(), action, *now_ns);
+        assert!(
+            result.is_ok() || self.was_below_level_11 && message.expiry_ns <= *now_ns,
+            "{offset} is stale"
+        );
         message.due_ns = self.queue.0.now_ns + retry_s.unwrap_or(0) * SECOND;
         (message.is_settled, message.is_grandfathered) = (retry_s.is_none(), false);
     }
@@ -270,6 +302,9 @@ impl Model {
         let unsettled: Vec<_> = self.unsettled().map(|(at, _)| at).collect();
         let Some(&offset) = unsettled.get(which % unsettled.len().max(1)) else { return };
         let message = &mut self.messages[offset];
+        if message.expiry_ns <= self.queue.0.now_ns {
+            return;
+        }
         let outcome = self.queue.cancel(offset, message.ordering_key(), message.delayed_until_ns);
         message.is_settled = message.ack_id.is_none();
         assert_eq!(
@@ -278,32 +313,58 @@ impl Model {
         );
     }
 
-    fn retain(&mut self, count: u64) {
+    /// Keeps the last `count` records, by a purge or by retention.
+    fn retain(&mut self, count: u64, is_purge: bool) {
         let Harness { log, now_ns, subscription, .. } = &mut self.queue.0;
         log.end_tick(*now_ns);
-        log.put_topic(b"jobs.a", &Config { retention_count: count, ..Config::default() }, *now_ns).unwrap();
+        if is_purge {
+            log.purge_messages(b"jobs.a", &[(self.messages.len() as u64).saturating_sub(count)]).unwrap();
+        } else {
+            log.put_topic(b"jobs.a", &Config { retention_count: count, ..Config::default() }, *now_ns)
+                .unwrap();
+        }
         log.sweep(*now_ns);
-        log.put_topic(b"jobs.a", &Config::default(), *now_ns).unwrap();
         subscription.settle_removed(log, 0..1);
+        log.put_topic(b"jobs.a", &Config::default(), *now_ns).unwrap();
+        self.note_removals(is_purge);
+        self.write();
+    }
+
+    /// Settles the messages below the log start offset, and the expired ones that are not leased.
+    fn note_removals(&mut self, is_purge: bool) {
+        let Harness { log, now_ns, .. } = &mut self.queue.0;
         let topic = log.topic(b"jobs.a").unwrap();
         let handle = log.topics().get(topic).handles.as_slice()[0];
-        self.start_offset = log.partition(handle).retained_start as usize;
-        self.may_repeat |= self.start_offset > 0;
-        self.messages[..self.start_offset].iter_mut().for_each(|message| message.is_settled = true);
-        self.write();
+        self.start_offset = log.partition(handle).start_offset() as usize;
+        for (at, message) in self.messages.iter_mut().enumerate() {
+            let is_expired = message.expiry_ns <= *now_ns;
+            self.has_removed |= at < self.start_offset || is_expired;
+            if !message.is_settled && (at < self.start_offset || is_expired && message.ack_id.is_none()) {
+                (message.is_settled, message.is_lost) = (true, !is_purge);
+            }
+        }
+        self.may_undercount |= is_purge;
+    }
+
+    /// Without held ranges, a replay redelivers settled records once a listed one is removed.
+    fn may_repeat(&self) -> bool {
+        self.has_removed && self.was_below_level_11
     }
 
     fn apply(&mut self, step: Step) {
         let now_ns = self.queue.0.now_ns;
         match step {
-            Step::Publish(key, delay_s) => {
-                self.queue.publish(key, delay_s);
+            Step::Publish(key, delay_s, ttl_s) => {
+                let ttl_s = ttl_s.filter(|_| self.has_ttls).map(|ttl_s| ttl_s + delay_s as u32);
+                self.queue.publish_with_ttl(key, delay_s, ttl_s);
                 self.queue.0.log.end_tick(now_ns);
                 let due_ns = now_ns + delay_s * SECOND;
                 let message = Message {
                     key,
                     delayed_until_ns: (delay_s > 0).then_some(due_ns),
                     due_ns,
+                    expiry_ns: ttl_s.map_or(i64::MAX, |ttl_s| now_ns + i64::from(ttl_s) * SECOND),
+                    is_lost: false,
                     ack_id: None,
                     was_delivered: false,
                     is_settled: false,
@@ -331,14 +392,21 @@ impl Model {
                 self.store.restore(&mut self.queue);
             }
             Step::Edit(options) => self.edit(options),
-            Step::Retain(count) => self.retain(count),
+            Step::Retain(count, is_purge) => {
+                self.apply(Step::Sweep);
+                self.retain(count, is_purge);
+            }
+            Step::Sweep => _ = self.queue.0.log.sweep(now_ns),
+            Step::Upgrade => self.queue.0.log.replication.features.common_level = None,
             Step::Seek => {
+                self.may_undercount = true;
                 self.queue
                     .0
                     .subscription
                     .seek(&mut self.queue.0.log, sprawl_core::log::Start::Earliest)
                     .unwrap();
                 for message in &mut self.messages[self.start_offset..] {
+                    self.lost_before_seek += usize::from(std::mem::take(&mut message.is_lost));
                     (message.ack_id, message.was_delivered, message.is_settled) = (None, false, false);
                     (message.due_ns, message.is_grandfathered) =
                         (message.delayed_until_ns.unwrap_or(0), false);
@@ -347,16 +415,23 @@ impl Model {
                 assert!(self.store.pages.is_empty(), "a seek deletes all pages");
             }
         }
+        self.note_removals(false);
         let kept_from = Progress::decode(&self.queue.state()).unwrap().kept_from() as usize;
-        assert!(self.unsettled().all(|(at, _)| at >= kept_from), "retention may remove an unsettled record");
+        let is_kept = |(at, it): (usize, &Message)| at >= kept_from || it.expiry_ns <= self.queue.0.now_ns;
+        assert!(self.unsettled().all(is_kept), "retention may remove an unsettled record");
     }
 
     fn drain(&mut self) {
         self.queue.wait(2_000_000);
+        self.messages.iter_mut().for_each(|message| message.ack_id = None);
+        self.note_removals(false);
         let mut delivered = self.queue.drain();
-        delivered.retain(|offset| !self.may_repeat || !self.messages[*offset].is_settled);
+        delivered.retain(|offset| !self.may_repeat() || !self.messages[*offset].is_settled);
         assert_eq!(delivered, self.unsettled().map(|(at, _)| at).collect::<Vec<_>>());
-        assert!(self.may_repeat || self.queue.0.subscription.totals().lost == 0);
+        let lost = self.queue.0.subscription.totals().lost as usize;
+        let expected = self.lost_before_seek + self.messages.iter().filter(|it| it.is_lost).count();
+        let is_right = lost == expected || self.may_undercount && lost < expected;
+        assert!(is_right || self.may_repeat(), "{lost} messages count as lost, not {expected}");
         assert_eq!(self.queue.0.subscription.backlog(&self.queue.0.log, 0, 1), 0);
     }
 }
@@ -368,9 +443,13 @@ proptest! {
         held_max in prop_oneof![1..12usize, Just(999)],
         listed_retries_max in 0..4usize,
         options in options(),
+        has_ttls in any::<bool>(),
+        is_upgrading in prop::bool::weighted(0.25),
         steps in prop::collection::vec(step(), 1..250),
     ) {
         let mut model = Model::new(in_flight_max, held_max, listed_retries_max, options);
+        (model.has_ttls, model.was_below_level_11) = (has_ttls, is_upgrading);
+        model.queue.0.log.replication.features.common_level = is_upgrading.then_some(10);
         for step in steps {
             model.apply(step);
         }

@@ -1,0 +1,106 @@
+//! Settles and counts the records that retention, a purge, a TTL, compaction or corruption has removed.
+
+use super::{Open, Origin, Progress, Saved, Schedule, Status};
+
+/// A lease may outlast its stored end by this much, because a restart prolongs it.
+const LEASE_MARGIN_NS: i64 = 120_000_000_000;
+
+impl Progress {
+    /// Settles everything below `start_offset` and returns the number of records that were unsettled.
+    pub fn settle_below(&mut self, start_offset: u64) -> u64 {
+        let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
+        count += self.skip_removed(start_offset);
+        let before = self.tracked_count();
+        for key in self.remove_backlogs_below(start_offset) {
+            self.unblock(key);
+        }
+        for (due, parked) in self.parked.remove_below(start_offset) {
+            self.forget_parked(due, parked);
+        }
+        while let Some(offset) = self.oldest_tracked().filter(|offset| *offset < start_offset) {
+            self.settle(offset);
+        }
+        self.forget_cancellations_below(start_offset);
+        count + before - self.tracked_count()
+    }
+
+    /// Settles everything below `end`, so that none of it counts as lost.
+    pub(crate) fn purge_below(&mut self, end: u64) {
+        self.queues.mark_purged_below(end);
+        self.resumed.held.is_purged |= self.resumed.held.first().max(self.next) < end;
+        if let Some(schedule) = &mut self.schedule {
+            schedule.mark_purged_below(end);
+        }
+        self.settle_below(end);
+    }
+
+    /// Returns `true` if a count of records that are not in memory may include purged ones.
+    pub(super) fn may_count_purged(&self) -> bool {
+        self.queues.has_purged()
+            || self.resumed.held.is_purged && !self.resumed.held.is_empty()
+            || self.schedule.as_deref().is_some_and(Schedule::may_count_purged)
+    }
+
+    /// Returns `true` if [`Progress::settle_below`] may remove held records that are not in memory. Only a
+    /// rescan or a replay can count them.
+    pub(crate) fn has_evicted_below(&self, end: u64) -> bool {
+        self.queues.evicted_below(end).next().is_some() || self.resumed.held.first().max(self.next) < end
+    }
+
+    /// Takes the number of held records that a rescan or a replay did not find.
+    pub(crate) fn take_missing(&mut self) -> u64 {
+        std::mem::take(&mut self.missing_count)
+    }
+
+    /// Like [`Progress::skip_lost`], for records that cannot become readable again. The next restore
+    /// does not count them a second time.
+    pub(crate) fn skip_removed(&mut self, to: u64) -> u64 {
+        let from = self.next.min(to);
+        let count = self.skip_lost(to);
+        self.resumed.listed.range_mut(from..to).for_each(|(_, known)| *known = Saved::Settled);
+        count
+    }
+
+    /// Skips unreadable offsets up to `to` and returns how many are known to have been unsettled.
+    pub fn skip_lost(&mut self, to: u64) -> u64 {
+        let located_count = |progress: &Self| progress.left_count(to) - progress.resumed.held.count();
+        let before = located_count(self);
+        self.pass(to);
+        // Until a seek by time is resolved, it is unknown whether these records were wanted.
+        if self.since_ns == 0 {
+            before - located_count(self)
+        } else {
+            0
+        }
+    }
+
+    /// Returns the origins of the keyed records that a TTL or compaction may remove while they are leased.
+    pub(super) fn removable_leases(&self) -> impl Iterator<Item = (u64, Origin)> + '_ {
+        let open = self.open.iter().filter_map(|(offset, open)| {
+            let Status::InFlight { until_ns, .. } = open.status else { return None };
+            let is_removable = self.is_compacted || open.expiry_ns < until_ns.saturating_add(LEASE_MARGIN_NS);
+            (is_removable && open.key != 0 && !open.was_delayed).then(|| (*offset, open.origin()))
+        });
+        open.chain(self.leases_ahead().filter_map(|(at, _)| Some((at, *self.resumed.origins.get(&at)?))))
+    }
+
+    /// Opens the restored leases below `to`, whose records are unreadable. A consumer still has each of
+    /// them, so it blocks its key and can be acknowledged.
+    #[cold]
+    pub(super) fn reopen_unreadable_leases(&mut self, to: u64) {
+        let leases: Vec<_> = self.leases_ahead().take_while(|(offset, _)| *offset < to).collect();
+        for (offset, until_ns) in leases {
+            let (status, attempts) =
+                self.resumed.listed.remove(&offset).and_then(Saved::status).expect("a lease is listed");
+            let origin = self.resumed.origins.get(&offset).copied().unwrap_or(Origin::delayed(0, until_ns));
+            let is_detached = offset < self.resumed.replay_from;
+            let is_ordered = self.resumed.is_ordered && origin.key != 0 && !origin.was_delayed;
+            self.next = offset + 1;
+            self.reopen(
+                offset,
+                Open { is_detached, ..Open::with_origin(origin, attempts, status) },
+                is_ordered,
+            );
+        }
+    }
+}
