@@ -5,7 +5,7 @@
 //! | Place | Records | Persisted as |
 //! |---|---|---|
 //! | `open` | Ready, leased, dead, or waiting for a retry | A list in the progress record |
-//! | `queues` | *Held*: never delivered, and waiting for their key | An offset range per key |
+//! | `keys` | *Held*: never delivered, and waiting for their key | An offset range per key |
 //! | `parked` | Waiting for a retry, once there are many | Progress pages |
 //! | `schedule` | Delayed and not yet due | A watermark and offset ranges |
 //!
@@ -17,9 +17,10 @@
 //! offset. The replay infers nothing from one record about another, because any of them may have been
 //! removed; only progress from before feature level 11 needs that. See `docs/design/delivery.md`.
 //!
-//! `attempts` has leases, retries and dead records, and `parking` the distant retries. `key_order`
-//! enforces ordering, `key_queues` holds the waiting records of each key, and `turns` implements
-//! fair delivery. `inspect` and `by_state` report states, and `pages` stores what can grow large.
+//! Each part has a type that maintains its own indexes: [`OpenRecords`], [`KeyOrder`] with its queues and
+//! its rescan, [`Schedule`], [`Cancellations`], [`Pages`], and [`Resumed`] for restored state. [`Progress`]
+//! moves records between them: see `attempts`, `parking`, `turns`, `delayed` and `removal`. `inspect` and
+//! `by_state` report states.
 
 mod age;
 mod attempts;
@@ -37,6 +38,7 @@ mod invariants;
 mod key_order;
 mod key_queues;
 mod open_record;
+mod open_records;
 mod page_format;
 mod paged_record;
 mod pages;
@@ -65,16 +67,16 @@ use super::filter_history::FilterHistory;
 use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
+use cancellation::Cancellations;
 use expired_leases::ExpiredLeases;
-use hashbrown::HashMap;
-use key_queues::KeyQueues;
+use key_order::KeyOrder;
+use key_queues::Held;
 use open_record::{Open, Status};
+use open_records::OpenRecords;
 use pages::Pages;
 use parking::Parked;
 use replay::{Origin, Resumed, Saved};
-use rescan::Rescan;
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::AddAssign;
 
 /// Largest seek count; it then wraps to 0.
@@ -101,32 +103,13 @@ pub struct Stale;
 #[derive(Clone, Debug)]
 pub struct Progress {
     next: u64,
-    open: BTreeMap<u64, Open>,
-    ready: BTreeSet<u64>,
-    waiting: BTreeSet<u64>,
+    pub(super) open: OpenRecords,
     parked: DueIndex<Parked>,
-    /// With key order, the oldest unsettled record of each key, if it is open or parked.
-    blockers: HashMap<u64, u64>,
-    queues: KeyQueues,
-    /// Listed records that are behind the blocker of their key, because they were delivered before
-    /// key order was enabled. They may be dead or in their last attempt.
-    early: BTreeMap<u64, Open>,
-    /// The last settled offset of each key that has only evicted records and no stored backlog. A
-    /// replay needs it to discover the key.
-    anchors: BTreeMap<u64, u64>,
-    rescan: Rescan,
-    turns_count: u64,
+    pub(super) keys: KeyOrder,
     pages: Pages,
-    /// Whether the subscription has a filter.
-    has_filter: bool,
     /// Whether compaction may remove records from the partition.
     pub(super) is_compacted: bool,
-    /// Held records that a rescan or a replay did not find, and that are not counted as lost yet.
-    missing_count: u64,
     pub(super) filter_history: FilterHistory,
-    dead_count: usize,
-    fenced_count: usize,
-    leased_count: usize,
     /// Delayed records that are not open yet.
     schedule: Option<Box<Schedule>>,
     /// When to check for delayed and parked records that are due.
@@ -135,30 +118,16 @@ pub struct Progress {
     batch_ns: i64,
     scanned_ns: i64,
     timeouts: Vec<Timeout>,
-    /// Number of open records whose lease was restored from persisted state.
-    inherited_count: usize,
-    /// No lease or retry delay ends before this time.
-    due_ns: i64,
-    /// Consumer id and size of each record that is no longer in flight.
-    released: Vec<(u32, u32)>,
     /// From this offset on, a replay infers the held records from the keys of the listed ones. Below it,
     /// the restored state describes every unsettled record.
     keyed_from: u64,
-    /// Offsets and keys of records settled while an earlier record of the key is open. This happens
-    /// when the earlier record's acknowledgement was lost in a restart.
-    out_of_order: BTreeMap<u64, u64>,
-    /// Offsets that must not be delivered. They count as settled.
-    cancelled: BTreeSet<u64>,
-    /// An offset and the number of cancellations from there on, once they have been counted.
-    cancelled_ahead: Cell<Option<(u64, u64)>>,
-    /// The start and end of the last run of cancelled offsets that was measured.
-    cancelled_run: Cell<(u64, u64)>,
+    pub(super) cancelled: Cancellations,
     /// Offsets whose delay no longer applies.
     promoted: BTreeSet<u64>,
     expired_leases: ExpiredLeases,
     /// The stored progress, if it could not be decoded.
     invalid: Option<Box<[u8]>>,
-    resumed: Resumed,
+    pub(super) resumed: Resumed,
     /// Target of a seek by time in Unix nanoseconds, until it is resolved to an offset; otherwise
     /// 0.
     pub since_ns: i64,
@@ -196,37 +165,19 @@ impl Progress {
     pub fn new(next: u64) -> Self {
         Self {
             next,
-            open: BTreeMap::new(),
-            ready: BTreeSet::new(),
-            waiting: BTreeSet::new(),
+            open: OpenRecords::default(),
+            keys: KeyOrder::default(),
             parked: DueIndex::default(),
-            blockers: HashMap::new(),
-            queues: KeyQueues::default(),
-            early: BTreeMap::new(),
-            anchors: BTreeMap::new(),
-            rescan: Rescan::default(),
-            turns_count: 0,
             pages: Pages::default(),
-            has_filter: false,
             is_compacted: false,
-            missing_count: 0,
             filter_history: FilterHistory::default(),
-            dead_count: 0,
-            fenced_count: 0,
-            leased_count: 0,
             schedule: None,
             release_ns: i64::MAX,
             batch_ns: 0,
             scanned_ns: 0,
             timeouts: Vec::new(),
-            inherited_count: 0,
-            due_ns: i64::MAX,
-            released: Vec::new(),
             keyed_from: 0,
-            out_of_order: BTreeMap::new(),
-            cancelled: BTreeSet::new(),
-            cancelled_ahead: Cell::new(None),
-            cancelled_run: Cell::new((0, 0)),
+            cancelled: Cancellations::default(),
             promoted: BTreeSet::new(),
             expired_leases: ExpiredLeases::default(),
             invalid: None,
@@ -240,18 +191,11 @@ impl Progress {
     /// Restarts at `next`, skipping records appended before `since_ns`. Earlier ack ids become
     /// stale, and cancellations and promotions are forgotten.
     pub fn seek(&mut self, next: u64, since_ns: i64) {
-        self.release_leases();
-        let (released, pages) = (std::mem::take(&mut self.released), self.pages.cleared());
+        self.open.clear();
+        let (open, pages) = (std::mem::take(&mut self.open), self.pages.cleared());
         let seeks = (self.seeks + 1) & SEEKS_MAX;
         let Self { totals, filter_history, .. } = *self;
-        *self = Self { pages, released, since_ns, seeks, totals, filter_history, ..Self::new(next) };
-    }
-
-    /// Releases all leases and forgets the open records, before the state is replaced or discarded.
-    pub(crate) fn release_leases(&mut self) {
-        for (offset, open) in std::mem::take(&mut self.open) {
-            self.count_out(offset, open.status, open.size);
-        }
+        *self = Self { open, pages, since_ns, seeks, totals, filter_history, ..Self::new(next) };
     }
 
     /// Returns the number of seeks modulo 2^24.
@@ -275,20 +219,20 @@ impl Progress {
 
     /// Returns the lowest offset that is open, parked or at the start of a backlog.
     fn oldest_tracked(&self) -> Option<u64> {
-        let held = self.queues.by_first().first().map(|(offset, _)| *offset);
-        [self.open.keys().next().copied(), self.parked.first_from(0), held].into_iter().flatten().min()
+        let held = self.keys.queues.by_first().first().map(|(offset, _)| *offset);
+        [self.open.first_offset(), self.parked.first_from(0), held].into_iter().flatten().min()
     }
 
     /// Counts the records that are open, held or parked.
     fn tracked_count(&self) -> u64 {
-        (self.unsettled_count() + self.parked.len()) as u64 + self.queues.backlog_count()
+        (self.unsettled_count() + self.parked.len()) as u64 + self.keys.queues.backlog_count()
     }
 
     /// Returns the first offset that retention must keep, including what a replay would need.
     #[must_use]
     pub fn kept_from(&self) -> u64 {
         let listed = self.resumed.listed.first_key_value();
-        let after = self.anchors.values().min().copied().unwrap_or(u64::MAX);
+        let after = self.keys.anchors.values().min().copied().unwrap_or(u64::MAX);
         listed.map_or(u64::MAX, |(offset, _)| *offset).min(after).min(self.floor())
     }
 
@@ -296,7 +240,7 @@ impl Progress {
     #[must_use]
     pub fn left_count(&self, end: u64) -> u64 {
         let listed = self.resumed.listed.range(self.next..).filter(|(_, known)| **known != Saved::Settled);
-        let unseen = end.saturating_sub(self.unread_from()) - self.cancelled_count(self.unread_from(), end);
+        let unseen = end.saturating_sub(self.unread_from()) - self.cancelled.count(self.unread_from(), end);
         self.tracked_count()
             + listed.count() as u64
             + self.resumed.held.count()
@@ -314,83 +258,71 @@ impl Progress {
     /// Returns the number of open records that the persisted state lists.
     #[must_use]
     pub fn unsettled_count(&self) -> usize {
-        self.open.len() + self.early.len()
+        self.open.len() + self.keys.early.len()
     }
 
     /// Returns the number of records waiting to be dead-lettered.
     #[must_use]
     pub fn dead_count(&self) -> usize {
-        self.dead_count
+        self.open.dead_count()
     }
 
     /// Returns `true` if the in-flight limit is reached.
     #[must_use]
     pub fn is_full(&self, policy: &Policy) -> bool {
         // A key awaiting a rescan counts as one open record.
-        let count = self.unsettled_count() + self.anchors.len();
+        let count = self.unsettled_count() + self.keys.anchors.len();
         count >= policy.in_flight_max
             && (policy.drops_oldest
                 || count >= SUBSCRIPTION_OPEN_MAX
-                || count - self.waiting.len() >= policy.in_flight_max)
-    }
-
-    /// Returns `true` if a parked or held record may be opened. Early and fenced records do not count
-    /// towards the limit here, because they may be waiting for it.
-    fn can_open(&self, policy: &Policy) -> bool {
-        let unleased = if policy.is_fair { self.ready.len() } else { 0 };
-        self.open.len() - self.waiting.len() - self.fenced_count - unleased < policy.in_flight_max
-            && self.open.len() < SUBSCRIPTION_OPEN_MAX
+                || count - self.open.waiting().len() >= policy.in_flight_max)
     }
 
     /// Returns how many more records may be leased. More than that can become ready when retry
     /// delays end.
     #[must_use]
     pub fn leases_left(&self, policy: &Policy) -> usize {
-        let early = self.early.values().filter(|open| matches!(open.status, Status::InFlight { .. }));
-        policy.in_flight_max.saturating_sub(self.leased_count + self.leases_ahead().count() + early.count())
+        let early = self.keys.early.values().filter(|open| matches!(open.status, Status::InFlight { .. }));
+        policy.in_flight_max.saturating_sub(
+            self.open.leased_count() + self.resumed.leases_from(self.next).count() + early.count(),
+        )
     }
 
     /// Returns `true` if one more record may be leased.
     pub(crate) fn may_lease(&self, policy: &Policy) -> bool {
-        self.leased_count + self.resumed.listed.len() + self.early.len() < policy.in_flight_max
+        self.open.leased_count() + self.resumed.listed.len() + self.keys.early.len() < policy.in_flight_max
             || self.leases_left(policy) > 0
     }
 
     /// Returns `true` if another record may be scanned.
     #[must_use]
     pub fn has_room(&self, policy: &Policy) -> bool {
-        if self.is_replaying() && (policy.is_fair || !self.parked.is_empty() && self.can_open(policy)) {
+        if self.is_replaying() && (policy.is_fair || !self.parked.is_empty() && self.open.can_open(policy)) {
             // Turns and parked records wait for the end of the replay.
             return true;
         }
         let has_room = if policy.is_fair {
-            self.queues.len() < SUBSCRIPTION_FAIR_KEYS_MAX
+            self.keys.queues.len() < SUBSCRIPTION_FAIR_KEYS_MAX
         } else {
-            !self.is_full(policy) || self.drops(policy)
+            !self.is_full(policy) || self.open.drops(policy)
         };
         has_room
             && self.delayed_count() < SUBSCRIPTION_DELAYED_MAX
             && self.parked.len() < SUBSCRIPTION_RETRIES_MAX
     }
 
-    /// Returns `true` if the oldest open record may be dropped. A dead record is never dropped.
-    fn drops(&self, policy: &Policy) -> bool {
-        let is_dead = |(_, open): (&u64, &Open)| matches!(open.status, Status::Dead(_));
-        policy.drops_oldest && !self.open.first_key_value().is_some_and(is_dead)
-    }
-
     /// Settles the oldest record and returns its offset if the unsettled records exceed the limit.
     pub fn drop_oldest(&mut self, policy: &Policy) -> Option<u64> {
-        if !self.drops(policy) || self.tracked_count() <= policy.in_flight_max as u64 {
+        if !self.open.drops(policy) || self.tracked_count() <= policy.in_flight_max as u64 {
             return None;
         }
         let oldest = self.oldest_tracked()?;
-        if self.open.contains_key(&oldest) || self.parked.get(oldest).is_some() {
+        if self.open.contains(oldest) || self.parked.get(oldest).is_some() {
             self.settle(oldest);
         } else {
             // An evicted record must be found first.
-            let &(_, key) = self.queues.by_first().first()?;
-            self.queues.get(key)?.position(oldest)?;
+            let &(_, key) = self.keys.queues.by_first().first()?;
+            self.keys.queues.get(key)?.position(oldest)?;
             self.remove_from_backlog(oldest, key);
         }
         Some(oldest)
@@ -399,7 +331,7 @@ impl Progress {
     /// Returns the first deliverable offset at or above `from`.
     #[must_use]
     pub fn first_ready(&self, from: u64) -> Option<u64> {
-        self.ready.range(from..).next().copied()
+        self.open.ready().range(from..).next().copied()
     }
 
     /// Registers the next scanned record and settles any skipped offsets. `key` is its key hash, or
@@ -428,7 +360,7 @@ impl Progress {
         let attempts = match known {
             Some(Saved::Settled) => {
                 if !origin.was_delayed {
-                    self.note_out_of_order(offset, key);
+                    self.keys.note_out_of_order(offset, key, self.keyed_from);
                 }
                 return Offer::Settled;
             }
@@ -456,16 +388,18 @@ impl Progress {
             if !self.reopen(offset, open, is_ordered) {
                 return Offer::Blocked;
             }
-        } else if !origin.was_delayed && self.hold(policy, offset, key) {
+        } else if !origin.was_delayed
+            && self.keys.hold(&self.open, policy, Held { offset, append_ns: self.scanned_ns }, key)
+        {
             return Offer::Blocked;
         } else {
             if is_ordered {
-                self.set_blocker(key, offset);
+                self.keys.set_blocker(key, offset);
             }
-            self.enter(offset, open);
+            self.open.insert(offset, open);
         }
         if matches!(status, Status::InFlight { .. }) {
-            self.begin_turn(policy, offset);
+            self.keys.begin_turn(&mut self.open, policy, offset);
         }
         if status == Status::Ready {
             Offer::Ready
@@ -476,12 +410,12 @@ impl Progress {
 
     /// Opens a listed record. Returns `false` if it must wait for an earlier record of its key.
     fn reopen(&mut self, offset: u64, open: Open, is_ordered: bool) -> bool {
-        let is_first = !is_ordered || self.claim_key(offset, open.key, open.is_detached);
+        let is_first = !is_ordered || self.keys.claim_key(&self.open, offset, open.key, open.is_detached);
         if is_first {
-            self.enter(offset, open);
+            self.open.insert(offset, open);
         } else {
-            self.due_ns = self.due_ns.min(open.status.until_ns());
-            self.early.insert(offset, open);
+            self.open.due_ns = self.open.due_ns.min(open.status.until_ns());
+            self.keys.early.insert(offset, open);
         }
         is_first
     }
@@ -492,6 +426,7 @@ impl Progress {
             return Some(Offer::Blocked);
         }
         let rest = self
+            .keys
             .queues
             .get(origin.key)?
             .overflow
@@ -501,32 +436,7 @@ impl Progress {
 
     /// Looks up a listed record, whether or not it is behind a blocker.
     fn find(&mut self, offset: u64) -> Option<&mut Open> {
-        self.open.get_mut(&offset).or_else(|| self.early.get_mut(&offset))
-    }
-
-    /// Adds an open record that is not held.
-    fn enter(&mut self, offset: u64, open: Open) {
-        debug_assert!(offset < self.next, "record {offset} was not scanned");
-        debug_assert!(
-            !self.open.contains_key(&offset) && !self.early.contains_key(&offset),
-            "record {offset} is already open"
-        );
-        self.count_in(offset, open.status);
-        self.open.insert(offset, open);
-    }
-
-    fn count_in(&mut self, offset: u64, status: Status) {
-        self.inherited_count +=
-            usize::from(matches!(status, Status::InFlight { consumer: RESTORED_CONSUMER, .. }));
-        match status {
-            Status::Ready => _ = self.ready.insert(offset),
-            Status::Dead(_) => self.dead_count += 1,
-            Status::Fenced => self.fenced_count += 1,
-            Status::Suspect => {}
-            Status::InFlight { .. } => self.leased_count += 1,
-            Status::Waiting { .. } => _ = self.waiting.insert(offset),
-        }
-        self.due_ns = self.due_ns.min(status.until_ns());
+        self.open.get_mut(offset).or_else(|| self.keys.early.get_mut(&offset))
     }
 
     /// Changes a record's status. For a held record, it takes effect once the key is unblocked.
@@ -539,15 +449,12 @@ impl Progress {
             }
             return;
         }
-        if let Some(held) = self.early.get_mut(&offset) {
+        if let Some(held) = self.keys.early.get_mut(&offset) {
             held.status = status;
-            self.due_ns = self.due_ns.min(status.until_ns());
+            self.open.due_ns = self.open.due_ns.min(status.until_ns());
             return;
         }
-        let open = self.open.get_mut(&offset).expect("only an open record has a status");
-        let (before, size) = (std::mem::replace(&mut open.status, status), open.size);
-        self.count_out(offset, before, size);
-        self.count_in(offset, status);
+        self.open.set_status(offset, status);
     }
 
     /// Settles the next scanned record without delivering it.
@@ -584,7 +491,8 @@ impl Progress {
         self.next = self.next.max(to);
         let is_needless = self.resumed.end == 0 && self.resumed.listed.is_empty();
         if self.next >= self.resumed.end && !is_needless {
-            self.missing_count += if self.resumed.held.is_purged { 0 } else { self.resumed.held.count() };
+            self.keys.rescan.missing_count +=
+                if self.resumed.held.is_purged { 0 } else { self.resumed.held.count() };
             // Keep only records that were acknowledged before being scanned.
             let listed = self.resumed.listed.split_off(&self.next);
             self.resumed =
@@ -594,38 +502,20 @@ impl Progress {
 
     /// Removes an open or parked record. If it was the blocker of its key, this unblocks the next one.
     pub fn settle(&mut self, offset: u64) {
-        self.end_turn(offset);
-        let Some(open) = self.open.remove(&offset) else {
-            match self.early.remove(&offset) {
+        self.keys.end_turn(&mut self.open, offset);
+        let Some(open) = self.open.remove(offset) else {
+            match self.keys.early.remove(&offset) {
                 Some(open) => self.release_key(offset, open.key),
                 None => self.settle_parked(offset),
             }
             return;
         };
-        self.count_out(offset, open.status, open.size);
+
         if !open.was_delayed {
             if self.is_replaying() {
                 self.resumed.settle(offset, open.key);
             }
             self.release_key(offset, open.key);
-        }
-    }
-
-    fn count_out(&mut self, offset: u64, status: Status, size: u32) {
-        match status {
-            Status::Ready => _ = self.ready.remove(&offset),
-            Status::Dead(_) => self.dead_count -= 1,
-            Status::Fenced => self.fenced_count -= 1,
-            Status::Suspect => {}
-            Status::Waiting { .. } => _ = self.waiting.remove(&offset),
-            Status::InFlight { consumer, .. } => {
-                self.leased_count -= 1;
-                if consumer == RESTORED_CONSUMER {
-                    self.inherited_count -= 1;
-                } else {
-                    self.released.push((consumer, size));
-                }
-            }
         }
     }
 }

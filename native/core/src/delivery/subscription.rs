@@ -221,7 +221,7 @@ impl Subscription {
             source.due_ns = source.progress.due_ns();
             self.due.insert((source.due_ns, at));
         }
-        if source.progress.fenced_count() > 0 {
+        if source.progress.open.fenced_count() > 0 {
             self.fences.add(source.topic_id);
         }
         if source.progress.has_dead() {

@@ -17,8 +17,12 @@ impl Progress {
             }
         }
         let mut rescan_from = None;
-        let oldest =
-            self.queues.by_first().first().and_then(|(from, key)| Some((*from, self.queues.get(*key)?)));
+        let oldest = self
+            .keys
+            .queues
+            .by_first()
+            .first()
+            .and_then(|(from, key)| Some((*from, self.keys.queues.get(*key)?)));
         if let Some((from, queue)) = oldest.filter(|(_, queue)| !queue.is_blocked) {
             match queue.held.front() {
                 Some(held) => due_ns = due_ns.min(held.append_ns),

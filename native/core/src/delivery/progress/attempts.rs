@@ -4,32 +4,16 @@ use super::{
     Attempts, Cause, Open, Parked, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER,
     SEEKS_MAX,
 };
-use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 
 impl Progress {
     /// Leases a ready record to a consumer and returns its updated attempt counts.
     pub fn deliver(&mut self, offset: u64, until_ns: i64, consumer: u32) -> Attempts {
-        assert!(self.ready.remove(&offset), "record {offset} is ready");
-        let open = self.open.get_mut(&offset).expect("a ready record is open");
-        debug_assert_eq!(open.status, Status::Ready, "record {offset} is not deliverable");
-        open.attempts.delivered = open.attempts.delivered.saturating_add(1);
-        open.status = Status::InFlight { until_ns, consumer };
-        self.leased_count += 1;
-        self.due_ns = self.due_ns.min(until_ns);
-        open.attempts
+        self.open.deliver(offset, until_ns, consumer)
     }
 
     /// Stores the encoded size of a record that was just delivered.
     pub fn set_size(&mut self, offset: u64, size: usize) {
-        self.record_delivery(offset, size, 0, 0);
-    }
-
-    /// Like [`Progress::set_size`], and also stores the time of the delivery and its position among all
-    /// deliveries of the subscription.
-    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64, now_ns: i64) {
-        let open = self.open.get_mut(&offset).expect("a delivered record is open");
-        open.size = u32::try_from(size).unwrap_or(u32::MAX);
-        (open.sequence, open.leased_ns, open.is_in_order) = (sequence, now_ns, true);
+        self.open.record_delivery(offset, size, 0, 0);
     }
 
     /// Sets when the TTL of a record ends. No retry delay lasts longer, so an expired record does not block its key.
@@ -50,14 +34,9 @@ impl Progress {
             .unwrap_or(0)
     }
 
-    /// Returns the consumer id of each released lease, without draining them.
-    pub fn released(&self) -> impl Iterator<Item = u32> + '_ {
-        self.released.iter().map(|(consumer, _)| *consumer)
-    }
-
     /// Drains the released leases as (consumer id, size in bytes).
     pub fn take_released(&mut self) -> impl Iterator<Item = (u32, u32)> + '_ {
-        self.released.drain(..)
+        self.open.released.drain(..)
     }
 
     /// Settles all records leased to a consumer and returns their number.
@@ -108,24 +87,7 @@ impl Progress {
             self.settle(offset);
             return Ok(());
         }
-        let (is_open, until_ns) = match self.resumed.listed.get(&offset) {
-            // Its lease may have been extended since the ack id was made.
-            Some(Saved::Open { attempts, is_in_flight: true, .. }) if attempts.delivered == attempt => {
-                (true, until_ns.max(self.resumed.leased_until_ns))
-            }
-            // Delivered after the state was persisted.
-            Some(Saved::Open { attempts, .. }) => (attempts.delivered < attempt, until_ns),
-            Some(Saved::Dead(..) | Saved::Settled) => (false, until_ns),
-            None => {
-                let has_room = self.resumed.listed.len() < SUBSCRIPTION_IN_FLIGHT_MAX;
-                (offset >= self.resumed.end && has_room, until_ns)
-            }
-        };
-        if !is_open || until_ns <= now_ns {
-            return Err(Stale);
-        }
-        self.resumed.listed.insert(offset, Saved::Settled);
-        Ok(())
+        self.resumed.ack(offset, attempt, until_ns, now_ns)
     }
 
     /// Fails an attempt. Redelivery follows after `delay_ns`, or on the retry schedule if `None`.
@@ -162,9 +124,9 @@ impl Progress {
         let attempts = self.in_flight(offset, attempt)?;
         attempts.untried = attempts.untried.saturating_add(1).min(attempts.delivered);
         self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
-        if self.ready.contains(&offset) {
+        if self.open.ready().contains(&offset) {
             // Its turn was not used.
-            self.begin_turn(policy, offset);
+            self.keys.begin_turn(&mut self.open, policy, offset);
         }
         Ok(())
     }
@@ -183,7 +145,7 @@ impl Progress {
         {
             *ends_ns = until_ns;
         }
-        self.due_ns = self.due_ns.min(until_ns);
+        self.open.due_ns = self.open.due_ns.min(until_ns);
         Ok(())
     }
 
@@ -193,7 +155,7 @@ impl Progress {
     /// `Stale` if the attempt has ended.
     pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?;
-        self.end_turn(offset);
+        self.keys.end_turn(&mut self.open, offset);
         self.set_status(offset, Status::Dead(Cause::Terminated));
         Ok(())
     }
@@ -207,28 +169,28 @@ impl Progress {
         } else {
             Status::Waiting { until_ns }
         };
-        self.end_turn(offset);
+        self.keys.end_turn(&mut self.open, offset);
         self.set_status(offset, status);
     }
 
     /// Returns a lower bound for the next lease, retry or delay deadline; [`i64::MAX`] if none.
     #[must_use]
     pub fn due_ns(&self) -> i64 {
-        self.due_ns.min(self.release_ns)
+        self.open.due_ns.min(self.release_ns)
     }
 
     /// Ends overdue leases and retry delays. Returns the number of expired leases.
     pub fn expire(&mut self, policy: &Policy, now_ns: i64) -> usize {
-        if now_ns < self.due_ns {
+        if now_ns < self.open.due_ns {
             return 0;
         }
         let mut over = Vec::new();
         self.timeouts.clear();
-        self.due_ns = i64::MAX;
-        for (offset, open) in self.open.iter().chain(&self.early) {
+        let mut due_ns = i64::MAX;
+        for (offset, open) in self.open.iter().chain(&self.keys.early) {
             match open.status {
                 Status::InFlight { until_ns, .. } | Status::Waiting { until_ns } if until_ns > now_ns => {
-                    self.due_ns = self.due_ns.min(until_ns);
+                    due_ns = due_ns.min(until_ns);
                 }
                 Status::InFlight { .. } => {
                     over.push((*offset, true));
@@ -238,8 +200,8 @@ impl Progress {
                 _ => {}
             }
         }
-        let (mut due_ns, mut restored) = (self.due_ns, Vec::new());
-        for (offset, until_ns) in self.leases_ahead() {
+        let mut restored = Vec::new();
+        for (offset, until_ns) in self.resumed.leases_from(self.next) {
             if until_ns > now_ns {
                 due_ns = due_ns.min(until_ns);
             } else {
@@ -247,7 +209,7 @@ impl Progress {
                 restored.push(Timeout { offset, sequence: 0 });
             }
         }
-        self.due_ns = due_ns;
+        self.open.due_ns = due_ns;
         self.timeouts.append(&mut restored);
         for (offset, is_lease) in &over {
             if *is_lease {
@@ -264,7 +226,7 @@ impl Progress {
     /// Returns `true` if any record is waiting to be dead-lettered.
     #[must_use]
     pub fn has_dead(&self) -> bool {
-        self.dead_count > 0 || !self.resumed.listed.is_empty() && self.dead().next().is_some()
+        self.open.dead_count() > 0 || !self.resumed.listed.is_empty() && self.dead().next().is_some()
     }
 
     /// Returns the offset, attempt count and cause of each record waiting to be dead-lettered.
@@ -280,32 +242,20 @@ impl Progress {
                 _ => None,
             }
         });
-        dead.take(self.dead_count).chain(ahead)
+        dead.take(self.open.dead_count()).chain(ahead)
     }
 
     /// Returns `true` if a record is waiting to be dead-lettered.
     pub(crate) fn is_dead(&self, offset: u64) -> bool {
         matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..)))
-            || self.open.get(&offset).is_some_and(|open| matches!(open.status, Status::Dead(_)))
-    }
-
-    /// Marks the restored records that have no attempts left as dead. Their dead letters must not
-    /// wait for a pull, because the idempotency key of one that is already stored would expire.
-    pub(super) fn mark_exhausted(&mut self, policy: &Policy) {
-        for (offset, known) in self.resumed.listed.range_mut(self.next..) {
-            if let Saved::Open { attempts, is_in_flight: false, .. } = *known {
-                if attempts.are_used_up(policy) {
-                    *known = Saved::Dead(attempts, Cause::Attempts);
-                    self.resumed.dead.insert(*offset);
-                }
-            }
-        }
+            || self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)))
     }
 
     /// Makes the restored leases that have not been replayed last until `until_ns` at least.
     /// Returns `true` if any was extended.
     pub(crate) fn prolong_leases(&mut self, until_ns: i64) -> bool {
-        let short: Vec<_> = self.leases_ahead().filter(|(_, end_ns)| *end_ns < until_ns).collect();
+        let short: Vec<_> =
+            self.resumed.leases_from(self.next).filter(|(_, end_ns)| *end_ns < until_ns).collect();
         for &(offset, _) in &short {
             self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
             self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
@@ -325,7 +275,7 @@ impl Progress {
             self.resumed.dead.remove(&offset);
             return true;
         }
-        let is_dead = self.open.get(&offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));
+        let is_dead = self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));
         if is_dead {
             self.settle(offset);
         }

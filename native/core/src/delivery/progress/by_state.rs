@@ -6,7 +6,7 @@ use std::ops::Range;
 /// The number of offsets that one search for candidates covers.
 const SEARCH_OFFSETS: u64 = 16_384;
 /// The number of key queues that one call visits.
-const QUEUES_MAX: usize = 4_096;
+pub(super) const QUEUES_MAX: usize = 4_096;
 
 /// Numbers of unsettled records. All others are waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Progress {
                 DeliveryState::Waiting => {}
             }
         }
-        counts.blocked += self.queues.blocked_count() + self.early.len() as u64;
+        counts.blocked += self.keys.queues.blocked_count() + self.keys.early.len() as u64;
         let mut is_exact = self.are_states_known(policy);
         if let Some(schedule) = &self.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
@@ -102,16 +102,9 @@ impl Progress {
     /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
         self.listed_statuses(0..u64::MAX).filter_map(|(offset, status, _)| match status {
-            Status::InFlight { consumer, .. } => Some((consumer, self.leased_ns(offset), offset)),
+            Status::InFlight { consumer, .. } => Some((consumer, self.open.leased_ns(offset), offset)),
             _ => None,
         })
-    }
-
-    /// Returns the offset of the blocker and the number of records of each of the oldest backlogs.
-    pub(crate) fn blocked_backlogs(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        let oldest = self.queues.by_first().iter().take(QUEUES_MAX);
-        oldest
-            .filter_map(|(_, key)| Some((*self.blockers.get(key)?, self.queues.get(*key)?.backlog()?.count)))
     }
 
     /// Finds the offsets at or above `from` that may be in the `wanted` state, or else in any.
@@ -127,16 +120,16 @@ impl Progress {
     ) -> (Vec<Range<u64>>, u64) {
         let wants = |state| wanted.is_none_or(|wanted| wanted == state);
         let wants_deferred = wants(DeliveryState::Waiting) || wants(DeliveryState::Delayed);
-        let may_block = self.is_invalid() || policy.by_key && !self.blockers.is_empty();
+        let may_block = self.is_invalid() || policy.by_key && !self.keys.blockers.is_empty();
         let schedule = self.schedule.as_deref().filter(|_| wants_deferred);
         let mut ranges: Vec<_> = schedule.iter().flat_map(|it| it.unloaded()).cloned().collect();
         if wants_deferred || wants(DeliveryState::Blocked) && may_block {
             ranges.push(if self.is_counted() { self.unread_from() } else { self.next }..u64::MAX);
         }
         let mut queues = Vec::new();
-        if self.queues.len() <= QUEUES_MAX {
+        if self.keys.queues.len() <= QUEUES_MAX {
             let state = |is_blocked| if is_blocked { DeliveryState::Blocked } else { DeliveryState::Waiting };
-            queues.extend(self.queues.iter().map(|(_, it)| it).filter(|it| wants(state(it.is_blocked))));
+            queues.extend(self.keys.queues.iter().map(|(_, it)| it).filter(|it| wants(state(it.is_blocked))));
         } else if wants(DeliveryState::Waiting) || wants(DeliveryState::Blocked) && may_block {
             ranges.push(self.floor()..self.unread_from());
         }

@@ -6,6 +6,8 @@
 use super::{Policy, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// Cancelled offsets that are remembered although no scan can reach them, to answer a retry.
@@ -24,6 +26,104 @@ pub enum CancelOutcome {
     Settled,
     /// The partition has reached its limit of cancellations.
     LimitReached,
+}
+
+/// The offsets that must not be delivered. They count as settled.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cancellations {
+    offsets: BTreeSet<u64>,
+    /// An offset and the number of cancellations from there on, once they have been counted.
+    ahead: Cell<Option<(u64, u64)>>,
+    /// The start and end of the last run of cancelled offsets that was measured.
+    run: Cell<(u64, u64)>,
+}
+
+impl From<BTreeSet<u64>> for Cancellations {
+    fn from(offsets: BTreeSet<u64>) -> Self {
+        Self { offsets, ..Self::default() }
+    }
+}
+
+impl Cancellations {
+    pub(super) fn offsets(&self) -> &BTreeSet<u64> {
+        &self.offsets
+    }
+
+    #[inline]
+    pub(super) fn contains(&self, offset: u64) -> bool {
+        !self.offsets.is_empty() && self.offsets.contains(&offset)
+    }
+
+    pub(super) fn insert(&mut self, offset: u64) {
+        let is_new = self.offsets.insert(offset);
+        if let Some((from, count)) = self.ahead.get_mut() {
+            *count += u64::from(is_new && offset >= *from);
+        }
+    }
+
+    pub(super) fn remove(&mut self, offset: u64) {
+        self.offsets.remove(&offset);
+        (self.ahead, self.run) = Default::default();
+    }
+
+    /// Removes and returns the offsets from `end` on.
+    pub(super) fn split_off(&mut self, end: u64) -> BTreeSet<u64> {
+        (self.ahead, self.run) = Default::default();
+        self.offsets.split_off(&end)
+    }
+
+    /// Returns the first offset at or above `from` that is not cancelled.
+    pub(crate) fn run_end(&self, from: u64) -> u64 {
+        if !self.contains(from) {
+            return from;
+        }
+        let (start, end) = self.run.get();
+        let known = if (start..end).contains(&from) { end } else { from };
+        let run = self.offsets.range(known..).zip(known..).take_while(|(offset, next)| *offset == next);
+        let end = known + run.count() as u64;
+        self.run.set((from, end));
+        end
+    }
+
+    /// Counts the cancelled records in `from..end`.
+    pub(super) fn count(&self, from: u64, end: u64) -> u64 {
+        let count = |range: Range<u64>| self.offsets.range(range).count() as u64;
+        match self.offsets.last() {
+            Some(last) if from < end && *last >= end => count(from..end),
+            Some(_) if from < end => {
+                let known = self.ahead.get().filter(|(before, _)| *before <= from);
+                let ahead =
+                    known.map_or_else(|| count(from..end), |(before, ahead)| ahead - count(before..from));
+                self.ahead.set(Some((from, ahead)));
+                ahead
+            }
+            _ => 0,
+        }
+    }
+
+    /// The pages may keep these offsets until a checkpoint, because restoring them does no harm.
+    pub(super) fn forget_below(&mut self, end: u64) {
+        while let Some(offset) = self.offsets.first().copied().filter(|offset| *offset < end) {
+            self.offsets.pop_first();
+            if let Some((from, count)) = self.ahead.get_mut() {
+                *count -= u64::from(offset >= *from);
+            }
+        }
+    }
+
+    /// Returns how many of the lowest cancelled offsets may be forgotten.
+    pub(super) fn obsolete_count(&self, kept_from: u64) -> usize {
+        let surplus = self.offsets.len().saturating_sub(HISTORY_COUNT);
+        self.offsets.range(..kept_from).take(surplus).count()
+    }
+
+    /// Forgets the cancellations that no scan can reach, except the latest.
+    pub(super) fn forget_obsolete(&mut self, kept_from: u64) {
+        if self.offsets.len() > HISTORY_COUNT {
+            let kept = self.offsets.iter().nth(self.obsolete_count(kept_from)).copied();
+            self.forget_below(kept.expect("the history is kept"));
+        }
+    }
 }
 
 impl Progress {
@@ -46,7 +146,7 @@ impl Progress {
         let status = self.find(offset).map(|open| open.status);
         let listed = self.resumed.listed.get(&offset).copied().filter(|_| offset >= self.next);
         let is_parked = self.parked.get(offset).is_some();
-        let is_held = due_ns.is_none() && self.is_in_backlog(offset, key);
+        let is_held = due_ns.is_none() && self.keys.is_in_backlog(offset, key);
         match (status, listed) {
             (Some(Status::InFlight { .. }), _) => return CancelOutcome::Leased,
             // A consumer may still be working under a lease that a crash did not preserve.
@@ -63,8 +163,10 @@ impl Progress {
             }
             _ => {}
         }
-        self.forget_cancellations();
-        if self.cancelled.len() >= if policy.allows_pages { SUBSCRIPTION_CANCELLED_MAX } else { LISTED_MAX } {
+        self.cancelled.forget_obsolete(self.kept_from());
+        if self.cancelled.offsets().len()
+            >= if policy.allows_pages { SUBSCRIPTION_CANCELLED_MAX } else { LISTED_MAX }
+        {
             return CancelOutcome::LimitReached;
         }
         if status.is_some() || is_parked {
@@ -81,9 +183,7 @@ impl Progress {
         }
         self.cancelled.insert(offset);
         self.pages.note_cancelled(offset);
-        if let Some((from, count)) = self.cancelled_ahead.get_mut() {
-            *count += u64::from(offset >= *from);
-        }
+
         CancelOutcome::Cancelled
     }
 
@@ -91,59 +191,6 @@ impl Progress {
     #[inline]
     #[must_use]
     pub fn is_cancelled(&self, offset: u64) -> bool {
-        !self.cancelled.is_empty() && self.cancelled.contains(&offset)
-    }
-
-    /// Returns the first offset at or above `from` that is not cancelled.
-    pub(crate) fn cancelled_until(&self, from: u64) -> u64 {
-        if !self.is_cancelled(from) {
-            return from;
-        }
-        let (start, end) = self.cancelled_run.get();
-        let known = if (start..end).contains(&from) { end } else { from };
-        let run = self.cancelled.range(known..).zip(known..).take_while(|(offset, next)| *offset == next);
-        let end = known + run.count() as u64;
-        self.cancelled_run.set((from, end));
-        end
-    }
-
-    /// Counts the cancelled records in `from..end`.
-    pub(super) fn cancelled_count(&self, from: u64, end: u64) -> u64 {
-        let count = |range: Range<u64>| self.cancelled.range(range).count() as u64;
-        match self.cancelled.last() {
-            Some(last) if from < end && *last >= end => count(from..end),
-            Some(_) if from < end => {
-                let known = self.cancelled_ahead.get().filter(|(before, _)| *before <= from);
-                let ahead =
-                    known.map_or_else(|| count(from..end), |(before, ahead)| ahead - count(before..from));
-                self.cancelled_ahead.set(Some((from, ahead)));
-                ahead
-            }
-            _ => 0,
-        }
-    }
-
-    /// Forgets the cancellations that no scan can reach, except the latest.
-    pub(super) fn forget_cancellations(&mut self) {
-        if self.cancelled.len() > HISTORY_COUNT {
-            let kept = self.cancelled.iter().nth(self.obsolete_cancellations()).copied();
-            self.forget_cancellations_below(kept.expect("the history is kept"));
-        }
-    }
-
-    /// The pages may keep these offsets until a checkpoint, because restoring them does no harm.
-    pub(super) fn forget_cancellations_below(&mut self, end: u64) {
-        while let Some(offset) = self.cancelled.first().copied().filter(|offset| *offset < end) {
-            self.cancelled.pop_first();
-            if let Some((from, count)) = self.cancelled_ahead.get_mut() {
-                *count -= u64::from(offset >= *from);
-            }
-        }
-    }
-
-    /// Returns how many of the lowest cancelled offsets may be forgotten.
-    pub(super) fn obsolete_cancellations(&self) -> usize {
-        let surplus = self.cancelled.len().saturating_sub(HISTORY_COUNT);
-        self.cancelled.range(..self.kept_from()).take(surplus).count()
+        self.cancelled.contains(offset)
     }
 }

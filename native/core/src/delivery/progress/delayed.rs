@@ -43,27 +43,14 @@ impl Progress {
 
     /// Makes a ready record wait until `until_ns`, without using an attempt.
     pub(crate) fn postpone(&mut self, offset: u64, until_ns: i64) {
-        self.end_turn(offset);
+        self.keys.end_turn(&mut self.open, offset);
         self.set_status(offset, Status::Waiting { until_ns });
-    }
-
-    /// Counts the open records that wait for their first delivery. This visits every open record.
-    pub(crate) fn postponed_count(&self) -> u64 {
-        let is_postponed =
-            |open: &&Open| open.attempts.delivered == 0 && matches!(open.status, Status::Waiting { .. });
-        self.open.values().filter(is_postponed).count() as u64
     }
 
     /// Returns `true` if [`Progress::release_due`] may have work to do, now or later.
     #[inline]
     pub(crate) fn has_deferred(&self) -> bool {
-        self.has_delayed() || !self.parked.is_empty() || !self.queues.stored_keys().is_empty()
-    }
-
-    /// Returns `true` if a key waits for nothing but its turn or a rescan.
-    #[inline]
-    pub(crate) fn has_unblocked_keys(&self) -> bool {
-        self.queues.turns().len() > 0 || !self.queues.starved().is_empty()
+        self.has_delayed() || !self.parked.is_empty() || !self.keys.queues.stored_keys().is_empty()
     }
 
     /// Returns `true` if delayed records may be pending.
@@ -113,10 +100,10 @@ impl Progress {
     fn release_delayed(&mut self, policy: &Policy, now_ns: i64) -> bool {
         let Some(mut schedule) = self.schedule.take() else { return false };
         let before = self.open.len();
-        while if policy.is_fair { self.can_queue() } else { !self.is_full(policy) } {
+        while if policy.is_fair { self.open.can_queue() } else { !self.is_full(policy) } {
             let Some(offset) = schedule.pop(now_ns) else { break };
             let origin = Origin::delayed(0, schedule.released_ns());
-            self.enter(offset, Open::with_origin(origin, Attempts::default(), Status::Ready));
+            self.open.insert(offset, Open::with_origin(origin, Attempts::default(), Status::Ready));
         }
         self.schedule = schedule.floor().map(|_| schedule);
         self.open.len() > before

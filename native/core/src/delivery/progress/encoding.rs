@@ -128,13 +128,13 @@ impl Progress {
 
     /// Returns the records that the persisted state must list, in offset order.
     pub(super) fn listed(&self) -> Vec<(u64, Saved)> {
-        let open = self.open.iter().chain(&self.early);
+        let open = self.open.iter().chain(&self.keys.early);
         let mut listed: Vec<_> =
             open.map(|(offset, open)| (*offset, Saved::new(open.attempts, open.status))).collect();
-        let has_settled = !self.anchors.is_empty() || !self.out_of_order.is_empty();
-        if !self.early.is_empty() || has_settled || !self.resumed.listed.is_empty() {
+        let has_settled = !self.keys.anchors.is_empty() || !self.keys.out_of_order.is_empty();
+        if !self.keys.early.is_empty() || has_settled || !self.resumed.listed.is_empty() {
             listed.extend(self.resumed.listed.iter().map(|(offset, known)| (*offset, *known)));
-            let settled = self.anchors.values().chain(self.out_of_order.keys()).copied();
+            let settled = self.keys.anchors.values().chain(self.keys.out_of_order.keys()).copied();
             listed.extend(settled.map(|offset| (offset, Saved::Settled)));
             listed.sort_unstable_by_key(|(offset, _)| *offset);
             // A settled record may come from more than one of these sources.
@@ -149,7 +149,7 @@ impl Progress {
         let is_long = listed.len() > SUBSCRIPTION_IN_FLIGHT_MAX
             && listed.iter().filter(|(_, known)| *known != Saved::Settled).count()
                 > SUBSCRIPTION_IN_FLIGHT_MAX;
-        let version = if !self.cancelled.is_empty() && !self.pages.has_cancellations {
+        let version = if !self.cancelled.offsets().is_empty() && !self.pages.has_cancellations {
             VERSION_WITH_CANCELLATIONS
         } else if self.has_delayed() || replay_from != 0 || is_long {
             VERSION_WITH_DELAYS
@@ -166,7 +166,10 @@ impl Progress {
             leb128::write(&mut out, count);
         }
         if version == VERSION_WITH_CANCELLATIONS {
-            write_offsets(&mut out, self.cancelled.iter().skip(self.obsolete_cancellations()));
+            write_offsets(
+                &mut out,
+                self.cancelled.offsets().iter().skip(self.cancelled.obsolete_count(self.kept_from())),
+            );
         }
         if version >= VERSION_WITH_DELAYS {
             leb128::write(&mut out, replay_from);
@@ -212,7 +215,7 @@ impl Progress {
         for total in [&mut totals.dead, &mut totals.lost, &mut totals.dropped] {
             *total = leb128::read(&mut rest)?;
         }
-        let cancelled = match head & 0xff {
+        let cancelled: BTreeSet<u64> = match head & 0xff {
             VERSION_WITH_CANCELLATIONS => read_offsets(&mut rest)?.into_iter().collect(),
             _ => BTreeSet::new(),
         };
@@ -250,7 +253,7 @@ impl Progress {
             schedule,
             release_ns,
             keyed_from,
-            cancelled,
+            cancelled: cancelled.into(),
             filter_history,
             resumed,
             since_ns,
@@ -271,7 +274,12 @@ impl Progress {
                 progress.resumed.leased.insert(*offset);
             }
         }
-        progress.due_ns = progress.leases_ahead().map(|(_, until_ns)| until_ns).min().unwrap_or(i64::MAX);
+        progress.open.due_ns = progress
+            .resumed
+            .leases_from(progress.next)
+            .map(|(_, until_ns)| until_ns)
+            .min()
+            .unwrap_or(i64::MAX);
         Some(progress)
     }
 }

@@ -53,7 +53,7 @@ impl Progress {
         }
         self.expired_leases.deliveries.remove(&offset);
         if let Some((_, parked)) = self.parked.get(offset) {
-            self.queues.update(parked.key, |queue| queue.due.remove(&offset));
+            self.keys.queues.update(parked.key, |queue| queue.due.remove(&offset));
             self.unpark(policy, offset);
         }
         let until_ns = now_ns.saturating_add(1);
@@ -61,13 +61,13 @@ impl Progress {
         if offset >= self.next {
             self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
         }
-        self.begin_turn(policy, offset);
+        self.keys.begin_turn(&mut self.open, policy, offset);
     }
 
     fn is_at_key_limit(&self, policy: &Policy, offset: u64) -> bool {
         let parked = self.parked.get(offset).map(|(_, parked)| parked.key);
-        let key = self.open.get(&offset).filter(|open| !open.has_turn).map(|open| open.key).or(parked);
-        let queue = key.filter(|key| *key != 0).and_then(|key| self.queues.get(key));
+        let key = self.open.get(offset).filter(|open| !open.has_turn).map(|open| open.key).or(parked);
+        let queue = key.filter(|key| *key != 0).and_then(|key| self.keys.queues.get(key));
         queue.is_some_and(|queue| (1..=queue.active_count).contains(&policy.in_flight_per_key_max))
     }
 }

@@ -98,16 +98,11 @@ impl Progress {
 
     /// Returns the status of an unsettled record that is listed or parked.
     pub(super) fn status_of(&self, offset: u64) -> Option<(Status, Attempts)> {
-        if let Some(open) = self.open.get(&offset).or_else(|| self.early.get(&offset)) {
+        if let Some(open) = self.open.get(offset).or_else(|| self.keys.early.get(&offset)) {
             return Some((open.status, open.attempts));
         }
         let parked = self.parked.get(offset).map(|(due, parked)| (Status::of_parked(due), parked.attempts));
         parked.or_else(|| self.resumed.listed.get(&offset).filter(|_| offset >= self.next)?.status())
-    }
-
-    /// Returns when an open record was last delivered; 0 if that is unknown.
-    pub(super) fn leased_ns(&self, offset: u64) -> i64 {
-        self.open.get(&offset).map_or(0, |open| open.leased_ns)
     }
 
     /// Returns the restored records whose keys are unknown, and which may block the one at `offset`.
@@ -119,14 +114,14 @@ impl Progress {
     ) -> impl Iterator<Item = u64> + '_ {
         let may_be_held = offset >= self.keyed_from
             || self.is_in_held_range(offset, key)
-            || self.is_in_backlog(offset, key);
+            || self.keys.is_in_backlog(offset, key);
         let end = if policy.by_key && may_be_held { offset.max(self.next) } else { self.next };
         self.resumed.listed.range(self.next..end).map(|(offset, _)| *offset)
     }
 
     fn describe(&self, offset: u64, (status, attempts): (Status, Attempts), now_ns: i64) -> RecordState {
         let (name, until_ns, leased_ns) = match status {
-            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.leased_ns(offset)),
+            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.open.leased_ns(offset)),
             Status::Waiting { until_ns } if until_ns > now_ns => ("retry", until_ns, 0),
             Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
             Status::Fenced => ("fenced", 0, 0),
@@ -151,7 +146,7 @@ impl Progress {
         if self.is_cancelled(offset) {
             return RecordState::named("cancelled");
         }
-        if let Some(open) = self.open.get(&offset) {
+        if let Some(open) = self.open.get(offset) {
             return self.describe(offset, (open.status, open.attempts), now_ns);
         }
         if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {
@@ -159,10 +154,10 @@ impl Progress {
                 .status()
                 .map_or(RecordState::named("settled"), |it| self.describe(offset, it, now_ns));
         }
-        let is_held =
-            self.early.contains_key(&offset) || key.is_some_and(|key| self.is_in_backlog(offset, key));
+        let is_held = self.keys.early.contains_key(&offset)
+            || key.is_some_and(|key| self.keys.is_in_backlog(offset, key));
         let key = key.unwrap_or(0);
-        let blocker = self.blockers.get(&key).filter(|at| **at < offset);
+        let blocker = self.keys.blockers.get(&key).filter(|at| **at < offset);
         let parked = self.parked.get(offset);
         if let Some((due, parked)) = parked.filter(|_| blocker.is_none()) {
             return self.describe(offset, (Status::of_parked(due), parked.attempts), now_ns);
@@ -173,7 +168,7 @@ impl Progress {
             Some(at) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
             None if is_held && policy.is_fair => {
                 let active_count =
-                    self.queues.get(key).filter(|_| key != 0).map_or(0, |queue| queue.active_count);
+                    self.keys.queues.get(key).filter(|_| key != 0).map_or(0, |queue| queue.active_count);
                 if (1..=active_count).contains(&policy.in_flight_per_key_max) {
                     "key_limit"
                 } else {
@@ -182,7 +177,7 @@ impl Progress {
             }
             None if self.has_room(policy) => "unread",
             None if self.parked.len() >= SUBSCRIPTION_RETRIES_MAX
-                || !self.waiting.is_empty() && self.unsettled_count() >= SUBSCRIPTION_OPEN_MAX =>
+                || !self.open.waiting().is_empty() && self.unsettled_count() >= SUBSCRIPTION_OPEN_MAX =>
             {
                 "retry_limit"
             }

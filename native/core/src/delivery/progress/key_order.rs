@@ -1,9 +1,32 @@
 //! Holds records behind earlier ones with the same key, and unblocks them in offset order.
 
-use super::key_queues::{Held, KeyQueue};
-use super::{Attempts, Open, Origin, Policy, Progress, Status};
+use super::by_state::QUEUES_MAX;
+use super::key_queues::{Held, KeyQueue, KeyQueues};
+use super::rescan::Rescan;
+use super::{Attempts, Open, OpenRecords, Origin, Policy, Progress, Status};
+use hashbrown::HashMap;
+use std::collections::BTreeMap;
 
-impl Progress {
+/// The blocker of each key, and the records that wait for it or for a turn.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyOrder {
+    /// With key order, the oldest unsettled record of each key, if it is open or parked.
+    pub(super) blockers: HashMap<u64, u64>,
+    pub(super) queues: KeyQueues,
+    /// Listed records that are behind the blocker of their key, because they were delivered before
+    /// key order was enabled. They may be dead or in their last attempt.
+    pub(super) early: BTreeMap<u64, Open>,
+    /// The last settled offset of each key that has only evicted records and no stored backlog. A
+    /// replay needs it to discover the key.
+    pub(super) anchors: BTreeMap<u64, u64>,
+    pub(super) rescan: Rescan,
+    pub(super) turns_count: u64,
+    /// Offsets and keys of records settled while an earlier record of the key is open. This happens
+    /// when the earlier record's acknowledgement was lost in a restart.
+    pub(super) out_of_order: BTreeMap<u64, u64>,
+}
+
+impl KeyOrder {
     /// Returns the number of records blocked by key order.
     #[must_use]
     pub fn held_count(&self, policy: &Policy) -> u64 {
@@ -16,14 +39,14 @@ impl Progress {
     }
 
     /// Returns the offset of a key's blocker, or else of the start of its backlog.
-    fn oldest_of_key(&self, key: u64) -> Option<u64> {
+    pub(super) fn oldest_of_key(&self, key: u64) -> Option<u64> {
         self.blockers.get(&key).copied().or_else(|| Some(self.queues.get(key)?.backlog()?.first))
     }
 
     /// Remembers a settled record that follows an unsettled one with its key. A replay or a rescan
     /// would otherwise reopen it.
-    pub(super) fn note_out_of_order(&mut self, offset: u64, key: u64) {
-        let is_inferred = offset >= self.keyed_from && self.blockers.get(&key).is_some_and(|at| *at < offset);
+    pub(super) fn note_out_of_order(&mut self, offset: u64, key: u64, keyed_from: u64) {
+        let is_inferred = offset >= keyed_from && self.blockers.get(&key).is_some_and(|at| *at < offset);
         let backlog = self.queues.get(key).and_then(KeyQueue::backlog);
         if is_inferred || backlog.is_some_and(|backlog| backlog.first <= offset) {
             self.out_of_order.insert(offset, key);
@@ -31,27 +54,33 @@ impl Progress {
     }
 
     /// Adds a record that was never delivered to its key's backlog, if it has to wait there.
-    pub(super) fn hold(&mut self, policy: &Policy, offset: u64, key: u64) -> bool {
+    pub(super) fn hold(&mut self, records: &OpenRecords, policy: &Policy, record: Held, key: u64) -> bool {
         let blocker = self.blockers.get(&key).filter(|_| policy.by_key).copied();
         let has_backlog = || self.queues.get(key).is_some_and(|queue| queue.backlog().is_some());
         if !policy.is_fair && blocker.is_none() && !has_backlog() {
             return false;
         }
-        let is_stored = policy.is_fair || blocker.is_some_and(|blocker| self.is_detached(blocker));
-        self.queues.append(key, Held { offset, append_ns: self.scanned_ns }, blocker.is_some(), is_stored);
-        self.trim_queues(policy);
+        let is_stored = policy.is_fair || blocker.is_some_and(|blocker| self.is_detached(records, blocker));
+        self.queues.append(key, record, blocker.is_some(), is_stored);
+        self.rescan.trim_queues(&mut self.queues, policy);
         true
     }
 
     /// Returns `true` if a restore does not read an unsettled record. A replay then cannot infer the
     /// records behind it.
-    pub(super) fn is_detached(&self, offset: u64) -> bool {
-        self.open.get(&offset).or_else(|| self.early.get(&offset)).is_none_or(|open| open.is_detached)
+    pub(super) fn is_detached(&self, records: &OpenRecords, offset: u64) -> bool {
+        records.get(offset).or_else(|| self.early.get(&offset)).is_none_or(|open| open.is_detached)
     }
 
     /// Makes a record the blocker of its key. If an earlier record is unsettled, it queues the record
     /// instead and returns `false`.
-    pub(super) fn claim_key(&mut self, offset: u64, key: u64, is_detached: bool) -> bool {
+    pub(super) fn claim_key(
+        &mut self,
+        records: &OpenRecords,
+        offset: u64,
+        key: u64,
+        is_detached: bool,
+    ) -> bool {
         let Some(oldest) = self.oldest_of_key(key) else {
             self.set_blocker(key, offset);
             return true;
@@ -62,7 +91,7 @@ impl Progress {
         }
         // Parked records are known before a replay finds the earlier listed ones.
         if let Some(later) = if offset < oldest { blocker } else { Some(offset) } {
-            let is_stored = is_detached || blocker.is_some_and(|blocker| self.is_detached(blocker));
+            let is_stored = is_detached || blocker.is_some_and(|blocker| self.is_detached(records, blocker));
             self.queues.update(key, |queue| {
                 queue.is_blocked = blocker.is_some();
                 queue.is_stored |= is_stored;
@@ -80,54 +109,14 @@ impl Progress {
         }
     }
 
-    /// Takes a settled record out of the order of its key.
-    pub(super) fn release_key(&mut self, offset: u64, key: u64) {
-        if self.blockers.get(&key) == Some(&offset) {
-            self.blockers.remove(&key);
-            if let Some(queue) = self.queues.get(key) {
-                if queue.held.is_empty() && queue.overflow.is_some() && !queue.is_stored {
-                    self.anchors.insert(key, offset);
-                }
-                self.queues.update(key, |queue| queue.is_blocked = false);
-                self.unblock(key);
-            }
-        } else if self.queues.get(key).is_some_and(|queue| queue.early.contains(&offset)) {
-            self.queues.update(key, |queue| queue.early.remove(&offset));
-            self.note_out_of_order(offset, key);
-        }
-        if !self.out_of_order.is_empty() {
-            let oldest = self.oldest_of_key(key).unwrap_or(u64::MAX);
-            self.out_of_order.retain(|at, other| *other != key || oldest <= *at);
-        }
-    }
-
-    /// Opens the next record of a key that has no blocker. A stored backlog waits for its turn
-    /// instead, because more keys can become free at once than may be open.
-    pub(super) fn unblock(&mut self, key: u64) {
-        let Some(queue) = self.queues.get(key) else {
-            self.anchors.remove(&key);
-            return;
-        };
-        if queue.is_blocked {
-            return;
-        }
-        let first = queue.backlog().map_or(u64::MAX, |backlog| backlog.first);
-        if let Some(&offset) = queue.early.first().filter(|offset| **offset < first) {
-            self.set_blocker(key, offset);
-            self.queues.update(key, |queue| queue.early.remove(&offset));
-            match self.early.remove(&offset) {
-                Some(open) => self.enter(offset, open),
-                None => self.wake_parked(offset),
-            }
-        } else if !queue.is_stored && queue.held.is_empty() {
-            self.load_key(key);
-        } else if !queue.is_stored {
-            self.open_held(key, true, |_| {});
-        }
-    }
-
     /// Opens the first held record of a key, and applies `change` in the same update of its queue.
-    pub(super) fn open_held(&mut self, key: u64, is_ordered: bool, change: impl FnOnce(&mut KeyQueue)) {
+    pub(super) fn open_held(
+        &mut self,
+        records: &mut OpenRecords,
+        key: u64,
+        is_ordered: bool,
+        change: impl FnOnce(&mut KeyQueue),
+    ) {
         let (Held { offset, append_ns }, is_detached) = self.queues.update(key, |queue| {
             change(queue);
             queue.is_blocked = is_ordered;
@@ -139,7 +128,7 @@ impl Progress {
         }
         let origin = Origin::appended(key, append_ns);
         let open = Open::with_origin(origin, Attempts::default(), Status::Ready);
-        self.enter(offset, Open { is_detached, ..open });
+        records.insert(offset, Open { is_detached, ..open });
     }
 
     /// Returns `true` if a record is in its key's backlog, as far as that is known without a rescan.
@@ -148,16 +137,6 @@ impl Progress {
             let is_evicted = queue.overflow.is_some_and(|rest| (rest.from..=rest.last).contains(&offset));
             queue.position(offset).is_some() || is_evicted && !self.out_of_order.contains_key(&offset)
         })
-    }
-
-    /// Removes a record from its key's backlog. The caller must keep it out of a rescan.
-    pub(super) fn remove_from_backlog(&mut self, offset: u64, key: u64) {
-        self.queues.update(key, |queue| match (queue.position(offset), &mut queue.overflow) {
-            (Some(at), _) => _ = queue.held.remove(at),
-            (None, Some(rest)) => rest.count = rest.count.saturating_sub(1),
-            (None, None) => {}
-        });
-        self.unblock(key);
     }
 
     /// Removes the records below `start_offset` from all backlogs. Returns the keys, which the caller
@@ -174,5 +153,76 @@ impl Progress {
             });
         }
         keys
+    }
+
+    /// Returns `true` if a key waits for nothing but its turn or a rescan.
+    #[inline]
+    pub(crate) fn has_unblocked_keys(&self) -> bool {
+        self.queues.turns().len() > 0 || !self.queues.starved().is_empty()
+    }
+
+    /// Returns the offset of the blocker and the number of records of each of the oldest backlogs.
+    pub(crate) fn blocked_backlogs(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let oldest = self.queues.by_first().iter().take(QUEUES_MAX);
+        oldest
+            .filter_map(|(_, key)| Some((*self.blockers.get(key)?, self.queues.get(*key)?.backlog()?.count)))
+    }
+}
+
+impl Progress {
+    /// Takes a settled record out of the order of its key.
+    pub(super) fn release_key(&mut self, offset: u64, key: u64) {
+        if self.keys.blockers.get(&key) == Some(&offset) {
+            self.keys.blockers.remove(&key);
+            if let Some(queue) = self.keys.queues.get(key) {
+                if queue.held.is_empty() && queue.overflow.is_some() && !queue.is_stored {
+                    self.keys.anchors.insert(key, offset);
+                }
+                self.keys.queues.update(key, |queue| queue.is_blocked = false);
+                self.unblock(key);
+            }
+        } else if self.keys.queues.get(key).is_some_and(|queue| queue.early.contains(&offset)) {
+            self.keys.queues.update(key, |queue| queue.early.remove(&offset));
+            self.keys.note_out_of_order(offset, key, self.keyed_from);
+        }
+        if !self.keys.out_of_order.is_empty() {
+            let oldest = self.keys.oldest_of_key(key).unwrap_or(u64::MAX);
+            self.keys.out_of_order.retain(|at, other| *other != key || oldest <= *at);
+        }
+    }
+
+    /// Opens the next record of a key that has no blocker. A stored backlog waits for its turn
+    /// instead, because more keys can become free at once than may be open.
+    pub(super) fn unblock(&mut self, key: u64) {
+        let Some(queue) = self.keys.queues.get(key) else {
+            self.keys.anchors.remove(&key);
+            return;
+        };
+        if queue.is_blocked {
+            return;
+        }
+        let first = queue.backlog().map_or(u64::MAX, |backlog| backlog.first);
+        if let Some(&offset) = queue.early.first().filter(|offset| **offset < first) {
+            self.keys.set_blocker(key, offset);
+            self.keys.queues.update(key, |queue| queue.early.remove(&offset));
+            match self.keys.early.remove(&offset) {
+                Some(open) => self.open.insert(offset, open),
+                None => self.wake_parked(offset),
+            }
+        } else if !queue.is_stored && queue.held.is_empty() {
+            self.load_key(key);
+        } else if !queue.is_stored {
+            self.keys.open_held(&mut self.open, key, true, |_| {});
+        }
+    }
+
+    /// Removes a record from its key's backlog. The caller must keep it out of a rescan.
+    pub(super) fn remove_from_backlog(&mut self, offset: u64, key: u64) {
+        self.keys.queues.update(key, |queue| match (queue.position(offset), &mut queue.overflow) {
+            (Some(at), _) => _ = queue.held.remove(at),
+            (None, Some(rest)) => rest.count = rest.count.saturating_sub(1),
+            (None, None) => {}
+        });
+        self.unblock(key);
     }
 }

@@ -85,7 +85,7 @@ impl Progress {
     /// Adds the paged state to a record of an earlier version, if there is any. `origins` describes
     /// the listed records that a restore does not read.
     pub(super) fn add_paged_state(&self, record: Vec<u8>, origins: &[(u64, Origin)]) -> Vec<u8> {
-        if self.pages.range.is_empty() && origins.is_empty() && self.paged_count() == 0 {
+        if self.pages.range.is_empty() && origins.is_empty() && self.paged().count() == 0 {
             return record;
         }
         let mut out = vec![VERSION_WITH_PAGES, self.pages.has_cancellations.into()];
@@ -110,7 +110,7 @@ impl Progress {
                 write_delta(&mut out, &mut before_expiry_ns, expiry_ns);
             }
         }
-        write_sized(&mut out, &page_format::encode(self.unpaged_changes().into_iter()));
+        write_sized(&mut out, &page_format::encode(self.paged().unpaged_changes().into_iter()));
         out.extend_from_slice(&record);
         out
     }
@@ -118,7 +118,7 @@ impl Progress {
     /// Bundles a progress record of this state with all that its pages stand for.
     pub(super) fn bundle_paged_state(&self, record: &[u8]) -> Vec<u8> {
         let whole = (!self.pages.range.is_empty())
-            .then(|| page_format::encode(self.entries_from(EntryId::Parked(0))));
+            .then(|| page_format::encode(self.paged().entries_from(EntryId::Parked(0))));
         let pages = self.page_numbers().map(|number| (number, &[][..]));
         bundle(record, pages.chain(whole.as_deref().map(|whole| (WHOLE_STATE, whole))))
     }
@@ -157,8 +157,10 @@ impl Progress {
             None => progress.load_pages(stored.range(range).map(|(_, page)| *page), latest)?,
         }
         let end = progress.resumed.end;
-        let is_past_end = |key: &u64| progress.queues.stored_backlog(*key).is_some_and(|it| it.last >= end);
-        if progress.parked.first_from(end).is_some() || progress.queues.stored_keys().iter().any(is_past_end)
+        let is_past_end =
+            |key: &u64| progress.keys.queues.stored_backlog(*key).is_some_and(|it| it.last >= end);
+        if progress.parked.first_from(end).is_some()
+            || progress.keys.queues.stored_keys().iter().any(is_past_end)
         {
             return None;
         }

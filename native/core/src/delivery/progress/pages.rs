@@ -8,10 +8,10 @@
 //! Once most stored entries are obsolete, a *checkpoint* copies a few live entries with each page.
 //! When it has copied all, the pages from before its start are deleted.
 
-use super::key_queues::{Backlog, Overflow};
+use super::key_queues::{Backlog, KeyQueues, Overflow};
 use super::page_format::{self, Change, EntryId};
 use super::parking::OVERDUE_NS;
-use super::{Policy, Progress};
+use super::{Cancellations, DueIndex, Parked, Policy, Progress};
 use crate::delivery::due_index::Due;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -82,15 +82,21 @@ impl Pages {
     }
 }
 
-impl Progress {
-    /// Returns the numbers of all pages that may be in the log.
-    pub fn page_numbers(&self) -> impl Iterator<Item = u64> + '_ {
-        self.pages.range.clone().chain(self.pages.obsolete.iter().copied())
-    }
+/// A view of the parts of the progress that pages store.
+pub(super) struct PagedState<'a> {
+    pages: &'a Pages,
+    parked: &'a DueIndex<Parked>,
+    cancelled: &'a Cancellations,
+    promoted: &'a BTreeSet<u64>,
+    queues: &'a KeyQueues,
+    /// Every backlog may extend to this offset, because a replay has yet to infer its rest.
+    unreplayed_last: u64,
+}
 
+impl PagedState<'_> {
     /// Returns the number of entries in the paged state.
-    pub(super) fn paged_count(&self) -> usize {
-        let cancelled = if self.pages.has_cancellations { self.cancelled.len() } else { 0 };
+    pub(super) fn count(&self) -> usize {
+        let cancelled = if self.pages.has_cancellations { self.cancelled.offsets().len() } else { 0 };
         self.parked.len() + cancelled + self.promoted.len() + self.queues.stored_keys().len()
     }
 
@@ -106,24 +112,24 @@ impl Progress {
         let parked = self.parked.iter_from(parked).map(|(due, record)| {
             Change::Parked(due.offset, Some((if due.ns == OVERDUE_NS { 0 } else { due.ns }, record)))
         });
-        let cancelled = self.cancelled.range(cancelled..).map(|offset| Change::Cancelled(*offset, true));
+        let cancelled =
+            self.cancelled.offsets().range(cancelled..).map(|offset| Change::Cancelled(*offset, true));
         let promoted = self.promoted.range(promoted..).map(|offset| Change::Promoted(*offset, true));
         let backlogs = self.queues.stored_keys().range(key..).map(|key| self.entry(EntryId::Backlog(*key)));
         parked.chain(cancelled).chain(promoted).chain(backlogs)
     }
 
-    fn entry(&self, id: EntryId) -> Change {
+    pub(super) fn entry(&self, id: EntryId) -> Change {
         match id {
             EntryId::Parked(offset) => {
                 let due_ns = |due: Due| if due.ns == OVERDUE_NS { 0 } else { due.ns };
                 Change::Parked(offset, self.parked.get(offset).map(|(due, record)| (due_ns(due), record)))
             }
-            EntryId::Cancelled(offset) => Change::Cancelled(offset, self.cancelled.contains(&offset)),
-            EntryId::Promoted(offset) => Change::Promoted(offset, self.is_promoted(offset)),
+            EntryId::Cancelled(offset) => Change::Cancelled(offset, self.cancelled.contains(offset)),
+            EntryId::Promoted(offset) => Change::Promoted(offset, self.promoted.contains(&offset)),
             EntryId::Backlog(key) => {
-                // A replay has yet to find the rest of the backlog.
-                let unseen = if self.infers_keys() { self.resumed.end - 1 } else { 0 };
-                let widen = |backlog: Backlog| Backlog { last: backlog.last.max(unseen), ..backlog };
+                let widen =
+                    |backlog: Backlog| Backlog { last: backlog.last.max(self.unreplayed_last), ..backlog };
                 Change::Backlog(key, self.queues.stored_backlog(key).map(widen))
             }
         }
@@ -135,23 +141,42 @@ impl Progress {
         let ids = self.pages.changed.iter().copied().chain(keys.iter().map(|key| EntryId::Backlog(*key)));
         ids.map(|id| self.entry(id)).collect()
     }
+}
+
+impl Progress {
+    pub(super) fn paged(&self) -> PagedState<'_> {
+        PagedState {
+            pages: &self.pages,
+            parked: &self.parked,
+            cancelled: &self.cancelled,
+            promoted: &self.promoted,
+            queues: &self.keys.queues,
+            unreplayed_last: if self.infers_keys() { self.resumed.end - 1 } else { 0 },
+        }
+    }
+
+    /// Returns the numbers of all pages that may be in the log.
+    pub fn page_numbers(&self) -> impl Iterator<Item = u64> + '_ {
+        self.pages.range.clone().chain(self.pages.obsolete.iter().copied())
+    }
 
     /// Moves the changes to pages if there are enough of them. The caller must write the result
     /// together with the next output of [`Progress::encode_record`].
     pub fn take_page_writes(&mut self, policy: &Policy) -> PageWrites {
-        self.forget_cancellations();
+        self.cancelled.forget_obsolete(self.kept_from());
         self.forget_promotions();
-        let has_many = self.cancelled.len() > policy.listed_cancellations_max();
+        let has_many = self.cancelled.offsets().len() > policy.listed_cancellations_max();
         if has_many && !self.pages.has_cancellations {
             self.pages.has_cancellations = true;
-            self.cancelled.iter().for_each(|offset| self.pages.note_cancelled(*offset));
+            self.cancelled.offsets().iter().for_each(|offset| self.pages.note_cancelled(*offset));
         }
         let mut added = Vec::new();
-        let changed_count = self.queues.changed.as_ref().map(|keys| keys.len() + self.pages.changed.len());
-        let others_count = self.parked.len() + self.promoted.len() + self.queues.stored_keys().len();
+        let changed_count =
+            self.keys.queues.changed.as_ref().map(|keys| keys.len() + self.pages.changed.len());
+        let others_count = self.parked.len() + self.promoted.len() + self.keys.queues.stored_keys().len();
         if !has_many && others_count <= policy.listed_retries_max {
             self.pages = self.pages.cleared();
-            self.queues.changed = None;
+            self.keys.queues.changed = None;
         } else if changed_count.is_none_or(|count| count > policy.listed_retries_max) {
             added = self.add_pages(SLACK_PAGES * policy.listed_retries_max);
         }
@@ -160,17 +185,18 @@ impl Progress {
 
     /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others by `slack`.
     fn add_pages(&mut self, slack: usize) -> Vec<(u64, Vec<u8>)> {
-        let mut changes = self.unpaged_changes();
+        let mut changes = self.paged().unpaged_changes();
         self.pages.changed.clear();
-        self.queues.changed = Some(BTreeSet::new());
+        self.keys.queues.changed = Some(BTreeSet::new());
         let Pages { range, entries_count, .. } = &self.pages;
-        if self.pages.checkpoint.is_none() && *entries_count > (2 * self.paged_count() + slack) as u64 {
+        if self.pages.checkpoint.is_none() && *entries_count > (2 * self.paged().count() + slack) as u64 {
             let (first_page, entries_before) = (range.end, *entries_count);
             self.pages.checkpoint = Some(Checkpoint { first_page, entries_before, next: EntryId::Parked(0) });
         }
         let mut finished = None;
         if let Some(checkpoint) = self.pages.checkpoint.take() {
-            let mut live = self.entries_from(checkpoint.next);
+            let paged = self.paged();
+            let mut live = paged.entries_from(checkpoint.next);
             changes.extend(live.by_ref().take(COPIES_PER_CHANGE * changes.len()));
             let next = live.next();
             drop(live);
@@ -204,11 +230,11 @@ impl Progress {
             page_format::decode(page, |change| self.apply_change(change))?;
         }
         if !self.pages.range.is_empty() {
-            self.queues.changed = Some(BTreeSet::new());
+            self.keys.queues.changed = Some(BTreeSet::new());
         }
         page_format::decode(latest, |change| {
             self.apply_change(change);
-            match (change.id(), &mut self.queues.changed) {
+            match (change.id(), &mut self.keys.queues.changed) {
                 (EntryId::Backlog(key), Some(keys)) => _ = keys.insert(key),
                 (id, Some(_)) => _ = self.pages.changed.insert(id),
                 (_, None) => {}
@@ -226,11 +252,11 @@ impl Progress {
                     self.parked.insert(Due { ns: ns.min(OVERDUE_NS - 1), offset }, record);
                 }
             }
-            Change::Cancelled(offset, true) => _ = self.cancelled.insert(offset),
-            Change::Cancelled(offset, false) => _ = self.cancelled.remove(&offset),
+            Change::Cancelled(offset, true) => self.cancelled.insert(offset),
+            Change::Cancelled(offset, false) => self.cancelled.remove(offset),
             Change::Promoted(offset, true) => _ = self.promoted.insert(offset),
             Change::Promoted(offset, false) => _ = self.promoted.remove(&offset),
-            Change::Backlog(key, backlog) => self.queues.update(key, |queue| {
+            Change::Backlog(key, backlog) => self.keys.queues.update(key, |queue| {
                 queue.is_stored = true;
                 queue.overflow = backlog.map(|Backlog { first, last, count }| Overflow {
                     from: first,
@@ -250,12 +276,13 @@ impl Progress {
             self.parked.remove(offset);
             self.pages.note_parked(offset);
         }
-        self.cancelled.split_off(&end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
-        self.cancelled_ahead.set(None);
+        self.cancelled.split_off(end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
+
         self.promoted.split_off(&end).into_iter().for_each(|offset| self.pages.note_promoted(offset));
-        let is_cut = |key: &u64| self.queues.stored_backlog(*key).is_some_and(|backlog| backlog.last >= end);
-        for key in self.queues.stored_keys().iter().copied().filter(is_cut).collect::<Vec<_>>() {
-            self.queues.update(key, |queue| {
+        let is_cut =
+            |key: &u64| self.keys.queues.stored_backlog(*key).is_some_and(|backlog| backlog.last >= end);
+        for key in self.keys.queues.stored_keys().iter().copied().filter(is_cut).collect::<Vec<_>>() {
+            self.keys.queues.update(key, |queue| {
                 let kept = queue.overflow.filter(|rest| rest.from < end);
                 queue.overflow = kept.map(|rest| Overflow { last: end - 1, ..rest });
             });

@@ -5,7 +5,6 @@
 
 use super::{Attempts, Cause, Open, Origin, Policy, Progress, Status};
 use crate::delivery::due_index::Due;
-use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 
 /// The due time of a parked record that is due, and waits for its key's turn or blocker.
 pub(super) const OVERDUE_NS: i64 = i64::MAX;
@@ -55,14 +54,14 @@ impl Progress {
     /// Parks the records that wait for a retry, unless they are few and recent.
     #[inline]
     pub fn park_retries(&mut self, policy: &Policy) {
-        let Some(&oldest) = self.waiting.first() else { return };
-        let is_needed = self.waiting.len() > policy.listed_retries_max
+        let Some(&oldest) = self.open.waiting().first() else { return };
+        let is_needed = self.open.waiting().len() > policy.listed_retries_max
             || !self.parked.is_empty()
             || self.next - oldest > REPLAY_OFFSETS_MAX
             || policy.is_fair;
         // During a replay, only a listed record shows that later ones with its key are unsettled.
         if is_needed && policy.allows_pages && !policy.drops_oldest && !self.is_replaying() {
-            while let Some(&offset) = self.waiting.first() {
+            while let Some(&offset) = self.open.waiting().first() {
                 self.park(offset);
             }
         }
@@ -70,9 +69,9 @@ impl Progress {
 
     /// Parks an open record that is ready or waiting.
     pub(super) fn park(&mut self, offset: u64) {
-        let open = self.open.remove(&offset).expect("only an open record is parked");
+        let open = self.open.remove(offset).expect("only an open record is parked");
         debug_assert!(!open.has_turn && !self.is_replaying(), "record {offset} must stay listed");
-        self.count_out(offset, open.status, open.size);
+
         let Open { key, since_ns, attempts, was_delayed, is_refunded, .. } = open;
         let parked = Parked { key, since_ns, attempts, was_delayed, is_refunded };
         let ns = if open.status == Status::Ready { 0 } else { open.status.until_ns().min(OVERDUE_NS - 1) };
@@ -81,8 +80,8 @@ impl Progress {
         if ns != 0 {
             self.release_ns = self.release_ns.min(ns);
         }
-        if self.queues.get(key).is_some_and(|queue| !queue.is_stored && !was_delayed) {
-            self.queues.update(key, |queue| queue.is_stored = true);
+        if self.keys.queues.get(key).is_some_and(|queue| !queue.is_stored && !was_delayed) {
+            self.keys.queues.update(key, |queue| queue.is_stored = true);
         }
     }
 
@@ -94,7 +93,7 @@ impl Progress {
         let status = if attempts.are_used_up(policy) { Status::Dead(Cause::Attempts) } else { Status::Ready };
         let open =
             Open::with_origin(Origin { was_delayed, ..Origin::appended(key, since_ns) }, attempts, status);
-        self.enter(offset, Open { is_refunded, is_detached: true, ..open });
+        self.open.insert(offset, Open { is_refunded, is_detached: true, ..open });
     }
 
     pub(super) fn set_parked_due(&mut self, offset: u64, ns: i64) -> Parked {
@@ -106,8 +105,8 @@ impl Progress {
     /// Adds a parked record that is due to the queue of its key.
     pub(super) fn queue_parked(&mut self, offset: u64) {
         let Parked { key, .. } = self.set_parked_due(offset, OVERDUE_NS);
-        let is_blocked = self.blockers.contains_key(&key);
-        self.queues.update(key, |queue| {
+        let is_blocked = self.keys.blockers.contains_key(&key);
+        self.keys.queues.update(key, |queue| {
             queue.due.insert(offset);
             queue.is_blocked = is_blocked;
         });
@@ -122,15 +121,10 @@ impl Progress {
 
     fn can_release(&self, policy: &Policy) -> bool {
         if policy.is_fair {
-            self.can_queue()
+            self.open.can_queue()
         } else {
-            self.can_open(policy)
+            self.open.can_open(policy)
         }
-    }
-
-    /// With fair delivery, returns `true` if another due record may be opened to join its key's queue.
-    pub(super) fn can_queue(&self) -> bool {
-        self.ready.len() < 2 * SUBSCRIPTION_IN_FLIGHT_MAX
     }
 
     /// Opens or queues the parked records that are due. Returns `true` if there were any.
@@ -142,7 +136,8 @@ impl Progress {
             let (_, parked) = self.parked.get(offset).expect("it is the earliest");
             // Without fair delivery, a delayed record is parked without its key.
             let lacks_key = parked.was_delayed && parked.key == 0;
-            if self.queues.get(parked.ordering_key()).is_some_and(|queue| queue.early.contains(&offset)) {
+            if self.keys.queues.get(parked.ordering_key()).is_some_and(|queue| queue.early.contains(&offset))
+            {
                 self.set_parked_due(offset, OVERDUE_NS);
             } else if policy.is_fair && !lacks_key {
                 self.queue_parked(offset);
@@ -166,7 +161,7 @@ impl Progress {
         let offset = due.offset;
         self.pages.note_parked(offset);
         if due.ns == OVERDUE_NS {
-            self.queues.update(parked.key, |queue| queue.due.remove(&offset));
+            self.keys.queues.update(parked.key, |queue| queue.due.remove(&offset));
         }
         if !parked.was_delayed {
             self.release_key(offset, parked.key);
@@ -183,7 +178,7 @@ impl Progress {
                 let ns = if record.attempts.are_used_up(policy) { 0 } else { due.ns };
                 self.parked.insert(Due { ns, ..due }, record);
                 if policy.by_key && record.ordering_key() != 0 {
-                    self.claim_key(due.offset, record.key, true);
+                    self.keys.claim_key(&self.open, due.offset, record.key, true);
                 }
             }
             self.release_ns =

@@ -11,7 +11,7 @@ impl Progress {
         let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
         count += self.skip_removed(start_offset);
         let before = self.tracked_count();
-        for key in self.remove_backlogs_below(start_offset) {
+        for key in self.keys.remove_backlogs_below(start_offset) {
             self.unblock(key);
         }
         for (due, parked) in self.parked.remove_below(start_offset) {
@@ -20,13 +20,13 @@ impl Progress {
         while let Some(offset) = self.oldest_tracked().filter(|offset| *offset < start_offset) {
             self.settle(offset);
         }
-        self.forget_cancellations_below(start_offset);
+        self.cancelled.forget_below(start_offset);
         count + before - self.tracked_count()
     }
 
     /// Settles everything below `end`, so that none of it counts as lost.
     pub(crate) fn purge_below(&mut self, end: u64) {
-        self.queues.mark_purged_below(end);
+        self.keys.queues.mark_purged_below(end);
         self.resumed.held.is_purged |= self.resumed.held.first().max(self.next) < end;
         if let Some(schedule) = &mut self.schedule {
             schedule.mark_purged_below(end);
@@ -36,7 +36,7 @@ impl Progress {
 
     /// Returns `true` if a count of records that are not in memory may include purged ones.
     pub(super) fn may_count_purged(&self) -> bool {
-        self.queues.has_purged()
+        self.keys.queues.has_purged()
             || self.resumed.held.is_purged && !self.resumed.held.is_empty()
             || self.schedule.as_deref().is_some_and(Schedule::may_count_purged)
     }
@@ -44,12 +44,12 @@ impl Progress {
     /// Returns `true` if [`Progress::settle_below`] may remove held records that are not in memory. Only a
     /// rescan or a replay can count them.
     pub(crate) fn has_evicted_below(&self, end: u64) -> bool {
-        self.queues.evicted_below(end).next().is_some() || self.resumed.held.first().max(self.next) < end
+        self.keys.queues.evicted_below(end).next().is_some() || self.resumed.held.first().max(self.next) < end
     }
 
     /// Takes the number of held records that a rescan or a replay did not find.
     pub(crate) fn take_missing(&mut self) -> u64 {
-        std::mem::take(&mut self.missing_count)
+        std::mem::take(&mut self.keys.rescan.missing_count)
     }
 
     /// Like [`Progress::skip_lost`], for records that cannot become readable again. The next restore
@@ -81,14 +81,19 @@ impl Progress {
             let is_removable = self.is_compacted || open.expiry_ns < until_ns.saturating_add(LEASE_MARGIN_NS);
             (is_removable && open.key != 0 && !open.was_delayed).then(|| (*offset, open.origin()))
         });
-        open.chain(self.leases_ahead().filter_map(|(at, _)| Some((at, *self.resumed.origins.get(&at)?))))
+        open.chain(
+            self.resumed
+                .leases_from(self.next)
+                .filter_map(|(at, _)| Some((at, *self.resumed.origins.get(&at)?))),
+        )
     }
 
     /// Opens the restored leases below `to`, whose records are unreadable. A consumer still has each of
     /// them, so it blocks its key and can be acknowledged.
     #[cold]
     pub(super) fn reopen_unreadable_leases(&mut self, to: u64) {
-        let leases: Vec<_> = self.leases_ahead().take_while(|(offset, _)| *offset < to).collect();
+        let leases: Vec<_> =
+            self.resumed.leases_from(self.next).take_while(|(offset, _)| *offset < to).collect();
         for (offset, until_ns) in leases {
             let (status, attempts) =
                 self.resumed.listed.remove(&offset).and_then(Saved::status).expect("a lease is listed");

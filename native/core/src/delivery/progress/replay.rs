@@ -1,7 +1,8 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
 use super::held_ranges::{HeldRange, HeldRanges};
-use super::{Attempts, Cause, Policy, Progress, Status, RESTORED_CONSUMER};
+use super::{Attempts, Cause, Policy, Progress, Stale, Status, RESTORED_CONSUMER};
+use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The persisted state of one record.
@@ -90,33 +91,80 @@ impl Origin {
 
 /// Restored state, kept until the log has been replayed up to `end`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Resumed {
+pub(crate) struct Resumed {
     /// An unlisted record below this offset is settled, unless it is in the pages or in `held`, or
     /// [`Progress::infers_keys`] and an earlier record of its key is listed.
-    pub end: u64,
-    pub held: HeldRanges,
+    pub(super) end: u64,
+    pub(super) held: HeldRanges,
     /// Whether key order applies.
-    pub is_ordered: bool,
+    pub(super) is_ordered: bool,
     /// Listed records below this offset are reopened without reading the log. Those that have no
     /// entry in `origins` were delayed, and have no key.
-    pub replay_from: u64,
-    pub origins: BTreeMap<u64, Origin>,
+    pub(super) replay_from: u64,
+    pub(super) origins: BTreeMap<u64, Origin>,
     /// Whether the restored parked records do not block their keys yet.
-    pub has_new_parked: bool,
-    pub listed: BTreeMap<u64, Saved>,
+    pub(super) has_new_parked: bool,
+    pub(super) listed: BTreeMap<u64, Saved>,
     /// The listed records that may be leased or dead, so that finding them does not scan every retry.
-    pub leased: BTreeSet<u64>,
-    pub dead: BTreeSet<u64>,
+    pub(super) leased: BTreeSet<u64>,
+    pub(super) dead: BTreeSet<u64>,
     /// Keys of the listed records replayed so far, each with its newest settled offset.
-    pub keys: HashMap<u64, Option<u64>>,
+    pub(super) keys: HashMap<u64, Option<u64>>,
     /// Whether a listed record disappeared before replay, so any later record may have been held by
     /// it.
-    pub has_unknown_keys: bool,
+    pub(super) has_unknown_keys: bool,
     /// Expiry of the last outstanding lease.
-    pub leased_until_ns: i64,
+    pub(super) leased_until_ns: i64,
 }
 
 impl Resumed {
+    /// Marks the restored records that have no attempts left as dead. Their dead letters must not
+    /// wait for a pull, because the idempotency key of one that is already stored would expire.
+    pub(super) fn mark_exhausted(&mut self, policy: &Policy) {
+        for (offset, known) in &mut self.listed {
+            if let Saved::Open { attempts, is_in_flight: false, .. } = *known {
+                if attempts.are_used_up(policy) {
+                    *known = Saved::Dead(attempts, Cause::Attempts);
+                    self.dead.insert(*offset);
+                }
+            }
+        }
+    }
+
+    /// Returns the offset and expiry of each restored lease that has not been replayed.
+    pub(super) fn leases_from(&self, next: u64) -> impl Iterator<Item = (u64, i64)> + '_ {
+        let leased = self.leased.range(next..);
+        leased.filter_map(|offset| Some((*offset, self.listed.get(offset)?.lease_end_ns()?)))
+    }
+
+    /// Returns `true` if a restored record is still leased or dead. Expiry must not free its key yet.
+    pub(crate) fn outlives_ttl(&self, offset: u64) -> bool {
+        let known = self.listed.get(&offset);
+        known.is_some_and(|known| known.lease_end_ns().is_some() || matches!(known, Saved::Dead(..)))
+    }
+
+    /// Acknowledges a record that the replay has not reached.
+    pub(super) fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
+        let (is_open, until_ns) = match self.listed.get(&offset) {
+            // Its lease may have been extended since the ack id was made.
+            Some(Saved::Open { attempts, is_in_flight: true, .. }) if attempts.delivered == attempt => {
+                (true, until_ns.max(self.leased_until_ns))
+            }
+            // Delivered after the state was persisted.
+            Some(Saved::Open { attempts, .. }) => (attempts.delivered < attempt, until_ns),
+            Some(Saved::Dead(..) | Saved::Settled) => (false, until_ns),
+            None => {
+                let has_room = self.listed.len() < SUBSCRIPTION_IN_FLIGHT_MAX;
+                (offset >= self.end && has_room, until_ns)
+            }
+        };
+        if !is_open || until_ns <= now_ns {
+            return Err(Stale);
+        }
+        self.listed.insert(offset, Saved::Settled);
+        Ok(())
+    }
+
     /// Returns the restored state of the next scanned record; `None` if the record is new.
     pub(super) fn replay(&mut self, offset: u64, key: u64, keyed_from: u64) -> Option<Saved> {
         let listed = self.listed.get(&offset).copied();
@@ -200,11 +248,11 @@ impl Progress {
     /// Returns the held records that are not in the pages, by key.
     pub(super) fn held_ranges(&self) -> Vec<(u64, HeldRange)> {
         let mut ranges: Vec<_> = self.resumed.held.iter_from(self.next).collect();
-        if self.queues.has_unstored() {
+        if self.keys.queues.has_unstored() {
             // Each such key has one open record or an anchor, whereas millions can have a stored backlog.
             let open = self.open.values().filter(|open| !open.was_delayed).map(|open| open.key);
-            ranges.extend(open.chain(self.anchors.keys().copied()).filter_map(|key| {
-                let backlog = self.queues.get(key).filter(|queue| !queue.is_stored)?.backlog()?;
+            ranges.extend(open.chain(self.keys.anchors.keys().copied()).filter_map(|key| {
+                let backlog = self.keys.queues.get(key).filter(|queue| !queue.is_stored)?.backlog()?;
                 Some((key, HeldRange { first: backlog.first, count: backlog.count }))
             }));
         }
@@ -218,7 +266,7 @@ impl Progress {
     /// replay infers nothing from it, and so need not read the log from there.
     pub(super) fn replay_from(&self, listed: &[(u64, Saved)]) -> (u64, Vec<(u64, Origin)>) {
         let origin = |(offset, _): &(u64, Saved)| {
-            let open = self.open.get(offset).or_else(|| self.early.get(offset));
+            let open = self.open.get(*offset).or_else(|| self.keys.early.get(offset));
             let restored = || {
                 let origin = self.resumed.origins.get(offset).copied().unwrap_or(Origin::delayed(0, 0));
                 (*offset < self.resumed.replay_from).then_some(origin)
@@ -251,9 +299,9 @@ impl Progress {
 
     /// Applies the subscription's settings to freshly decoded state.
     pub(crate) fn configure(&mut self, policy: &Policy, has_filter: bool) {
-        self.has_filter = has_filter;
+        self.keys.rescan.has_filter = has_filter;
         self.resumed.is_ordered = policy.by_key;
-        self.mark_exhausted(policy);
+        self.resumed.mark_exhausted(policy);
         self.adopt_parked(policy);
     }
 
@@ -265,19 +313,7 @@ impl Progress {
     /// Returns the numbers of restored leases on replayed and on not yet replayed records.
     #[must_use]
     pub fn inherited_counts(&self) -> (usize, usize) {
-        (self.inherited_count, self.leases_ahead().count())
-    }
-
-    /// Returns the offset and expiry of each restored lease that has not been replayed.
-    pub(super) fn leases_ahead(&self) -> impl Iterator<Item = (u64, i64)> + '_ {
-        let leased = self.resumed.leased.range(self.next..);
-        leased.filter_map(|offset| Some((*offset, self.resumed.listed.get(offset)?.lease_end_ns()?)))
-    }
-
-    /// Returns `true` if a restored record is still leased or dead. Expiry must not free its key yet.
-    pub(crate) fn outlives_ttl(&self, offset: u64) -> bool {
-        let known = self.resumed.listed.get(&offset);
-        known.is_some_and(|known| known.lease_end_ns().is_some() || matches!(known, Saved::Dead(..)))
+        (self.open.inherited_count(), self.resumed.leases_from(self.next).count())
     }
 
     /// Returns `true` if the restored state covers no record at or above `offset`.

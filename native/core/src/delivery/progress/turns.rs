@@ -4,17 +4,44 @@
 //! to be leased. Without it, stored backlogs take turns for the room below the in-flight limit.
 
 use super::key_queues::KeyQueue;
-use super::{Policy, Progress};
+use super::{KeyOrder, OpenRecords, Policy, Progress};
+
+impl KeyOrder {
+    /// Counts an open record as active for its key, although it was not opened in a turn.
+    pub(super) fn begin_turn(&mut self, records: &mut OpenRecords, policy: &Policy, offset: u64) {
+        let Some(open) = records.get_mut(offset).filter(|open| policy.is_fair && !open.has_turn) else {
+            return;
+        };
+        open.has_turn = true;
+        let is_blocked = self.blockers.contains_key(&open.key);
+        self.queues.update(open.key, |queue| {
+            queue.active_count += 1;
+            queue.is_blocked = is_blocked;
+        });
+    }
+
+    /// Stops counting an open record as active for its key.
+    #[inline]
+    pub(super) fn end_turn(&mut self, records: &mut OpenRecords, offset: u64) {
+        if self.queues.len() == 0 {
+            return;
+        }
+        if let Some(open) = records.get_mut(offset).filter(|open| open.has_turn) {
+            open.has_turn = false;
+            self.queues.update(open.key, |queue| queue.active_count -= 1);
+        }
+    }
+}
 
 impl Progress {
     /// Returns the key and the offset of the record whose turn is next.
     fn turn(&self, policy: &Policy) -> Option<(u64, u64)> {
-        let first = self.queues.turns().next()?;
-        let queue = self.queues.get(first)?;
+        let first = self.keys.queues.turns().next()?;
+        let queue = self.keys.queues.get(first)?;
         // The first key has the fewest active records, so at its limit only unlimited key 0 is eligible.
         let key = if (1..=queue.active_count).contains(&policy.in_flight_per_key_max) { 0 } else { first };
-        let offset = self.queues.get(key)?.next_offset()?;
-        let has_room = self.can_open(policy) && (!policy.is_fair || self.may_lease(policy));
+        let offset = self.keys.queues.get(key)?.next_offset()?;
+        let has_room = self.open.can_open(policy) && (!policy.is_fair || self.may_lease(policy));
         (has_room && !self.is_replaying()).then_some((key, offset))
     }
 
@@ -28,68 +55,38 @@ impl Progress {
     /// attempts left.
     pub fn take_turn(&mut self, policy: &Policy) -> Option<u64> {
         let (key, offset) = self.turn(policy)?;
-        self.turns_count += 1;
-        let turn = self.turns_count;
+        self.keys.turns_count += 1;
+        let turn = self.keys.turns_count;
         let count_turn = |queue: &mut KeyQueue| {
             queue.last_turn = turn;
             queue.active_count += usize::from(policy.is_fair);
         };
-        if self.queues.get(key)?.due.is_empty() {
-            self.open_held(key, policy.by_key && key != 0, count_turn);
+        if self.keys.queues.get(key)?.due.is_empty() {
+            self.keys.open_held(&mut self.open, key, policy.by_key && key != 0, count_turn);
         } else {
-            self.queues.update(key, |queue| {
+            self.keys.queues.update(key, |queue| {
                 count_turn(queue);
                 queue.due.remove(&offset);
             });
             self.unpark(policy, offset);
         }
-        self.open.get_mut(&offset).expect("it was just opened").has_turn = policy.is_fair;
+        self.open.get_mut(offset).expect("it was just opened").has_turn = policy.is_fair;
         if self.is_dead(offset) {
-            self.end_turn(offset);
+            self.keys.end_turn(&mut self.open, offset);
         }
         Some(offset)
-    }
-
-    /// Counts an open record as active for its key, although it was not opened in a turn.
-    pub(super) fn begin_turn(&mut self, policy: &Policy, offset: u64) {
-        let Some(open) = self.open.get_mut(&offset).filter(|open| policy.is_fair && !open.has_turn) else {
-            return;
-        };
-        open.has_turn = true;
-        let is_blocked = self.blockers.contains_key(&open.key);
-        self.queues.update(open.key, |queue| {
-            queue.active_count += 1;
-            queue.is_blocked = is_blocked;
-        });
-    }
-
-    /// Stops counting an open record as active for its key.
-    #[inline]
-    pub(super) fn end_turn(&mut self, offset: u64) {
-        if self.queues.len() == 0 {
-            return;
-        }
-        if let Some(open) = self.open.get_mut(&offset).filter(|open| open.has_turn) {
-            open.has_turn = false;
-            self.queues.update(open.key, |queue| queue.active_count -= 1);
-        }
     }
 
     /// Returns `true` if an open record has had its turn.
     #[must_use]
     pub fn has_turn(&self, offset: u64) -> bool {
-        self.open.get(&offset).is_some_and(|open| open.has_turn)
-    }
-
-    /// Returns `true` if [`Progress::queue_for_turn`] needs the key of an open record.
-    pub(crate) fn lacks_key(&self, offset: u64) -> bool {
-        self.open.get(&offset).is_some_and(|open| open.was_delayed && open.key == 0 && !open.has_turn)
+        self.open.get(offset).is_some_and(|open| open.has_turn)
     }
 
     /// Queues a ready record for the turn of its key, unless it has had its turn. `key` is the key hash
     /// of a delayed record.
     pub fn queue_for_turn(&mut self, offset: u64, key: Option<u64>) {
-        if let Some(open) = self.open.get_mut(&offset).filter(|open| !open.has_turn) {
+        if let Some(open) = self.open.get_mut(offset).filter(|open| !open.has_turn) {
             open.key = key.unwrap_or(open.key);
             self.park(offset);
             self.queue_parked(offset);

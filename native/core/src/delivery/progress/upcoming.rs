@@ -20,17 +20,18 @@ impl Progress {
         now_ns: i64,
         is_missing: impl Fn(u64) -> bool,
     ) -> Vec<u64> {
-        let blockers = self.open.iter().filter(|(offset, open)| self.blockers.get(&open.key) == Some(offset));
-        let keys = blockers.map(|(_, open)| open.key).chain(self.queues.turns().take(TURNS_MAX));
-        let queues: Vec<_> = keys.filter_map(|key| self.queues.get(key)).collect();
-        let depth = (capacity / queues.len().max(self.queues.turns().len()).max(1)).clamp(1, DEPTH_MAX);
+        let blockers =
+            self.open.iter().filter(|(offset, open)| self.keys.blockers.get(&open.key) == Some(offset));
+        let keys = blockers.map(|(_, open)| open.key).chain(self.keys.queues.turns().take(TURNS_MAX));
+        let queues: Vec<_> = keys.filter_map(|key| self.keys.queues.get(key)).collect();
+        let depth = (capacity / queues.len().max(self.keys.queues.turns().len()).max(1)).clamp(1, DEPTH_MAX);
         let queued = queues.iter().flat_map(|queue| {
             let offsets = queue.due.iter().copied().chain(queue.held.iter().map(|held| held.offset));
             let mut probes = offsets.clone().step_by(depth.div_ceil(2)).take(2);
             let is_short = queue.due.len() + queue.held.len() <= depth.div_ceil(2);
             offsets.take(if is_short || probes.any(&is_missing) { depth } else { 0 })
         });
-        let offsets = self.ready.iter().copied().chain(queued);
+        let offsets = self.open.ready().iter().copied().chain(queued);
         let mut found: Vec<u64> = offsets.filter(|offset| is_missing(*offset)).take(count_max).collect();
         let (until_ns, count) = (now_ns.saturating_add(LEAD_NS), count_max - found.len());
         let mut due = self.parked.earliest_until(until_ns, count);

@@ -9,7 +9,9 @@ use crate::log::Log;
 use xxhash_rust::xxh3::xxh3_64;
 
 fn has_unblocked(progress: &Progress) -> bool {
-    progress.first_ready(0).is_some() || progress.rescan_from().is_some() || progress.has_unblocked_keys()
+    progress.first_ready(0).is_some()
+        || progress.rescan_from().is_some()
+        || progress.keys.has_unblocked_keys()
 }
 
 impl Subscription {
@@ -178,7 +180,7 @@ impl Subscription {
             let is_full = source.progress.is_full(&self.policy);
             let over = source.progress.expire(&self.policy, now_ns);
             if is_full {
-                self.stalled.extend(source.progress.released());
+                self.stalled.extend(source.progress.open.released());
             }
             self.counts.expired += over as u64;
             timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));

@@ -34,7 +34,7 @@ impl Subscription {
         sources.retain_mut(|source| {
             let stays = has_slot(&slots, source.slot);
             if !stays {
-                source.progress.release_leases();
+                source.progress.open.clear();
                 counts.released += in_flight.release(&mut source.progress);
                 let Source { handle, topic, slot, .. } = *source;
                 scope.add_remote((source.topic_id, source.number), PartitionRef { handle, topic, slot });
@@ -199,7 +199,7 @@ impl Subscription {
         sources.retain_mut(|source| {
             let is_known = log.topics().find_id(source.topic_id).is_some();
             if !is_known {
-                source.progress.release_leases();
+                source.progress.open.clear();
                 counts.released += in_flight.release(&mut source.progress);
                 if source.is_written {
                     forgotten

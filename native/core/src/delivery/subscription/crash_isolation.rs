@@ -43,7 +43,7 @@ impl Subscription {
     fn trial_source(&self) -> Option<usize> {
         let trial = self.isolation.current?;
         let at = *self.by_partition_id.get(&trial.partition_id)? as usize;
-        self.sources[at].progress.is_ready_or_in_flight(trial.offset).then_some(at)
+        self.sources[at].progress.open.is_ready_or_in_flight(trial.offset).then_some(at)
     }
 
     /// Finds the suspects among leases that timed out together. Each timeout comes with the index of its partition.
@@ -76,7 +76,7 @@ impl Subscription {
         }
         while let Some((partition_id, offset)) = self.isolation.suspects.pop_front() {
             let Some(&at) = self.by_partition_id.get(&partition_id) else { continue };
-            if self.sources[at as usize].progress.release_suspect(offset) {
+            if self.sources[at as usize].progress.open.release_suspect(offset) {
                 self.isolation.current = Some(Trial { partition_id, offset, oldest_timeout: u64::MAX });
                 self.ready.push_first(at);
                 return true;

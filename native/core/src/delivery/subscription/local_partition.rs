@@ -147,7 +147,7 @@ impl Source {
     pub fn skip_cancelled(&self, log: &Log, mut from: u64) -> u64 {
         let partition = log.partition(self.handle);
         while self.progress.is_cancelled(from) {
-            let end = self.progress.cancelled_until(from);
+            let end = self.progress.cancelled.run_end(from);
             from = partition.hidden_until(end).min(partition.last_stable_offset()).max(end);
         }
         from
@@ -203,7 +203,7 @@ impl Source {
         let bytes = u128::from(partition.bytes) * u128::from(backlog) / u128::from(readable.max(1));
         let dead = progress.dead_count();
         let (inherited, ahead) = progress.inherited_counts();
-        let postponed = if log.storage.clock.lead_ns == 0 { 0 } else { progress.postponed_count() };
+        let postponed = if log.storage.clock.lead_ns == 0 { 0 } else { progress.open.postponed_count() };
         let mut stats = PartitionStats {
             topic: self.topic,
             partition: self.number,
@@ -213,11 +213,11 @@ impl Source {
             backlog,
             is_counted: self.is_counted(log),
             in_flight: self.in_flight + (inherited + ahead) as u64,
-            waiting: (progress.unsettled_count() - dead - inherited - progress.fenced_count()) as u64
+            waiting: (progress.unsettled_count() - dead - inherited - progress.open.fenced_count()) as u64
                 + progress.parked_count() as u64
                 - self.in_flight
                 - postponed,
-            held: progress.held_count(policy) + progress.fenced_count() as u64,
+            held: progress.keys.held_count(policy) + progress.open.fenced_count() as u64,
             delayed: progress.delayed_count() + postponed,
             dead: dead as u64,
             bytes: u64::try_from(bytes).unwrap_or(u64::MAX),

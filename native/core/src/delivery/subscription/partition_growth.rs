@@ -126,11 +126,11 @@ impl Subscription {
             };
             for at in self.sources_of(log, topic) {
                 let progress = &mut self.sources[at as usize].progress;
-                if progress.fenced_count() > 0 && progress.unfence(is_in_order) {
+                if progress.open.fenced_count() > 0 && progress.open.unfence(is_in_order) {
                     self.ready.push(at);
                     has_released = true;
                 }
-                if progress.fenced_count() > 0 {
+                if progress.open.fenced_count() > 0 {
                     self.fences.add(topic_id);
                 }
             }

@@ -98,7 +98,7 @@ impl Subscription {
             let source = &mut self.sources[at as usize];
             let has_new = source.progress.next() < log.partition(source.handle).last_stable_offset();
             let is_behind = source.progress.rescan_from().is_some() || source.progress.has_deferred();
-            let has_fenced = source.progress.fenced_count() > 0;
+            let has_fenced = source.progress.open.fenced_count() > 0;
             if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
                 continue;
             }
@@ -107,7 +107,7 @@ impl Subscription {
             let has_more = source.progress.next() < log.partition(source.handle).last_stable_offset();
             let is_blocked = !source.progress.has_room(&self.policy) && has_more
                 || self.policy.is_fair
-                    && source.progress.has_unblocked_keys()
+                    && source.progress.keys.has_unblocked_keys()
                     && source.progress.is_full(&self.policy);
             self.counts.blocked += u64::from(is_blocked);
             if !is_done {

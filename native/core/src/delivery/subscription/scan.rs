@@ -438,13 +438,13 @@ impl Scan<'_> {
             // A new filter does not apply to a record that is leased or dead.
             let is_match = self.matches_filter(&record);
             let is_unwanted = !is_match || self.source.progress.is_cancelled(offset);
-            if is_unwanted && !self.source.progress.outlives_ttl(offset) {
+            if is_unwanted && !self.source.progress.resumed.outlives_ttl(offset) {
                 self.source.progress.uncount_held(offset, key);
                 let count = self.source.progress.skip_and_count(offset, key);
                 self.count_filtered(if is_match { 0 } else { count });
                 continue;
             }
-            if is_expired && !self.source.progress.outlives_ttl(offset) {
+            if is_expired && !self.source.progress.resumed.outlives_ttl(offset) {
                 self.count_expired(|progress| progress.skip_and_count(offset, key));
                 continue;
             }
@@ -509,14 +509,14 @@ impl Scan<'_> {
     /// Delivers a ready record. Returns `false` instead if it has to wait for other partitions.
     fn deliver(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
         let may_have_moved = self.policy.by_key && batch.append_ns >= self.fence_from_ns;
-        if may_have_moved && self.source.progress.fence(offset) {
+        if may_have_moved && self.source.progress.open.fence(offset) {
             return false;
         }
         self.note_expiry(batch, record, offset);
         let source = &mut *self.source;
         let before = self.out.len();
         debug_assert!(
-            source.progress.is_below_lease_limit(self.policy),
+            source.progress.open.is_below_lease_limit(self.policy),
             "leasing record {offset} exceeds the in-flight limit"
         );
         let attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
@@ -561,7 +561,7 @@ impl Scan<'_> {
             Form::Binary | Form::WsBinary => unreachable!("a subscription has no binary form"),
         }
         self.sequence += 1;
-        source.progress.record_delivery(offset, self.out.len() - before, self.sequence, self.now_ns);
+        source.progress.open.record_delivery(offset, self.out.len() - before, self.sequence, self.now_ns);
         self.delivered.messages += 1;
         self.redelivered += u64::from(attempts.delivered > 1);
         true

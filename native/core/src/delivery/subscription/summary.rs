@@ -91,7 +91,7 @@ impl Subscription {
         let (partition, progress) = (log.partition(source.handle), &source.progress);
         let (total_before, mut skipped_count) = (summary.counts.total(), 0);
         summary.is_estimate |= !progress.count_states(&self.policy, now_ns, &mut summary.counts);
-        let mut blockers: BTreeMap<u64, u64> = progress.blocked_backlogs().collect();
+        let mut blockers: BTreeMap<u64, u64> = progress.keys.blocked_backlogs().collect();
         let unread_from = progress.unread_from().max(partition.retained_start);
         let from = unread_from.max(partition.memory_start());
         summary.is_estimate |= unread_from < from;

@@ -41,7 +41,7 @@ impl Scan<'_> {
         let mut from = 0;
         while let Some(offset) = self.source.progress.first_ready(from) {
             from = offset + 1;
-            if !self.source.progress.lacks_key(offset) {
+            if !self.source.progress.open.lacks_key(offset) {
                 self.source.progress.queue_for_turn(offset, None);
             } else if self.is_over_budget() {
                 return false;

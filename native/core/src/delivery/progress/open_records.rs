@@ -1,0 +1,319 @@
+//! The open records of a partition, with their indexes and counts by status.
+
+use super::{Attempts, Cause, Open, Policy, Status, RESTORED_CONSUMER};
+use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
+use std::collections::{btree_map, BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
+
+/// The records that are ready, leased, withheld, dead or waiting for a retry.
+#[derive(Clone, Debug)]
+pub(crate) struct OpenRecords {
+    by_offset: BTreeMap<u64, Open>,
+    ready: BTreeSet<u64>,
+    waiting: BTreeSet<u64>,
+    dead_count: usize,
+    fenced_count: usize,
+    leased_count: usize,
+    /// Number of records whose lease was restored from persisted state.
+    inherited_count: usize,
+    /// No lease or retry delay ends before this time.
+    pub(super) due_ns: i64,
+    /// Consumer id and size of each record that is no longer in flight.
+    pub(super) released: Vec<(u32, u32)>,
+}
+
+impl Default for OpenRecords {
+    fn default() -> Self {
+        Self {
+            by_offset: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            waiting: BTreeSet::new(),
+            dead_count: 0,
+            fenced_count: 0,
+            leased_count: 0,
+            inherited_count: 0,
+            due_ns: i64::MAX,
+            released: Vec::new(),
+        }
+    }
+}
+
+impl OpenRecords {
+    pub(super) fn len(&self) -> usize {
+        self.by_offset.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_offset.is_empty()
+    }
+
+    pub(super) fn first_offset(&self) -> Option<u64> {
+        self.by_offset.keys().next().copied()
+    }
+
+    pub(super) fn contains(&self, offset: u64) -> bool {
+        self.by_offset.contains_key(&offset)
+    }
+
+    pub(super) fn get(&self, offset: u64) -> Option<&Open> {
+        self.by_offset.get(&offset)
+    }
+
+    /// Only [`OpenRecords::set_status`] may change the kind of the record's status.
+    pub(super) fn get_mut(&mut self, offset: u64) -> Option<&mut Open> {
+        self.by_offset.get_mut(&offset)
+    }
+
+    pub(super) fn iter(&self) -> btree_map::Iter<'_, u64, Open> {
+        self.by_offset.iter()
+    }
+
+    pub(super) fn values(&self) -> btree_map::Values<'_, u64, Open> {
+        self.by_offset.values()
+    }
+
+    pub(super) fn range(&self, offsets: impl RangeBounds<u64>) -> btree_map::Range<'_, u64, Open> {
+        self.by_offset.range(offsets)
+    }
+
+    pub(super) fn ready(&self) -> &BTreeSet<u64> {
+        &self.ready
+    }
+
+    pub(super) fn waiting(&self) -> &BTreeSet<u64> {
+        &self.waiting
+    }
+
+    pub(super) fn dead_count(&self) -> usize {
+        self.dead_count
+    }
+
+    pub(super) fn leased_count(&self) -> usize {
+        self.leased_count
+    }
+
+    pub(super) fn inherited_count(&self) -> usize {
+        self.inherited_count
+    }
+
+    pub(super) fn insert(&mut self, offset: u64, open: Open) {
+        self.count_in(offset, open.status);
+        let before = self.by_offset.insert(offset, open);
+        debug_assert!(before.is_none(), "record {offset} is already open");
+    }
+
+    /// Removes a record, and releases its lease if it has one.
+    pub(super) fn remove(&mut self, offset: u64) -> Option<Open> {
+        let open = self.by_offset.remove(&offset)?;
+        self.count_out(offset, open.status, open.size);
+        Some(open)
+    }
+
+    /// Releases all leases and forgets the records, before the progress is replaced or discarded.
+    pub fn clear(&mut self) {
+        for (offset, open) in std::mem::take(&mut self.by_offset) {
+            self.count_out(offset, open.status, open.size);
+        }
+        self.due_ns = i64::MAX;
+    }
+
+    pub(super) fn set_status(&mut self, offset: u64, status: Status) {
+        let open = self.by_offset.get_mut(&offset).expect("only an open record has a status");
+        let (before, size) = (std::mem::replace(&mut open.status, status), open.size);
+        self.count_out(offset, before, size);
+        self.count_in(offset, status);
+    }
+
+    /// Leases a ready record to a consumer and returns its updated attempt counts.
+    pub fn deliver(&mut self, offset: u64, until_ns: i64, consumer: u32) -> Attempts {
+        assert!(self.ready.remove(&offset), "record {offset} is ready");
+        let open = self.by_offset.get_mut(&offset).expect("a ready record is open");
+        debug_assert_eq!(open.status, Status::Ready, "record {offset} is not deliverable");
+        open.attempts.delivered = open.attempts.delivered.saturating_add(1);
+        open.status = Status::InFlight { until_ns, consumer };
+        self.leased_count += 1;
+        self.due_ns = self.due_ns.min(until_ns);
+        open.attempts
+    }
+
+    /// Stores the encoded size and the time of a delivery, and its position among all
+    /// deliveries of the subscription.
+    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64, now_ns: i64) {
+        let open = self.by_offset.get_mut(&offset).expect("a delivered record is open");
+        open.size = u32::try_from(size).unwrap_or(u32::MAX);
+        (open.sequence, open.leased_ns, open.is_in_order) = (sequence, now_ns, true);
+    }
+
+    /// Returns the consumer id of each released lease, without draining them.
+    pub fn released(&self) -> impl Iterator<Item = u32> + '_ {
+        self.released.iter().map(|(consumer, _)| *consumer)
+    }
+
+    fn count_in(&mut self, offset: u64, status: Status) {
+        self.inherited_count +=
+            usize::from(matches!(status, Status::InFlight { consumer: RESTORED_CONSUMER, .. }));
+        match status {
+            Status::Ready => _ = self.ready.insert(offset),
+            Status::Dead(_) => self.dead_count += 1,
+            Status::Fenced => self.fenced_count += 1,
+            Status::Suspect => {}
+            Status::InFlight { .. } => self.leased_count += 1,
+            Status::Waiting { .. } => _ = self.waiting.insert(offset),
+        }
+        self.due_ns = self.due_ns.min(status.until_ns());
+    }
+
+    fn count_out(&mut self, offset: u64, status: Status, size: u32) {
+        match status {
+            Status::Ready => _ = self.ready.remove(&offset),
+            Status::Dead(_) => self.dead_count -= 1,
+            Status::Fenced => self.fenced_count -= 1,
+            Status::Suspect => {}
+            Status::Waiting { .. } => _ = self.waiting.remove(&offset),
+            Status::InFlight { consumer, .. } => {
+                self.leased_count -= 1;
+                if consumer == RESTORED_CONSUMER {
+                    self.inherited_count -= 1;
+                } else {
+                    self.released.push((consumer, size));
+                }
+            }
+        }
+    }
+
+    /// Withholds a ready record until [`OpenRecords::unfence`] releases it. Returns `false` if the record need not wait.
+    pub(crate) fn fence(&mut self, offset: u64) -> bool {
+        let open = &self.by_offset[&offset];
+        let must_wait = open.key != 0 && !open.was_delayed && !open.is_in_order;
+        if must_wait {
+            self.set_status(offset, Status::Fenced);
+        }
+        must_wait
+    }
+
+    /// Releases the fenced records whose key hash and append time pass `is_in_order`. Returns `true` if there were any.
+    pub(crate) fn unfence(&mut self, is_in_order: impl Fn(u64, i64) -> bool) -> bool {
+        let before = self.fenced_count;
+        for (offset, open) in &mut self.by_offset {
+            if open.status == Status::Fenced && is_in_order(open.key, open.since_ns) {
+                (open.status, open.is_in_order) = (Status::Ready, true);
+                self.ready.insert(*offset);
+                self.fenced_count -= 1;
+            }
+        }
+        self.fenced_count < before
+    }
+
+    pub(crate) fn fenced_count(&self) -> usize {
+        self.fenced_count
+    }
+
+    /// Withholds a record whose lease just timed out if it has exactly one attempt left, and returns `true` if so.
+    ///
+    /// If an older delivery timed out too (`is_behind_timeout`), the record gets its last attempt back, but only once.
+    pub(crate) fn suspect(&mut self, policy: &Policy, offset: u64, is_behind_timeout: bool) -> bool {
+        let Some(open) = self.by_offset.get_mut(&offset).filter(|_| policy.attempts_max > 1) else {
+            return false;
+        };
+        match open.status {
+            Status::Ready if open.attempts.count() == policy.attempts_max - 1 => {
+                _ = self.ready.remove(&offset);
+            }
+            Status::Dead(Cause::Attempts) if is_behind_timeout && !open.is_refunded => {
+                open.is_refunded = true;
+                open.attempts.untried += 1;
+                self.dead_count -= 1;
+            }
+            _ => return false,
+        }
+        open.status = Status::Suspect;
+
+        true
+    }
+
+    /// Makes a suspect record ready. Returns `false` if it was settled in the meantime.
+    pub(crate) fn release_suspect(&mut self, offset: u64) -> bool {
+        let is_suspect = self.by_offset.get(&offset).is_some_and(|open| open.status == Status::Suspect);
+        if is_suspect {
+            self.set_status(offset, Status::Ready);
+        }
+        is_suspect
+    }
+
+    pub(crate) fn is_ready_or_in_flight(&self, offset: u64) -> bool {
+        self.by_offset
+            .get(&offset)
+            .is_some_and(|open| matches!(open.status, Status::Ready | Status::InFlight { .. }))
+    }
+
+    /// Counts the open records that wait for their first delivery. This visits every open record.
+    pub(crate) fn postponed_count(&self) -> u64 {
+        let is_postponed =
+            |open: &&Open| open.attempts.delivered == 0 && matches!(open.status, Status::Waiting { .. });
+        self.by_offset.values().filter(is_postponed).count() as u64
+    }
+
+    /// Returns when an open record was last delivered; 0 if that is unknown.
+    pub(super) fn leased_ns(&self, offset: u64) -> i64 {
+        self.by_offset.get(&offset).map_or(0, |open| open.leased_ns)
+    }
+
+    /// Returns `true` if fair delivery needs the key of an open record.
+    pub(crate) fn lacks_key(&self, offset: u64) -> bool {
+        self.by_offset.get(&offset).is_some_and(|open| open.was_delayed && open.key == 0 && !open.has_turn)
+    }
+
+    /// With fair delivery, returns `true` if another due record may be opened to join its key's queue.
+    pub(super) fn can_queue(&self) -> bool {
+        self.ready.len() < 2 * SUBSCRIPTION_IN_FLIGHT_MAX
+    }
+
+    /// Returns `true` if a parked or held record may be opened. Early and fenced records do not count
+    /// towards the limit here, because they may be waiting for it.
+    pub(super) fn can_open(&self, policy: &Policy) -> bool {
+        let unleased = if policy.is_fair { self.ready.len() } else { 0 };
+        self.by_offset.len() - self.waiting.len() - self.fenced_count - unleased < policy.in_flight_max
+            && self.by_offset.len() < SUBSCRIPTION_OPEN_MAX
+    }
+
+    /// Returns `true` if the oldest open record may be dropped. A dead record is never dropped.
+    pub(super) fn drops(&self, policy: &Policy) -> bool {
+        let is_dead = |(_, open): (&u64, &Open)| matches!(open.status, Status::Dead(_));
+        policy.drops_oldest && !self.by_offset.first_key_value().is_some_and(is_dead)
+    }
+
+    /// Returns whether one more lease stays within the in-flight limit.
+    pub(crate) fn is_below_lease_limit(&self, policy: &Policy) -> bool {
+        self.leased_count < policy.in_flight_max
+    }
+
+    pub(super) fn check_invariants(&self, next: u64) {
+        let mut ready = self.ready.iter();
+        let (mut leased, mut inherited, mut waiting, mut fenced, mut dead) = (0, 0, 0, 0, 0);
+        for (offset, open) in &self.by_offset {
+            assert!(*offset < next, "open record {offset} was not scanned");
+            assert!(self.due_ns <= open.status.until_ns(), "record {offset} times out before the next check");
+            assert!(
+                open.attempts.untried <= open.attempts.delivered,
+                "record {offset} has negative attempts"
+            );
+            match open.status {
+                Status::Ready => assert_eq!(ready.next(), Some(offset), "wrong set of ready records"),
+                Status::InFlight { consumer, .. } => {
+                    leased += 1;
+                    inherited += usize::from(consumer == RESTORED_CONSUMER);
+                }
+                Status::Waiting { .. } => waiting += 1,
+                Status::Fenced => fenced += 1,
+                Status::Dead(_) => dead += 1,
+                Status::Suspect => {}
+            }
+        }
+        assert_eq!(ready.next(), None, "wrong set of ready records");
+        assert_eq!(self.leased_count, leased, "wrong number of leases");
+        assert_eq!(self.inherited_count, inherited, "wrong number of restored leases");
+        assert_eq!(self.waiting.len(), waiting, "wrong number of retries");
+        assert_eq!(self.fenced_count, fenced, "wrong number of fenced records");
+        assert_eq!(self.dead_count, dead, "wrong number of dead records");
+    }
+}
