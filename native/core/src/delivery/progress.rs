@@ -194,8 +194,8 @@ impl Progress {
         self.open.clear();
         let (open, pages) = (std::mem::take(&mut self.open), self.pages.cleared());
         let seeks = (self.seeks + 1) & SEEKS_MAX;
-        let Self { totals, filter_history, .. } = *self;
-        *self = Self { open, pages, since_ns, seeks, totals, filter_history, ..Self::new(next) };
+        let Self { filter_history, totals, .. } = *self;
+        *self = Self { open, pages, filter_history, since_ns, seeks, totals, ..Self::new(next) };
     }
 
     /// Returns the number of seeks modulo 2^24.
@@ -399,7 +399,7 @@ impl Progress {
             self.open.insert(offset, open);
         }
         if matches!(status, Status::InFlight { .. }) {
-            self.keys.begin_turn(&mut self.open, policy, offset);
+            self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
         }
         if status == Status::Ready {
             Offer::Ready

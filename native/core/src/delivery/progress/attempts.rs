@@ -126,7 +126,7 @@ impl Progress {
         self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
         if self.open.ready().contains(&offset) {
             // Its turn was not used.
-            self.keys.begin_turn(&mut self.open, policy, offset);
+            self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
         }
         Ok(())
     }

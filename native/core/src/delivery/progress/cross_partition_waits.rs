@@ -21,7 +21,7 @@ impl Progress {
     pub(crate) fn suspect(&mut self, policy: &Policy, offset: u64, is_behind_timeout: bool) -> bool {
         let is_suspect = self.open.suspect(policy, offset, is_behind_timeout);
         if is_suspect {
-            self.keys.begin_turn(&mut self.open, policy, offset);
+            self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
         }
         is_suspect
     }

@@ -97,9 +97,8 @@ impl Progress {
         let mut record = self.write(&listed, keyed_from, replay_from);
         if has_ranges {
             record = HeldRanges::encode(&held, self.may_count_purged(), record);
-            if policy.by_key {
-                origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
-            }
+            origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
+            origins.sort_unstable_by_key(|(offset, _)| *offset);
         }
         let record = self.add_paged_state(self.add_filter_results(policy, record), &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));

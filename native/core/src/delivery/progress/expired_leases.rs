@@ -61,7 +61,7 @@ impl Progress {
         if offset >= self.next {
             self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
         }
-        self.keys.begin_turn(&mut self.open, policy, offset);
+        self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
     }
 
     fn is_at_key_limit(&self, policy: &Policy, offset: u64) -> bool {

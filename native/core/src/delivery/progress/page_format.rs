@@ -130,7 +130,8 @@ pub(super) fn decode(page: &[u8], mut apply: impl FnMut(Change)) -> Option<()> {
             5 | 6 => Change::Promoted(offset, tag == 6),
             4 => {
                 let (key, last) = (read_u64(rest)?, offset.checked_add(leb128::read(rest)?)?);
-                let count = leb128::read(rest)?.min(last - offset + 1);
+                // The count includes removed records below the range, until a rescan reports them as lost.
+                let count = leb128::read(rest)?.min(last.saturating_add(1));
                 Change::Backlog(key, Some(Backlog { first: offset, last, count }))
             }
             _ => {

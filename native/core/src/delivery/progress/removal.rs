@@ -76,10 +76,10 @@ impl Progress {
 
     /// Returns the origins of the keyed records that a TTL or compaction may remove while they are leased.
     pub(super) fn removable_leases(&self) -> impl Iterator<Item = (u64, Origin)> + '_ {
-        let open = self.open.iter().filter_map(|(offset, open)| {
+        let open = self.open.iter().chain(&self.keys.early).filter_map(|(offset, open)| {
             let Status::InFlight { until_ns, .. } = open.status else { return None };
             let is_removable = self.is_compacted || open.expiry_ns < until_ns.saturating_add(LEASE_MARGIN_NS);
-            (is_removable && open.key != 0 && !open.was_delayed).then(|| (*offset, open.origin()))
+            (is_removable && open.key != 0).then(|| (*offset, open.origin()))
         });
         open.chain(
             self.resumed
@@ -106,6 +106,7 @@ impl Progress {
                 Open { is_detached, ..Open::with_origin(origin, attempts, status) },
                 is_ordered,
             );
+            self.keys.begin_turn(&mut self.open, self.resumed.is_fair, offset);
         }
     }
 }

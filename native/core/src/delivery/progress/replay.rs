@@ -96,8 +96,9 @@ pub(crate) struct Resumed {
     /// [`Progress::infers_keys`] and an earlier record of its key is listed.
     pub(super) end: u64,
     pub(super) held: HeldRanges,
-    /// Whether key order applies.
+    /// Whether key order and fair delivery apply.
     pub(super) is_ordered: bool,
+    pub(super) is_fair: bool,
     /// Listed records below this offset are reopened without reading the log. Those that have no
     /// entry in `origins` were delayed, and have no key.
     pub(super) replay_from: u64,
@@ -301,6 +302,7 @@ impl Progress {
     pub(crate) fn configure(&mut self, policy: &Policy, has_filter: bool) {
         self.keys.rescan.has_filter = has_filter;
         self.resumed.is_ordered = policy.by_key;
+        self.resumed.is_fair = policy.is_fair;
         self.resumed.mark_exhausted(policy);
         self.adopt_parked(policy);
     }

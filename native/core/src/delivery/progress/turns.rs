@@ -8,8 +8,8 @@ use super::{KeyOrder, OpenRecords, Policy, Progress};
 
 impl KeyOrder {
     /// Counts an open record as active for its key, although it was not opened in a turn.
-    pub(super) fn begin_turn(&mut self, records: &mut OpenRecords, policy: &Policy, offset: u64) {
-        let Some(open) = records.get_mut(offset).filter(|open| policy.is_fair && !open.has_turn) else {
+    pub(super) fn begin_turn(&mut self, records: &mut OpenRecords, is_fair: bool, offset: u64) {
+        let Some(open) = records.get_mut(offset).filter(|open| is_fair && !open.has_turn) else {
             return;
         };
         open.has_turn = true;
