@@ -37,6 +37,8 @@ PROGRAMS: Final = {
     "spread-fast-step-down": _with_timers("fast-step-down", _SPREAD),
     # Balances on faster timers, and loads a slot history on request.
     "balancing": ["-m", "tests.support.nodes.variants.balancing"],
+    # Ignores tier moves on request.
+    "held-memory": ["-m", "tests.support.nodes.variants.held_memory"],
     # Compacts keys in small steps, and can crash between them.
     "compacting": ["-m", "tests.support.nodes.variants.compacting"],
     # Merges segments on request, and can crash at each step.

@@ -79,7 +79,7 @@ impl PageReader {
                 Read::Page(want)
                     if (want.topic_id, want.partition) == *id && offsets.contains(&want.offset) =>
                 {
-                    self.queue.push_front((at, purpose, read))
+                    self.queue.push_front((at, purpose, read));
                 }
                 _ => self.queue.push_back((at, purpose, read)),
             }
