@@ -23,6 +23,10 @@ from sprawl.errors import LogDamaged, ObjectNotFound, StoreUnreachable
 from sprawl.limits import COLD_CACHE_BYTES
 from sprawl.worker.work import Call, Handler, Response
 
+# msgspec can crash if two threads are the first to decode a type, so the types are prepared here.
+_PAGE_DECODER: Final = msgpack.Decoder(PageRequest)
+_PREFETCH_DECODER: Final = msgpack.Decoder(tuple[str, list[ByteRange]])
+
 
 class SegmentReadHandlers:
     """Handles page and read-ahead requests, using a cache of downloaded byte ranges."""
@@ -44,7 +48,7 @@ class SegmentReadHandlers:
 
     def page(self, call: Call) -> Response:
         """Handle the ``PageRequest`` in the body."""
-        request = msgpack.decode(call.body, type=PageRequest)
+        request = _PAGE_DECODER.decode(call.body)
         if request.bypass_cache:
             self._cache.evict(request.groups[0].byte_range)
         deadline = deadline_of(call, self._clock)
@@ -63,7 +67,7 @@ class SegmentReadHandlers:
 
     def prefetch(self, call: Call) -> Response:
         """Start downloading. The body has the prefix and a list of byte ranges."""
-        prefix, ranges = msgpack.decode(call.body, type=tuple[str, list[ByteRange]])
+        prefix, ranges = _PREFETCH_DECODER.decode(call.body)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
         self._cache.prefetch(ranges, partial(self._download, store, prefix, deadline))
         return Response(self._take_counts())

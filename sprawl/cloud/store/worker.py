@@ -23,6 +23,9 @@ from sprawl.worker.work import Call, Handler, Response
 # The fraction of the caller's timeout that the store may use.
 _STORE_TIMEOUT_FRACTION: Final = 0.9
 
+# msgspec can crash if two threads are the first to convert to a type. This prepares the types.
+msgspec.msgpack.Decoder(tuple[StoreLocation, Upload])
+
 
 def open_store(place: StoreLocation, upload_bytes_per_s: int = 0) -> Store:
     """Create a store client without contacting the store. Imports minio only for S3."""
