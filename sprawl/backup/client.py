@@ -3,6 +3,7 @@
 import asyncio
 import random
 import secrets
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
@@ -27,6 +28,8 @@ from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer
 from sprawl.limits import SNAPSHOT_HOLD_S
 
+# msgspec 0.22 can crash if two threads are the first to decode a Struct type.
+_DECODE_LOCK: Final = threading.Lock()
 _NO_RETRY: Final = Retry(tries_max=1, timeout_s=SNAPSHOT_HOLD_S)
 _RETRY_BY_STEP: Final[dict[Step, Retry]] = {
     "abort": Retry(tries_max=1, timeout_s=5),
@@ -135,6 +138,7 @@ class BackupClient:
         with default_credentials(self._credentials):
             asyncio.run(send())
         try:
-            return msgspec.msgpack.decode(responses[0], type=response_type)
+            with _DECODE_LOCK:
+                return msgspec.msgpack.decode(responses[0], type=response_type)
         except msgspec.MsgspecError as error:
             raise BadAnswer(f"invalid response to backup step {step}: {error}") from error
