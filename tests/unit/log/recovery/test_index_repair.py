@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from sprawl._native import slot_of
+from sprawl._native import SegmentManifest, build_segments, encode_batch, encode_envelope, slot_of
+from sprawl.log.catalogue.manifest_records import slot_records
 from sprawl.log.recovery import index_repair
-from sprawl.log.store.state_store import encode_counter
 from tests.support.storage.corruption import (
     CORRUPTORS,
     Corruptor,
@@ -105,8 +105,12 @@ async def test_manifests_are_applied_after_an_older_index_is_rebuilt(
     await corrupt_running(storage, 2, CORRUPTORS["flipped"])
     slot = slot_of("t", 0)
     # The leader reports that the config record and four messages are uploaded.
-    cover = [(slot.to_bytes(2, "big"), encode_counter(4))]
-    storage.engine.record_manifests(slot, cover, storage.now_ns)
+    fields = {"epoch": 0, "partition": 0, "topic_id": 9, "append_ns": storage.now_ns}
+    batch = encode_batch([(None, b"v", None, 0)])
+    entry = encode_envelope(batch, slot=slot, sequence=4, records_count=1, **fields)
+    covers, [(manifest, _)] = build_segments([entry], [(9, "t", [])])
+    [(_, records)] = slot_records(covers, [SegmentManifest(manifest)])
+    storage.engine.record_manifests(slot, records, storage.now_ns)
     await storage.publish("t", 1)
     async with asyncio.timeout(60):
         await storage.tier.evict_memory()
