@@ -13,6 +13,7 @@ from sprawl.cloud.plan.interfaces import Peers
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import MIB
 from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.log.catalogue.schema import PartitionSummary
 from sprawl.log.catalogue.segments import Catalogue, CloudRange
 from sprawl.log.compaction.plan import PartitionId, Plan, require_page
 from sprawl.log.store.read_pool import RunInPool
@@ -43,8 +44,8 @@ class SegmentRewriter:
         self._run_in_pool: Final = run
         self._peers: Final = peers
         self._is_writable: Final = is_writable
-        # Each partition's cloud end offset and the catalogue's change count at its last recount.
-        self._state_at_last_recount: dict[PartitionId, tuple[int, int]] = {}
+        # Each partition's cloud end offset and its totals in the catalogue at its last recount.
+        self._state_at_last_recount: dict[PartitionId, tuple[int, PartitionSummary]] = {}
 
     async def prepare(
         self,
@@ -115,8 +116,9 @@ class SegmentRewriter:
 
     async def _recount_cloud_totals(self, partitions: Sequence[CompactedPartition]) -> None:
         counted = {}
-        for partition in partitions:
-            version = partition.cloud_end, self._catalogue.changes
+        summaries = await self._run_in_pool(partial(self._summaries, partitions))
+        for partition, summary in zip(partitions, summaries, strict=True):
+            version = partition.cloud_end, summary
             if not partition.cloud_end or self._state_at_last_recount.get(partition.id) == version:
                 counted[partition.id] = version
                 continue
@@ -126,6 +128,10 @@ class SegmentRewriter:
             ):
                 counted[partition.id] = version
         self._state_at_last_recount = counted
+
+    def _summaries(self, partitions: Sequence[CompactedPartition]) -> list[PartitionSummary]:
+        with self._catalogue.reading() as reader:
+            return [reader.summary((one.slots[0], *one.id)) for one in partitions]
 
     def _cloud_totals(self, partition: CompactedPartition) -> list[tuple[int, int, int]]:
         """Sum a partition's cloud-only data as (expiry time, records, bytes)."""

@@ -3,7 +3,7 @@
 A scan takes slots in ascending order and may stop early, to bound its duration and the response.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -14,6 +14,7 @@ from sprawl.log.catalogue.manifest_records import (
     original_key,
     segment_prefix,
 )
+from sprawl.log.catalogue.schema import SEGMENTS_PER_GROUP
 from sprawl.log.catalogue.segments import Catalogue
 
 _PAGE_PARTS: Final = 20_000
@@ -60,21 +61,31 @@ def list_segments(
         and (used - wanted or catalogue.segments_count > _PAGE_SEGMENTS)
     ):
         return _list_by_slot(catalogue, slots, used)
-    report, has_all_slots = SlotReport(slots), used <= wanted
-    for segment in catalogue.segments(prefix):
-        manifest = segment.manifest
-        if with_sizes or not has_all_slots:
-            with catalogue.reading() as reader:
-                keys = [key for key in reader.part_keys(segment) if slot_of_part(key) in wanted]
-            if not keys:
-                continue
-            if with_sizes:
-                count = sum(
-                    len(one.partitions) for one in catalogue.stored_manifests(keys).values()
-                )
-                report.sizes[manifest.key] = manifest.size, count, manifest.oldest_ns
+    manifests = {one.id: one.manifest for one in catalogue.segments(prefix)}
+    if used <= wanted and not with_sizes:
+        return SlotReport(slots, segments=[one.key for one in manifests.values()])
+    report = SlotReport(slots)
+    for segment_id, keys in _part_keys_by_segment(catalogue, manifests, wanted):
+        manifest = manifests[segment_id]
         report.segments.append(manifest.key)
+        if with_sizes:
+            count = sum(len(one.partitions) for one in catalogue.stored_manifests(keys).values())
+            report.sizes[manifest.key] = manifest.size, count, manifest.oldest_ns
+    report.segments.sort()
     return report
+
+
+def _part_keys_by_segment(
+    catalogue: Catalogue, ids: Collection[int], slots: set[int]
+) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield those of the segments ``ids`` that have parts in ``slots``, with the parts' keys."""
+    for group in sorted({one // SEGMENTS_PER_GROUP for one in ids}):
+        keys: dict[int, list[bytes]] = {}
+        with catalogue.reading() as reader:
+            for segment_id, key in reader.part_keys_in_group(group):
+                if segment_id in ids and slot_of_part(key) in slots:
+                    keys.setdefault(segment_id, []).append(key)
+        yield from keys.items()
 
 
 def _list_by_slot(catalogue: Catalogue, slots: list[int], used: set[int]) -> SlotReport:

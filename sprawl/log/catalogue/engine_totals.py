@@ -65,22 +65,34 @@ class _PartitionLoader:
         """Load the retained ranges before ``last``, whose totals are ``rest``."""
         ranges = self._reader.ranges(self._partition, rest.start_offset)
         rows = takewhile(lambda row: row != last, ranges)
-        # The log start offset can be inside the first range.
-        for row in rows:
-            self._load_range(row)
+        plain: list[RangeRow] = []
+        for number, row in enumerate(rows):
             rest.add(row, -1)
+            # The log start offset can be inside the first range.
+            if number and not (row.has_ttl or rest.has_overlap):
+                plain.append(row)
+                continue
+            if plain:
+                totals = sum(one.records for one in plain), sum(one.log_bytes for one in plain)
+                self._load_totals(plain[0], plain[-1], totals)
+                plain.clear()
+            self._load_range(row)
             if not (rest.ttl_ranges_count or rest.has_overlap):
                 break
         for first in islice(rows, 1):
             previous = next(self._reader.ranges_before(self._partition, last.last))
-            manifest = self._reader.manifest(self._reader.part_of(self._partition, first))
-            self._engine.recovery.restore_cloud_totals(
-                self._id,
-                (first.first, previous.last + 1),
-                (rest.records, rest.log_bytes),
-                (manifest.spans(*self._id)[0].oldest_ns, previous.newest_ns_max),
-                min(previous.end_lsn, self._local_lsn),
-            )
+            self._load_totals(first, previous, (rest.records, rest.log_bytes))
+
+    def _load_totals(self, first: RangeRow, last: RangeRow, totals: tuple[int, int]) -> None:
+        """Load consecutive ranges without a TTL as one, given their records and log bytes."""
+        manifest = self._reader.manifest(self._reader.part_of(self._partition, first))
+        self._engine.recovery.restore_cloud_totals(
+            self._id,
+            (first.first, last.last + 1),
+            totals,
+            (manifest.spans(*self._id)[0].oldest_ns, last.newest_ns_max),
+            min(last.end_lsn, self._local_lsn),
+        )
 
     def _load_range(self, row: RangeRow) -> None:
         part = self._reader.encoded(self._reader.part_of(self._partition, row))

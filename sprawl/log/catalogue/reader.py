@@ -85,6 +85,12 @@ class CatalogueReader:
         rows = self._tables.rows_with_prefix(schema.PARTS_BY_SEGMENT, prefix)
         return [row[SEGMENT_ID_BYTES:-1] for row in rows if row[-1] == member]
 
+    def part_keys_in_group(self, group: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the segment id and key of each part in a group of ``SEGMENTS_PER_GROUP`` ids."""
+        first_id = group * schema.SEGMENTS_PER_GROUP
+        for row in self._tables.rows_with_prefix(schema.PARTS_BY_SEGMENT, segment_id_key(group)):
+            yield first_id + row[-1], row[SEGMENT_ID_BYTES:-1]
+
     def _segment_in_row(self, row: bytes) -> Segment:
         return self.segment(int.from_bytes(row[-SEGMENT_ID_BYTES:]))
 

@@ -163,11 +163,14 @@ class Catalogue:
 
     def segments(self, prefix: str = "") -> Iterator[Segment]:
         """Yield every referenced revision whose original key has ``prefix``, by original key."""
+        prefix = original_key(prefix)
         start = prefix.encode()
         while True:
             with self.reading() as reader:
                 following = islice(reader.segments(SEGMENTS_BY_KEY, start), _ROWS_PER_READ)
-                found = list(takewhile(lambda one: one.manifest.key.startswith(prefix), following))
+                found = list(
+                    takewhile(lambda one: one.key_row.startswith(prefix.encode()), following)
+                )
             yield from found
             if len(found) < _ROWS_PER_READ:
                 return

@@ -106,7 +106,7 @@ def test_lookups_and_startup_read_a_constant_number_of_parts(store, decompress):
     assert catalogue.days() == ["2023-11-14"]
 
 
-@pytest.mark.parametrize("ttl_uploads", [(), (3,), range(8)])
+@pytest.mark.parametrize("ttl_uploads", [(), (3,), (2, 6), (7,), range(8)])
 def test_summaries_give_the_engine_the_same_totals_as_all_ranges(store, ttl_uploads):
     history = History(8, ttl_uploads)
     catalogue = applied(store, history.records)
