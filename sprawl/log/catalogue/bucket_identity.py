@@ -62,10 +62,13 @@ class OwnerRecord(msgspec.Struct, frozen=True):
         return self if self.history == history else OwnerRecord(self.serial, history)
 
 
+_OWNER_DECODER: Final = msgspec.json.Decoder(OwnerRecord)
+
+
 def decode_owner(value: bytes | None) -> OwnerRecord:
     """Decode a stored record. A log without one has a blank record."""
     try:
-        return msgspec.json.decode(value or b"{}", type=OwnerRecord)
+        return _OWNER_DECODER.decode(value or b"{}")
     except msgspec.MsgspecError as error:
         raise LogDamaged(f"invalid bucket owner record: {error}") from error
 

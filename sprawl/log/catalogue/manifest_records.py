@@ -64,6 +64,9 @@ class Replacement(msgspec.Struct, array_like=True):
     parts: list[Record]
 
 
+_decode_replacement: Final = msgspec.msgpack.Decoder(Replacement).decode
+
+
 def replacement_records(
     slot: int, merged_ns: int, input_keys: Iterable[str], parts: Iterable[Record]
 ) -> list[Record]:
@@ -90,7 +93,7 @@ def decode_replacements(records: Mapping[bytes, bytes]) -> list[Replacement]:
     """Reassemble the output of ``replacement_records``. Raises LogDamaged."""
     try:
         return [
-            msgspec.msgpack.decode(b"".join(records[key] for key in keys), type=Replacement)
+            _decode_replacement(b"".join(records[key] for key in keys))
             for _, keys in groupby(sorted(records), segment_prefix)
         ]
     except msgspec.MsgspecError as error:

@@ -26,6 +26,7 @@ from sprawl.log.catalogue.schema import (
 from sprawl.log.store.packed_table import PackedTables
 from sprawl.log.store.state_store import StateView, decode_counter
 
+_decode_totals: Final = msgpack.Decoder(Totals).decode
 _decode_segment: Final = msgpack.Decoder(Segment).decode
 _decode_summary: Final = msgpack.Decoder(PartitionSummary).decode
 
@@ -46,7 +47,7 @@ class CatalogueReader:
     def totals(self) -> Totals:
         """Return the stored statistics."""
         value = self.state(schema.TOTALS_STATE)
-        return Totals() if value is None else msgpack.decode(value, type=Totals)
+        return Totals() if value is None else _decode_totals(value)
 
     def watermark(self, slot: int) -> int:
         """Return the sequence up to which a slot has been uploaded, or -1."""
