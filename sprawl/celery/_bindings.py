@@ -50,9 +50,10 @@ def _matches_pattern(pattern: str, routing_key: str) -> bool:
 class BindingTable:
     """One connection's copy of a topic of bindings. Each record's key is a binding, as JSON."""
 
-    def __init__(self, client: Client, topic: str) -> None:
+    def __init__(self, client: Client, topic: str, *, is_append_only: bool = False) -> None:
         self._client = client
         self._topic = topic
+        self._is_append_only = is_append_only
         self._bindings: frozenset[Binding] = frozenset()
         self._position = "earliest"
         self._refreshed_s = -math.inf
@@ -117,7 +118,8 @@ class BindingTable:
             except msgspec.DecodeError:
                 _log.warning("Ignoring message %s of %s: not a binding", record.id, self._topic)
                 continue
-            if record.is_tombstone:
+            # After compaction, a tombstone may be the only record of its key.
+            if record.is_tombstone and not self._is_append_only:
                 bindings.discard(binding)
             else:
                 bindings.add(binding)

@@ -208,7 +208,7 @@ class Channel(StdChannel):
         self._topology.register_consumer(queue)
         discover = None
         if not self._topology.is_temporary(queue):
-            discover = partial(self._topology.durable.sources, queue)
+            discover = partial(self._topology.durable.sync_sources, queue)
         self._receiver.consumers[consumer_tag] = Consumer(queue, no_ack, deliver, discover)
         self._update_consumers(queue)
         return consumer_tag

@@ -1,13 +1,19 @@
 """Map a durable queue to one subscription, with its topics, for each priority step in use.
 
 A publisher creates a step on first use, and lists it in a compacted topic that consumers poll. That
-is not the topic of the bindings, which an application that only enqueues must not change.
+is not the topic of the bindings, which an application that only enqueues must not change. Such an
+application can write tombstones to the list, so consumers ignore those, and also look for the topics
+of existing steps when they connect.
+
+Operators manage a queue through step 0. Consumers apply its pause and settings to the other steps.
+Subscriptions cannot share a rate limit, so publishers use only step 0 of a rate-limited queue.
 
 Workers of version 0.4.0 consume only step 0. Publishers therefore use other steps only if the queue
 has a marker among its bindings, which a later consumer adds.
 """
 
 import logging
+import time
 from contextlib import suppress
 from typing import Final
 
@@ -16,7 +22,7 @@ from sprawl.celery._names import qualify
 from sprawl.celery._priorities import PRIORITIES
 from sprawl.celery._source import Source
 from sprawl.client import Client
-from sprawl.client.subscriptions import SubscriptionDetails, SubscriptionOptions
+from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import NotAllowed, StorageFull
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
@@ -28,6 +34,8 @@ OPTIONS: Final[SubscriptionOptions] = {
 }
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}
 _DEAD_LETTER_RETENTION: Final = {"age_s": 14 * 86_400}
+_STEP_CACHE_S: Final = 2.0
+_RATE_MIN: Final = 0.00001  # The lowest max_rate that a node accepts.
 
 _log: Final = logging.getLogger("sprawl.celery")
 
@@ -39,11 +47,14 @@ class DurableQueues:
         self._client = client
         self._namespace = namespace
         self._bindings = bindings
-        self._steps = BindingTable(client, f"{namespace}.priority.steps")
+        self._steps = BindingTable(client, f"{namespace}.priority.steps", is_append_only=True)
         self._may_read_steps = True
         self._sources: dict[tuple[str, int], Source] = {}
-        self.resolved_steps: Final[dict[tuple[str, int], int]] = {}
-        """The results of ``resolve_step`` that will not change."""
+        self._step_topics: set[str] | None = None
+        self._applied_options: dict[str, SubscriptionOptions] = {}
+        # By queue and step: whether listing it was allowed; the step to use, and until when.
+        self._is_listed: dict[tuple[str, int], bool] = {}
+        self._resolved_steps: dict[tuple[str, int], tuple[int, float]] = {}
 
     def topic(self, queue: str, step: int, *, is_delayed: bool) -> str:
         """Return a topic. A pending message keeps all later ones, so delays have their own."""
@@ -52,28 +63,88 @@ class DurableQueues:
 
     async def declare(self, queue: str) -> list[SubscriptionDetails]:
         """Create a queue unless it exists, and describe its subscriptions."""
-        first, *others = await self.sources(queue)
+        first, *others = await self._find_sources(queue)
         details = [await first.ensure(self._client)]
         for source in others:
             with suppress(NotAllowed):  # A consumer has yet to create it.
                 details.append(await source.ensure(self._client))
-        if default_binding(queue) not in (bindings := await self._bindings.get()):
-            # A queue without the marker suggests that the application has older workers.
-            if all(_marker(binding.queue) in bindings for binding in bindings if binding.queue):
-                await self.enable_priorities(queue)
-            await self._bindings.add(default_binding(queue))
+        await self._bindings.add(default_binding(queue))
         return details
 
     async def enable_priorities(self, queue: str) -> None:
-        """Let publishers use all priority steps of a queue."""
+        """Let publishers use all priority steps of a queue. Only a consumer may call this."""
         if _marker(queue) not in await self._bindings.get():
             with suppress(NotAllowed, StorageFull):
                 await self._steps.refresh()  # Checks the right to read it.
                 await self._steps.create_topic()
                 await self._bindings.add(_marker(queue))
 
-    async def sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
-        """Return the subscriptions of a queue, highest priority first."""
+    async def sync_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
+        """Apply the state of step 0 to the other steps, and return all, highest priority first."""
+        if self._step_topics is None:
+            topics = self._client.topics().list(f"{self._namespace}.priority.")
+            try:
+                self._step_topics = {topic.name async for topic in topics}
+            except NotAllowed as error:
+                if error.code != "forbidden":
+                    raise
+                self._step_topics = set()
+        first, *others = await self._find_sources(queue, refresh=refresh)
+        if others:
+            details = await first.ensure(self._client)
+            for source in others:
+                source.is_paused = details.paused
+            for source in others:
+                await self._apply_options(source, _step_options(details.config, len(others)))
+        return [first, *others]
+
+    def cached_step(self, queue: str, step: int) -> int | None:
+        """Return a recent result of ``resolve_step``, or None. Any thread may call this."""
+        resolved, expiry_s = self._resolved_steps.get((queue, step), (None, 0.0))
+        return resolved if time.monotonic() < expiry_s else None
+
+    async def resolve_step(self, queue: str, step: int) -> int:
+        """Prepare a step for publishing and return it, or 0 if it cannot be used now."""
+        if _marker(queue) not in await self._bindings.get():
+            return 0
+        previous, _ = self._resolved_steps.get((queue, step), (0, 0.0))
+        config = (await self._source(queue, 0).ensure(self._client)).config
+        is_usable = not config.max_rate and (previous or await self._create_step(queue, step))
+        resolved = step if is_usable else 0
+        self._resolved_steps[queue, step] = resolved, time.monotonic() + _STEP_CACHE_S
+        return resolved
+
+    async def _create_step(self, queue: str, step: int) -> bool:
+        """Create a step, or ask consumers to. Return whether it exists and they will find it."""
+        try:
+            if (queue, step) not in self._is_listed:
+                await self._steps.append(_marker(queue, step))
+                self._is_listed[queue, step] = True
+            if self._is_listed[queue, step]:
+                await self._source(queue, step).ensure(self._client)
+                return True
+        except NotAllowed as error:
+            if error.code != "forbidden":
+                raise
+            if not self._is_listed.setdefault((queue, step), False):
+                _log.warning("Ignoring priority %d of queue %s: %s", step, queue, error)
+        return False
+
+    async def _apply_options(self, source: Source, options: SubscriptionOptions) -> None:
+        if self._applied_options.get(source.name) == options:
+            return
+        source.options.update(options)
+        try:
+            config = (await source.ensure(self._client)).config
+            if any(getattr(config, name) != value for name, value in options.items()):
+                await self._client.subscriptions().edit(source.name, **options)
+        except StorageFull:
+            return  # Consumers must still drain the broker. The next poll tries again.
+        except NotAllowed as error:
+            _log.warning("Cannot apply the queue's settings to %s: %s", source.name, error)
+        self._applied_options[source.name] = options
+
+    async def _find_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
         used: frozenset[Binding] = frozenset()
         if self._may_read_steps:
             try:
@@ -82,38 +153,35 @@ class DurableQueues:
                 if error.code != "forbidden":
                     raise
                 self._may_read_steps = False
-        steps = (step for step in PRIORITIES if not step or _marker(queue, step) in used)
-        return [await self._source(queue, step) for step in steps]
+        topics = self._step_topics if self._step_topics and self._may_read_steps else ()
+        return [
+            self._source(queue, step)
+            for step in PRIORITIES
+            if not step
+            or _marker(queue, step) in used
+            or self.topic(queue, step, is_delayed=False) in topics
+        ]
 
-    async def resolve_step(self, queue: str, step: int) -> int:
-        """Prepare a step for publishing and return it, or 0 if no consumer would find it."""
-        if _marker(queue) not in await self._bindings.get():
-            return 0
-        with suppress(NotAllowed):  # The publish creates the topic, and a consumer the rest.
-            await (await self._source(queue, step)).ensure(self._client)
-        try:
-            await self._steps.append(_marker(queue, step))
-        except NotAllowed as error:
-            if error.code != "forbidden":
-                raise
-            _log.warning("Ignoring priority %d of queue %s: %s", step, queue, error)
-            return self.resolved_steps.setdefault((queue, step), 0)
-        return self.resolved_steps.setdefault((queue, step), step)
-
-    async def _source(self, queue: str, step: int) -> Source:
+    def _source(self, queue: str, step: int) -> Source:
         if source := self._sources.get((queue, step)):
             return source
         topics = [self.topic(queue, step, is_delayed=is_delayed) for is_delayed in (False, True)]
         dead = qualify(self._namespace, "dead", queue)
         options: SubscriptionOptions = {**OPTIONS, "from_": "earliest", "dead_letter": dead}
-        if step:  # It starts with the limits that an operator has set for the queue.
-            config = (await (await self._source(queue, 0)).ensure(self._client)).config
-            options["max_attempts"] = config.max_attempts
-            options["max_rate"] = config.max_rate
-            options["lease_s"] = config.lease_s
         retention = dict.fromkeys(topics, _RETENTION) | {dead: _DEAD_LETTER_RETENTION}
         source = Source(topics[0], topics, options, retention, priority=step)
+        if step:
+            source.templates = dict(zip(topics, self._source(queue, 0).topics, strict=True))
         return self._sources.setdefault((queue, step), source)
+
+
+def _step_options(config: SubscriptionConfig, steps_count: int) -> SubscriptionOptions:
+    """Derive a step's settings. The rate applies to tasks that were queued before it was set."""
+    return {
+        "max_attempts": config.max_attempts,
+        "lease_s": config.lease_s,
+        "max_rate": config.max_rate and max(config.max_rate / steps_count, _RATE_MIN),
+    }
 
 
 def _marker(queue: str, step: int = 0) -> Binding:

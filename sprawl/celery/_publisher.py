@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final
 from kombu.entity import TRANSIENT_DELIVERY_MODE
 from kombu.exceptions import OperationalError
 
-from sprawl.celery import _envelope, _worker
+from sprawl.celery import _envelope, _retries, _worker
 from sprawl.celery._outbox import Outbox
 from sprawl.celery._priorities import step_of
 from sprawl.celery._session import Session
@@ -27,7 +27,6 @@ from sprawl.errors import SprawlError, StorageFull
 # Kombu passes the same properties to every attempt. This one holds the message after a failure.
 _RETRY_PROPERTY: Final = "sprawl_retry"
 _RETRY_PAUSE_S: Final = 0.2
-_TASK_WAIT_S: Final = 30.0
 # After waiting for space in vain, tasks fail at once for this long, so that the queue advances.
 _FAIL_FAST_S: Final = 300.0
 
@@ -107,7 +106,7 @@ class Publisher:
         )
 
     def _send_from_task(self, message: _Message, *, is_retry: bool) -> None:
-        deadline_s = message.created_s + max(_TASK_WAIT_S, self._session.outage_wait_s)
+        deadline_s = message.created_s + max(_retries.TASK_WAIT_S, self._session.outage_wait_s)
         has_warned = False
         while True:
             try:
@@ -116,10 +115,13 @@ class Publisher:
                 now_s = time.monotonic()
                 if not isinstance(error, StorageFull):
                     # Celery itself retries a result for long enough.
-                    if not error.retryable or now_s >= deadline_s or message.is_transient:
+                    must_fail = now_s >= deadline_s or message.is_transient
+                    if is_retry:
+                        must_fail = _retries.is_abandoned(deadline_s)
+                    if must_fail or not error.retryable:
                         raise
                 elif is_retry:
-                    deadline_s = now_s + _TASK_WAIT_S
+                    deadline_s = now_s + _retries.TASK_WAIT_S
                 elif now_s >= deadline_s or now_s < Publisher._fail_fast_until_s:
                     if now_s >= deadline_s:
                         Publisher._fail_fast_until_s = now_s + _FAIL_FAST_S
@@ -159,7 +161,7 @@ class Publisher:
     def _cached_step(self, queue: str, message: _Message) -> int | None:
         if not queue or not message.priority_step:
             return 0
-        return self._topology.durable.resolved_steps.get((queue, message.priority_step))
+        return self._topology.durable.cached_step(queue, message.priority_step)
 
     def _arguments(self, message: _Message, queue: str, step: int) -> dict[str, Any]:
         """Return the arguments of ``Client.publish``. An empty ``queue`` is all temporary ones."""

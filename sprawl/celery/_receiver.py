@@ -50,7 +50,7 @@ class Consumer:
 
     Attributes:
         deliver: Returns whether the application received the message.
-        discover: For a durable queue, returns the sources of its current priority steps.
+        discover: For a durable queue, updates and returns the sources of its priority steps.
     """
 
     queue: str
@@ -179,6 +179,8 @@ class Receiver:
         """Lease one message without waiting for one to arrive."""
         outages = self._session.outages
         for source in sources:
+            if source.is_paused:
+                continue
             subscription = await self._open(source)
             subscription.set_reader(None)
             # A message that was just requeued must be found.
@@ -243,6 +245,8 @@ class Receiver:
                     sources = await consumer.discover() if consumer.discover else []
                     if self._new_sources(consumer, sources):
                         await self.start(consumer, sources)
+                    if len(sources) > 1:  # The queue may have been paused or resumed.
+                        self._capacity_changed.set()
                 except SprawlError as error:
                     if not error.retryable:
                         self._inbox.put([partial(_raise_unless_cancelled, consumer, error)])
@@ -361,9 +365,10 @@ class Receiver:
         return count
 
     def _capacity(self, puller: _Puller) -> int:
-        count = self._free_count(puller.consumer)
+        count = 0 if puller.source.is_paused else self._free_count(puller.consumer)
         for other in self._pullers:
-            if count <= 0 or (other.has_backlog and other.rank < puller.rank):
+            has_backlog = other.has_backlog and not other.source.is_paused
+            if count <= 0 or (has_backlog and other.rank < puller.rank):
                 return 0
             if other.rank == puller.rank:
                 count -= other.reserved_count

@@ -1,11 +1,21 @@
 """The subscriptions from which a queue's messages come."""
 
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from sprawl.celery._bindings import Binding
 from sprawl.client import Client
 from sprawl.client.subscriptions import SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import Conflict, NotFound
+
+_INHERITED_SETTINGS: Final = (
+    "durability",
+    "discard",
+    "ttl_s",
+    "dedup_window_s",
+    "max_message_bytes",
+)
 
 
 @dataclass(slots=True)
@@ -19,6 +29,8 @@ class Source:
         retention: The retention settings of each topic that it needs.
         bindings: For a temporary queue, the bindings of which a message must match one.
         priority: Its priority step. Consumers prefer lower numbers.
+        templates: For each topic of a priority step, the topic whose settings it starts with.
+        is_paused: Whether it is a priority step of a paused queue.
         is_reply_queue: Whether it may hold results of the rpc backend.
         is_deleted: Whether its queue or last binding was deleted, so that pulls must stop.
     """
@@ -29,6 +41,8 @@ class Source:
     retention: dict[str, dict[str, int]]
     bindings: frozenset[Binding] = frozenset()
     priority: int = 0
+    templates: dict[str, str] = field(default_factory=dict)
+    is_paused: bool = False
     is_reply_queue: bool = False
     is_deleted: bool = False
 
@@ -44,7 +58,7 @@ class Source:
         except NotFound:
             pass
         for topic, retention in self.retention.items():
-            await ensure_topic(client, topic, retention)
+            await ensure_topic(client, topic, retention, self.templates.get(topic))
         try:
             return await subscriptions.put(self.name, topics=self.topics, **self.options)
         except Conflict:  # Another process has just created it.
@@ -55,13 +69,21 @@ class Source:
         return not self.bindings or any(binding.matches(routing_key) for binding in self.bindings)
 
 
-async def ensure_topic(client: Client, topic: str, retention: dict[str, int]) -> None:
+async def ensure_topic(
+    client: Client, topic: str, retention: dict[str, int], template: str | None = None
+) -> None:
     """Create a topic, or configure one that a publish has created with the default settings."""
-    try:
-        current = (await client.topics().get(topic)).config["retention"]
-        if current.get("acknowledged") or "acknowledged" not in retention:
+    partitions_count = 1
+    with suppress(NotFound):
+        current = await client.topics().get(topic)
+        if current.config["retention"].get("acknowledged") or "acknowledged" not in retention:
             return
-    except NotFound:
-        pass
+        partitions_count = len(current.partitions)
+    settings: dict[str, Any] = {}
+    if template:
+        with suppress(NotFound):
+            details = await client.topics().get(template)
+            settings = {name: details.config[name] for name in _INHERITED_SETTINGS}
+            settings["partitions"] = max(len(details.partitions), partitions_count)
     unlimited = {"age_s": 0, "bytes": 0, "count": 0}  # Overrides the node's default retention.
-    await client.put(f"/v1/topics/{topic}", {"retention": unlimited | retention})
+    await client.put(f"/v1/topics/{topic}", settings | {"retention": unlimited | retention})

@@ -132,7 +132,7 @@ class Topology:
     def sources(self, queue: str) -> list[Source]:
         """Return the subscriptions that a consumer of the queue pulls from."""
         if (state := self._temporary.get(queue)) is None:
-            return self._call(self.durable.sources(queue, refresh=True))
+            return self._call(self.durable.sync_sources(queue, refresh=True))
         # An exclusive queue gets this subscription only without bindings, to save an idle pull.
         if not state.sources:
             self._subscribe(state, default_binding(queue))

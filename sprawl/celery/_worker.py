@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from kombu.utils.url import maybe_sanitize_url
 
+from sprawl.celery import _retries
+
 _workers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
@@ -40,6 +42,7 @@ def _install_hooks_once() -> None:
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
     _workers.add(sender)
+    _retries.install(sender.app, current_task_id)
 
 
 def is_worker_process() -> bool:

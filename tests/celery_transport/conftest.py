@@ -3,6 +3,7 @@
 import uuid
 
 import pytest
+from kombu import Connection
 
 from sprawl.client.sync import Client
 from tests.celery_transport.deployment import broker_url
@@ -36,3 +37,9 @@ def namespace():
 @pytest.fixture
 def url(cluster, namespace):
     return broker_url(cluster, namespace)
+
+
+@pytest.fixture
+def connection(url):
+    with Connection(url) as opened:
+        yield opened

@@ -7,7 +7,7 @@ import sys
 from contextlib import ExitStack, suppress
 
 from celery import Celery
-from kombu import pools
+from kombu import Connection, Queue, pools
 
 import sprawl.celery  # noqa: F401 - registers the URL schemes
 from tests.support.polling import TIMEOUT_S, until
@@ -16,6 +16,12 @@ from tests.support.programs.shell import ROOT
 
 def broker_url(cluster, namespace="celery"):
     return ";".join(f"{node.url.replace('http', 'sprawl')}/{namespace}" for node in cluster)
+
+
+def enable_priorities(url, queue):
+    """Consume an empty queue briefly, as an earlier worker would have."""
+    with Connection(url) as connection:
+        connection.Consumer([Queue(queue)]).consume()
 
 
 def kill_group(process):

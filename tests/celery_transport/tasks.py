@@ -49,6 +49,14 @@ def retry_once(self, result, _padding):
     return result
 
 
+@app.task(name="hold_and_retry", bind=True)
+def hold_and_retry(self, label):
+    if not self.request.retries:
+        hold(label)
+        raise self.retry(countdown=0)
+    record(f"{label} retried")
+
+
 @app.task(name="crash", bind=True)
 def crash(self):
     if not self.request.delivery_info["redelivered"]:

@@ -2,11 +2,13 @@
 
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from sprawl.client.sync import Client
+from tests.celery_transport.brokers import SprawlBroker
 from tests.celery_transport.deployment import Deployment, broker_url, kill_group
 from tests.support.nodes.sharded import leader_first, start_sharded
 from tests.support.polling import TIMEOUT_S, until
@@ -88,5 +90,35 @@ def test_a_worker_reports_a_lost_quorum_and_still_stops(tmp_path, nodes):
         for node in cluster[1:]:
             node.kill()
         until(lambda: "Connection to broker lost" in deployment.log("w1"), timeout_s=2 * TIMEOUT_S)
+        worker.terminate()
+        assert worker.wait(TIMEOUT_S) == 0
+
+
+def test_a_retry_waits_for_the_broker_until_shutdown(tmp_path, nodes):
+    broker = SprawlBroker(nodes, 1)
+    settings = {"task_acks_late": False, "task_publish_retry_policy": {"max_retries": 1}}
+    with Deployment(tmp_path, broker.url, **settings) as deployment:
+        with (tmp_path / "celeryconfig.py").open("a") as config:
+            config.write("from sprawl.celery import _retries\n_retries.TASK_WAIT_S = 0.5\n")
+        worker = deployment.start_worker("w1", "-c1", "--without-mingle")
+
+        def retry_during_outage(label):
+            start = len(deployment.log("w1"))
+            (tmp_path / "release").unlink(missing_ok=True)
+            deployment.send("hold_and_retry", label, retry_policy={"max_retries": 50})
+            until(lambda: label in deployment.runs())
+            with Client(broker.nodes[0].url) as client:
+                until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+            broker.kill()
+            deployment.release()
+            until(lambda: "A task is waiting" in deployment.log("w1")[start:])
+
+        # The pool process connects on its first publish.
+        for label in ("unconnected", "connected"):
+            retry_during_outage(label)
+            time.sleep(2)  # Longer than TASK_WAIT_S.
+            broker.start()
+            until(lambda label=label: f"{label} retried" in deployment.runs())
+        retry_during_outage("abandoned")
         worker.terminate()
         assert worker.wait(TIMEOUT_S) == 0

@@ -6,43 +6,17 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from kombu import Connection, Exchange, Queue
+from kombu import Connection, Exchange
 from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
 
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest, Timeout
 from sprawl.limits import LEASE_S_MAX
 from tests.celery_transport.deployment import broker_url
+from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.clients.proxy import open_proxy
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.ports import free_port
-
-
-@pytest.fixture
-def connection(url):
-    with Connection(url) as opened:
-        yield opened
-
-
-def declare(connection, name="jobs", *arguments, **options):
-    queue = Queue(name, *arguments, channel=connection, **options)
-    queue.declare()
-    return queue
-
-
-def publish(connection, body, routing_key="jobs", **options):
-    connection.Producer().publish(body, routing_key=routing_key, **options)
-
-
-def consume(connection, *queues, **options):
-    received = []
-    connection.Consumer(queues, on_message=received.append, **options).consume()
-    return received
-
-
-def receive(connection, received):
-    connection.drain_events(timeout=TIMEOUT_S)
-    return received[-1]
 
 
 def test_bodies_and_headers_arrive_intact(connection):
@@ -220,19 +194,6 @@ def test_an_abandoned_consumer_does_not_keep_replies(connection):
             abandoned.drain_events(timeout=0.05)
         publish(connection, 1)
         assert receive(connection, consume(connection, queue, no_ack=True)).payload == 1
-
-
-def test_priority_steps_are_one_queue_with_its_settings(connection, client, namespace):
-    with connection.clone(transport_options={"priority_steps": [0, 1, 2]}) as producer:
-        declare(producer)
-        client.subscriptions().edit(f"{namespace}.queue.jobs", max_attempts=3)
-        for priority in (7, 2, "1", None):
-            publish(producer, [priority], priority=priority)
-    queue = declare(connection)
-    assert queue.queue_declare(passive=True).message_count == 4
-    assert [queue.get().payload for _ in range(3)] == [[None], ["1"], [7]]
-    assert queue.purge() == 1
-    assert client.subscriptions().get(f"{namespace}.priority.2.queue.jobs").config.max_attempts == 3
 
 
 def test_queues_can_be_consumed_in_order(connection):

@@ -18,9 +18,10 @@ def test_workers_and_producers_upgrade_in_any_order(tmp_path, url, client, names
     (tmp_path / "old").mkdir()
     with Deployment(tmp_path / "old", url) as old, Deployment(tmp_path, url) as new:
         old.environment["PYTHONPATH"] = str(release)
-        worker = old.start_worker()
+        new.send("record", "first", priority=9)
+        worker = old.start_worker("w1", "-c1")
         new.send("record", "new", priority=9)
-        until(lambda: old.runs() == ["new"])
+        until(lambda: old.runs() == ["first", "new"])
         assert new.inspect().ping()
         worker.terminate()
         assert worker.wait(TIMEOUT_S) == 0

@@ -10,6 +10,7 @@ from celery import chord
 from celery.exceptions import TaskRevokedError
 from kombu import Connection
 
+from sprawl.client.sync import Client
 from sprawl.errors import NotAllowed
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
@@ -161,6 +162,15 @@ def test_tls_and_tokens_with_the_documented_rights(tmp_path, pool):
             with Connection(anonymous_url, transport_options=options) as producer:
                 assert deployment.call("flaky", connection=producer) == 2
                 assert deployment.call("flaky", connection=producer, priority=5, countdown=1) == 2
+                # The worker creates a step on behalf of this producer.
+                with Client(f"https://{host}", token=token, ca_file=node.ca.file) as client:
+
+                    def uses_step():
+                        deployment.send("add", 1, 2, connection=producer, priority=9, countdown=600)
+                        topics = client.topics().list("celery.priority.9.delayed")
+                        return any(topic.messages for topic in topics)
+
+                    until(uses_step, interval_s=0.5)
                 with pytest.raises(NotAllowed):
                     producer.Producer().publish({"method": "shutdown"}, exchange="celery.pidbox")
             assert token not in str(deployment.inspect().stats()["w1@test"]) + deployment.log("w1")
