@@ -750,7 +750,7 @@ fn ndjson_resumes_with_its_position_and_remaining_limit() {
 #[test]
 fn ndjson_resumes_with_the_labelled_stamp_and_only_its_newest_cursor() {
     let lines = "application/x-ndjson";
-    let entry = |next| Entry { epoch: 1 << 31 | 77, ..cursor::decode(&cursor(next)).unwrap()[0] };
+    let entry = |next| Entry { epoch: (1 << 31) + 77, ..cursor::decode(&cursor(next)).unwrap()[0] };
     let label = |next| {
         let (mut label, mut out) = (Vec::new(), Vec::new());
         write_position(&mut label, Form::Ndjson, entry(next));
