@@ -61,7 +61,7 @@ def create(
 ) -> None:
     """Back up a running node or cluster into DIRECTORY, which must be new or empty.
 
-    Run this on the host of any storage node. The backup holds the whole cluster's messages, topics
+    Without authentication, run this on the node's host. It copies the cluster's messages, topics
     and subscriptions, including messages in the cloud tier. Of several --nodes, the first is used.
     """
     from sprawl.backup.base import BaseBackup
