@@ -21,6 +21,7 @@ SOURCE = (HERE if IS_SDIST else HERE.parent.parent) / "sprawl"
 PACKAGES = ("celery", "client")
 SHARED_FILES = (
     "__init__.py",
+    "decoding.py",
     "errors.py",
     "limits.py",
     "pem.py",

@@ -20,6 +20,7 @@ from sprawl.backup.protocol import Origin
 from sprawl.cloud.store.layout import object_name
 from sprawl.cloud.tools.concurrency import run_concurrently
 from sprawl.cloud.tools.progress import Progress
+from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, ObjectDamaged
 from sprawl.limits import MIB, WINDOW_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
@@ -144,12 +145,12 @@ def read_manifest(path: Path) -> Manifest:
         raise ObjectDamaged(f"{file} is larger than {_MANIFEST_BYTES_MAX} bytes")
     data = file.read_bytes()
     try:
-        found = msgspec.json.decode(data, type=_Versioned).format
+        found = msgspec.json.decode(data, type=prepared(_Versioned)).format
         if not LMDB_FORMAT <= found <= FORMAT:
             raise ObjectDamaged(
                 f"{path} has backup format {found}; this version reads {LMDB_FORMAT} to {FORMAT}"
             )
-        manifest = msgspec.json.decode(data, type=Manifest)
+        manifest = msgspec.json.decode(data, type=prepared(Manifest))
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ObjectDamaged(f"{file} is corrupt: {error}") from error
     if wrong := manifest.files.keys() ^ _expected_files(manifest):

@@ -15,6 +15,7 @@ from sprawl.backup import archive
 from sprawl.backup.archive import Digest
 from sprawl.backup.protocol import RangeSummary
 from sprawl.cloud.tools.progress import Progress
+from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged
 
 _CHECKSUM_MODULUS: Final = 1 << 64
@@ -91,7 +92,9 @@ class BaseBackup:
         return None if kept == entries else kept
 
     def _read_summary(self, name: str) -> list[RangeSummary]:
-        return msgpack.decode(self.read(archive.summary_name(name)), type=list[RangeSummary])
+        return msgpack.decode(
+            self.read(archive.summary_name(name)), type=prepared(list[RangeSummary])
+        )
 
 
 def _find_unmodified_files(

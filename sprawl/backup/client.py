@@ -25,6 +25,7 @@ from sprawl.client.caller import Caller
 from sprawl.client.credentials import default_credentials, resolve_credentials
 from sprawl.client.http import Request
 from sprawl.client.retry import Retry
+from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer
 from sprawl.limits import SNAPSHOT_HOLD_S
 
@@ -139,6 +140,6 @@ class BackupClient:
             asyncio.run(send())
         try:
             with _DECODE_LOCK:
-                return msgspec.msgpack.decode(responses[0], type=response_type)
+                return msgspec.msgpack.decode(responses[0], type=prepared(response_type))
         except msgspec.MsgspecError as error:
             raise BadAnswer(f"invalid response to backup step {step}: {error}") from error

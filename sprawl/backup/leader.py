@@ -11,6 +11,7 @@ import msgspec
 from sprawl._native import Engine
 from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
 from sprawl.backup.slot_export import SlotExport
+from sprawl.decoding import prepared
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
@@ -84,7 +85,7 @@ class LeaderSession:
     async def handle(self, body: bytes) -> bytes:
         """Run an encoded step, and return its encoded response."""
         try:
-            request = msgspec.msgpack.decode(body, type=RelayedRequest)
+            request = msgspec.msgpack.decode(body, type=prepared(RelayedRequest))
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise LinkBroken(f"invalid backup request: {error}") from error
         return msgspec.msgpack.encode(await self._run_backup_step(request))

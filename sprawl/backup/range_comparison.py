@@ -10,6 +10,7 @@ import msgspec
 
 from sprawl._native import RangeChecksums, StartOffsets
 from sprawl.backup.protocol import COMPARED_RANGES_MAX, RangeSummary
+from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.tier import DiskTier
@@ -34,7 +35,7 @@ class RangeComparison:
     def offer(self, encoded: bytes) -> None:
         """Add a page of ranges. Raises InvalidRequest."""
         try:
-            page = msgspec.msgpack.decode(encoded, type=list[RangeSummary])
+            page = msgspec.msgpack.decode(encoded, type=prepared(list[RangeSummary]))
         except ValueError as error:
             raise InvalidRequest(f"invalid ranges: {error}", code="invalid_member") from error
         if len(self.ranges) + len(page) > COMPARED_RANGES_MAX:

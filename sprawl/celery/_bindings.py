@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from sprawl.client import Client
+from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, NotFound
 
 _CACHE_S: Final = 1.0
@@ -114,7 +115,7 @@ class BindingTable:
         bindings = set(self._bindings)
         async for record in reader:
             try:
-                binding = msgspec.json.decode(record.key or b"", type=Binding)
+                binding = msgspec.json.decode(record.key or b"", type=prepared(Binding))
             except msgspec.DecodeError:
                 _log.warning("Ignoring message %s of %s: not a binding", record.id, self._topic)
                 continue

@@ -30,6 +30,7 @@ from sprawl.client.problem import error_of
 from sprawl.client.retry import Retry
 from sprawl.client.seeks import Seeks
 from sprawl.client.validation import encode_json
+from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, Closed, NotFound, SprawlError
 
 _T = TypeVar("_T")
@@ -164,7 +165,7 @@ class Caller:
         )
         response = await self.call_alone(request)
         try:
-            return msgspec.json.decode(response.body, type=model)
+            return msgspec.json.decode(response.body, type=prepared(model))
         except msgspec.DecodeError as error:
             raise BadAnswer(f"response from {target} is not valid JSON: {error}") from error
 

@@ -13,6 +13,7 @@ from sprawl.client.http import Request
 from sprawl.client.message import Message, Wire, members_of
 from sprawl.client.subscriptions import path_of
 from sprawl.client.validation import encode_json
+from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, Conflict
 
 _T = TypeVar("_T")
@@ -149,6 +150,6 @@ class DeadLetters:
     async def _call(self, request: Request, model: type[_T]) -> _T:
         response = await self._caller.call_alone(request)
         try:
-            return msgspec.json.decode(response.body, type=model)
+            return msgspec.json.decode(response.body, type=prepared(model))
         except msgspec.DecodeError as error:
             raise BadAnswer(f"invalid dead-letter response: {error}") from error

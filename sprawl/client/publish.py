@@ -21,6 +21,7 @@ from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
 from sprawl.client.validation import check_payload, encode_payload, to_bytes
+from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, SprawlError, error_for
 
 _HEADER_NAME_REGEX: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
@@ -165,7 +166,7 @@ def receipt_of(response: Response, topic: str) -> Receipt:
 def transaction_receipts(response: Response) -> list[Receipt]:
     """Parse the response to a committed transaction."""
     try:
-        results = msgspec.json.decode(response.body, type=_TransactionResults).results
+        results = msgspec.json.decode(response.body, type=prepared(_TransactionResults)).results
         return [result.convert(result.topic, response) for result in results]
     except (msgspec.DecodeError, ValueError) as error:
         raise BadAnswer(f"the response to a transaction is invalid: {error}") from error

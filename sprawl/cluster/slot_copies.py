@@ -18,6 +18,7 @@ from sprawl.cluster.control.commands import Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import placement_of
 from sprawl.cluster.slot_index import SlotEntry
+from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.features import Feature
 from sprawl.limits import (
@@ -423,6 +424,6 @@ class SlotCopies:
         body = msgspec.msgpack.encode(request)
         response = await self._links.call(node_id, Channel.TABLE, body, REMOTE_FETCH_TIMEOUT_S)
         try:
-            return msgspec.msgpack.decode(response, type=kind)
+            return msgspec.msgpack.decode(response, type=prepared(kind))
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise LinkBroken(f"invalid history response: {error}") from error

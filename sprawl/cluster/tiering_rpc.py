@@ -16,6 +16,7 @@ from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
+from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
 from sprawl.model import short_id, slot_numbers
@@ -220,7 +221,7 @@ class _Permit(msgspec.Struct, array_like=True):
 
 def _decode_response(body: bytes, kind: type[T]) -> T:
     try:
-        return msgspec.msgpack.decode(body, type=kind)
+        return msgspec.msgpack.decode(body, type=prepared(kind))
     except msgspec.MsgspecError as error:
         raise LinkBroken(f"invalid cloud tier response: {error}") from error
 

@@ -19,6 +19,7 @@ import msgspec
 
 from sprawl import jobs
 from sprawl.clock import SECOND_NS
+from sprawl.decoding import prepared
 from sprawl.errors import ModelDamaged, SprawlError, Unavailable, WorkerLost
 from sprawl.limits import (
     PREDICTOR_ANOMALIES_MAX,
@@ -355,7 +356,7 @@ class Predictor:
 
     async def _request_forecast(self, resource: str) -> Forecast:
         response = await self._call("predictor.forecast", resource, URGENT)
-        result = msgspec.convert(response.members, _ForecastResponse)
+        result = msgspec.convert(response.members, prepared(_ForecastResponse))
         model_info = self._model_info[resource] = ModelInfo.read(result.metadata)
         return Forecast(
             resource=resource,

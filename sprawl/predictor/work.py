@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from sprawl.decoding import prepared
 from sprawl.errors import ModelDamaged, StorageFull
 from sprawl.limits import PREDICTOR_IDLE_FACTOR, PREDICTOR_SLOT_MINUTES_COUNT, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.resources import RESOURCES
@@ -133,7 +134,7 @@ class PredictorWork:
 
     def forecast_peaks(self, call: Call) -> Response:
         """Return each slot's peak, or 0. The body has each slot's minutes and quarter hours."""
-        request = msgspec.convert(call.members, _PeaksRequest)
+        request = msgspec.convert(call.members, prepared(_PeaksRequest))
         _limit_blas_threads()
         import numpy as np
 
@@ -173,7 +174,7 @@ def _try_save(path: Path, data: bytes) -> None:
 
 
 def _read(call: Call) -> "tuple[ModelRequest, Floats]":
-    request = msgspec.convert(call.members, ModelRequest)
+    request = msgspec.convert(call.members, prepared(ModelRequest))
     assert request.resource in RESOURCES
     _limit_blas_threads()
     import numpy as np

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import Struct
 
+from sprawl.decoding import prepared
 from sprawl.security.principal import ClaimValues
 
 
@@ -54,7 +55,7 @@ def verify_ticket(text: str, keys: Iterable[bytes]) -> Ticket | None:
     body, _, signature = text.encode("ascii", "replace").partition(b".")
     if not any(hmac.compare_digest(signature, _signature(body, key)) for key in keys):
         return None
-    return msgspec.msgpack.decode(urlsafe_b64decode(body + b"=="), type=Ticket)
+    return msgspec.msgpack.decode(urlsafe_b64decode(body + b"=="), type=prepared(Ticket))
 
 
 def _signature(body: bytes, key: bytes) -> bytes:

@@ -16,6 +16,7 @@ from sprawl.broker.transactions.receipts import (
     TransactionResult,
     base_offsets,
 )
+from sprawl.decoding import prepared
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX
 from sprawl.errors import Conflict
 
@@ -112,7 +113,7 @@ class TransactionRequest:
 
     def replay(self, encoded: bytes) -> None:
         """Finish with an earlier attempt's ``RequestReceipts``, or fail if it had other messages."""
-        stored = msgpack.decode(encoded, type=RequestReceipts)
+        stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
         if stored.fingerprint == self.fingerprint():
             offsets = base_offsets(stored.batches)
             self.succeed(stored.batches, stored.batch_numbers, offsets, is_duplicate=True)

@@ -18,6 +18,7 @@ from sprawl.broker.messages.publish import Record
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.message import Message
+from sprawl.decoding import prepared
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -58,7 +59,7 @@ class RedriveStore:
         await self.sync()
         saved = [one.data async for one in self._read(self._redrive_topics.checkpoints, 0)]
         try:
-            ledger = msgspec.msgpack.decode(saved[-1], type=Ledger) if saved else Ledger()
+            ledger = msgspec.msgpack.decode(saved[-1], type=prepared(Ledger)) if saved else Ledger()
         except msgspec.DecodeError as error:
             raise InternalError(f"cannot decode the redrive checkpoint: {error}") from error
         async for copy in self._read(self._redrive_topics.copies, ledger.copies_end):

@@ -19,6 +19,7 @@ from sprawl.broker.operations.requests import (
 )
 from sprawl.broker.peers import Peers
 from sprawl.clock import SECOND_NS
+from sprawl.decoding import prepared
 from sprawl.errors import (
     Closed,
     ConnectionFailed,
@@ -181,7 +182,7 @@ class OperationRouter:
         except (ConnectionFailed, Unavailable) as error:
             raise _no_leader_error(_describe_failure(node_id, error)) from error
         try:
-            return msgspec.msgpack.decode(await pending, type=operation.result_type())
+            return msgspec.msgpack.decode(await pending, type=prepared(operation.result_type()))
         except (Closed, ConnectionFailed, Timeout) as error:
             if error.status:
                 # The leader reported this error; the link did not fail.

@@ -18,6 +18,7 @@ from sprawl.broker.storage.compaction_worker import (
 )
 from sprawl.broker.tiers import Tiers
 from sprawl.cluster.view import MemberView
+from sprawl.decoding import prepared
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
 from sprawl.features import Feature
@@ -104,7 +105,9 @@ class Compactions:
         for node_id in (self._view.node_id, *others):
             with suppress(SprawlError, ValueError):
                 response = await self._send(node_id, request)
-                found: Compaction | None = msgspec.msgpack.decode(response, type=Compaction | None)
+                found: Compaction | None = msgspec.msgpack.decode(
+                    response, type=prepared(Compaction | None)
+                )
                 if found is not None:
                     return found
         raise NotFound(
@@ -115,7 +118,7 @@ class Compactions:
     def serve(self, body: bytes) -> bytes:
         """Handle a member's encoded request."""
         try:
-            request = msgspec.msgpack.decode(body, type=PhaseRequest | _StatusRequest)
+            request = msgspec.msgpack.decode(body, type=prepared(PhaseRequest | _StatusRequest))
         except ValueError as error:
             raise InvalidRequest(f"invalid compaction request: {error}") from error
         if isinstance(request, PhaseRequest):
@@ -164,7 +167,7 @@ class Compactions:
         node = NodeCompaction(node_id, member.host, member.http_port, "running", 0, "", [])
         try:
             response = await self._send(node_id, request)
-            progress = msgspec.msgpack.decode(response, type=PhaseProgress | None)
+            progress = msgspec.msgpack.decode(response, type=prepared(PhaseProgress | None))
         except (SprawlError, ValueError) as error:
             node.detail = error.detail if isinstance(error, SprawlError) else str(error)
             since_s = self._failing_since_s.setdefault(node_id, time.monotonic())

@@ -10,6 +10,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from sprawl.broker.operations.requests import BatchReceipt
+from sprawl.decoding import prepared
 
 
 class MessageReceipt(NamedTuple):
@@ -55,7 +56,7 @@ class SharedReceipts(Struct, array_like=True):
 
 def select_receipts(shared: bytes, key_hash: bytes) -> bytes | None:
     """Return one key's encoded ``RequestReceipts`` from encoded ``SharedReceipts``, if it has any."""
-    stored = msgpack.decode(shared, type=SharedReceipts)
+    stored = msgpack.decode(shared, type=prepared(SharedReceipts))
     offsets = base_offsets(stored.batches)
     for request in stored.requests:
         if request.key_hash == key_hash:

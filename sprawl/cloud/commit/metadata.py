@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import OBJECT_BYTES_MAX
 
@@ -51,7 +52,7 @@ def decode_metadata(data: bytes) -> BucketMetadata:
     inflater = zlib.decompressobj()
     try:
         packed = inflater.decompress(data, _DECODED_BYTES_MAX)
-        metadata = msgspec.msgpack.decode(packed, type=BucketMetadata)
+        metadata = msgspec.msgpack.decode(packed, type=prepared(BucketMetadata))
     except (zlib.error, msgspec.MsgspecError) as error:
         raise ObjectDamaged(f"corrupt metadata object: {error}") from error
     if not inflater.eof:

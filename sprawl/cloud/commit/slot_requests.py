@@ -5,6 +5,7 @@ from typing import Annotated, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken
 from sprawl.limits import SLOTS_COUNT
 
@@ -198,6 +199,6 @@ class SlotReport(Struct, omit_defaults=True):
 def decode_message(body: bytes, kind: type[T]) -> T:
     """Parse a peer's MessagePack message. Raises LinkBroken."""
     try:
-        return msgspec.msgpack.decode(body, type=kind)
+        return msgspec.msgpack.decode(body, type=prepared(kind))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise LinkBroken(f"invalid cloud tier message: {error}") from error

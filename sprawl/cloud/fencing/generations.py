@@ -16,6 +16,7 @@ import xxhash
 from sprawl import portable
 from sprawl.cloud.store.layout import OWNER_PREFIX, add_checksum, strip_checksum
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.decoding import prepared
 
 # Older generations stay for a while so that a delayed attempt to create one still conflicts.
 _GENERATIONS_KEPT: Final = 8
@@ -97,7 +98,7 @@ async def _read(prefix: Prefix, number: int) -> Generation | None:
     if (data := await prefix.get(_key(number))) is None:
         return None
     try:
-        return msgspec.json.decode(strip_checksum(data) or b"", type=Generation)
+        return msgspec.json.decode(strip_checksum(data) or b"", type=prepared(Generation))
     except msgspec.MsgspecError:
         return Generation(number)
 

@@ -24,6 +24,7 @@ from sprawl.cloud.merge.selection import Build, exceeds_one_merge, is_fragmented
 from sprawl.cloud.merge.staging import MergePostponed, stage_merge
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import MERGE_PROGRESS_KEY
+from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import CLOUD_MERGE_DELAY_S, CLOUD_MERGE_INTERVAL_S
 
@@ -102,7 +103,7 @@ class Merger:
     async def _load_progress(self) -> dict[str, _Visit]:
         data = await self._prefix.get(MERGE_PROGRESS_KEY)
         with suppress(msgspec.MsgspecError, UnicodeDecodeError):
-            return msgspec.json.decode(data or b"{}", type=dict[str, _Visit])
+            return msgspec.json.decode(data or b"{}", type=prepared(dict[str, _Visit]))
         return {}
 
     def _final_ns(self, day: str) -> int:

@@ -11,6 +11,7 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.merge.messages import PlanRequest, WriteRequest
 from sprawl.cloud.store.layout import manifest_key, trash_key
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
+from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged, Unavailable
 from sprawl.worker.pacing import Pacer, native_yield_point
 from sprawl.worker.work import Call, Handler, Response
@@ -34,7 +35,7 @@ class MergeHandlers:
 
     def plan(self, call: Call) -> Response:
         """Replace the plan with that of a ``PlanRequest``, and respond with its ``outputs_count``."""
-        request = msgspec.msgpack.decode(call.body, type=PlanRequest)
+        request = msgspec.msgpack.decode(call.body, type=prepared(PlanRequest))
         inputs = list(map(SegmentManifest, request.manifests))
         merge = SegmentMerge(
             inputs,
@@ -50,7 +51,7 @@ class MergeHandlers:
 
     def write(self, call: Call) -> Response:
         """Stage and verify a segment and its manifest, and respond with the manifest."""
-        request = msgspec.convert(call.members, WriteRequest)
+        request = msgspec.convert(call.members, prepared(WriteRequest))
         if (plan := self._plans.get(request.build)) is None:
             raise Unavailable("the worker restarted during a merge", retry_after_s=1)
         merge, keys = plan

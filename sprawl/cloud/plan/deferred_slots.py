@@ -19,6 +19,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import LocalWindow
 from sprawl.cloud.plan.window_queries import WindowQueries
+from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, NotFound
 from sprawl.limits import TRANSACTION_BLOCKING_S_MAX
 from sprawl.log.index.windows import Window, newest_sequences
@@ -51,7 +52,9 @@ class DeferredSlots:
         self._query: Final = window_queries.query
         self._blockers: list[_Blocker] = []
         self._splits: dict[int, _Split] = {
-            int.from_bytes(name.removeprefix(_SPLIT_STATE)): msgpack.decode(value, type=_Split)
+            int.from_bytes(name.removeprefix(_SPLIT_STATE)): msgpack.decode(
+                value, type=prepared(_Split)
+            )
             for name, value in log.store.state.items(_SPLIT_STATE)
         }
         self._stored_lsns: Final = set(self._splits)

@@ -21,6 +21,7 @@ from sprawl.cloud.read.messages import ByteRange, DownloadCounts, PageRequest, P
 from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused, Unavailable
 from sprawl.limits import (
     COLD_FETCHES_MAX,
@@ -254,7 +255,7 @@ class CloudReader:
                 hidden_ranges=list(hidden_ranges),
             )
             response = await self._call_worker("segments.page", request)
-        page = msgspec.convert(response.members, PageResponse)
+        page = msgspec.convert(response.members, prepared(PageResponse))
         self.stats.kept_reads += page.is_cached
         found.add_entries(response.body, page.end, page.records)
         found.cached_end = chunk.end
@@ -281,7 +282,7 @@ class CloudReader:
     async def _call_worker(self, name: str, request: object) -> Response:
         body = msgspec.msgpack.encode(request)
         response = await self._object_store.call(name, {}, body, urgency=URGENT)
-        counts = msgspec.convert(response.members, DownloadCounts)
+        counts = msgspec.convert(response.members, prepared(DownloadCounts))
         self.stats.requests += counts.requests
         self.stats.fetched_bytes += counts.fetched_bytes
         return response

@@ -13,6 +13,7 @@ import msgspec
 from sprawl.clock import Clock
 from sprawl.cloud.store.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX, cluster_prefix
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
+from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
 
@@ -124,7 +125,7 @@ class Bucket:
         Raises ObjectNotFound if it is missing, and ObjectDamaged if it is invalid.
         """
         try:
-            found = msgspec.json.decode(self.read(HISTORY_KEY), type=History)
+            found = msgspec.json.decode(self.read(HISTORY_KEY), type=prepared(History))
         except msgspec.MsgspecError as error:
             raise ObjectDamaged(f"{HISTORY_KEY} cannot be read: {error}") from error
         if found.version != 1 or not _HEX_ID.fullmatch(found.history):

@@ -12,6 +12,7 @@ import msgspec
 
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import ObjectInfo, Upload
+from sprawl.decoding import prepared
 from sprawl.errors import Closed, ObjectNotFound
 from sprawl.limits import CLOUD_OBJECT_BYTES_PER_S, WORKER_START_TIMEOUT_S
 from sprawl.worker.frames import Body
@@ -61,7 +62,7 @@ class RemoteStore:
     async def put(self, key: str, data: Body, *, create_only: bool = False) -> ObjectInfo:
         """Store an object durably. With ``create_only``, raise ObjectExists if it exists."""
         response = await self._call("put", {"key": key, "create_only": create_only}, data)
-        return msgspec.convert(response.members, ObjectInfo)
+        return msgspec.convert(response.members, prepared(ObjectInfo))
 
     async def keeps_versions(self, key: str) -> bool:
         """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
@@ -99,14 +100,14 @@ class RemoteStore:
     async def head(self, key: str) -> ObjectInfo:
         """Return an object's metadata."""
         response = await self._call("head", {"key": key})
-        return msgspec.convert(response.members, ObjectInfo)
+        return msgspec.convert(response.members, prepared(ObjectInfo))
 
     async def page(
         self, prefix: str, *, after: str = "", limit: int = 1_000
     ) -> Sequence[ObjectInfo]:
         """List up to ``limit`` objects under ``prefix`` with keys after ``after``, in key order."""
         response = await self._call("page", {"prefix": prefix, "after": after, "limit": limit})
-        return msgspec.convert(response.members["objects"], list[ObjectInfo])
+        return msgspec.convert(response.members["objects"], prepared(list[ObjectInfo]))
 
     async def delete(self, key: str) -> None:
         """Delete an object if it exists."""
@@ -115,7 +116,7 @@ class RemoteStore:
     async def uploads(self, prefix: str) -> Sequence[Upload]:
         """List the unfinished uploads under ``prefix``."""
         response = await self._call("uploads", {"prefix": prefix})
-        return msgspec.convert(response.members["uploads"], list[Upload])
+        return msgspec.convert(response.members["uploads"], prepared(list[Upload]))
 
     async def abort(self, upload: Upload) -> None:
         """Abort an unfinished upload and free its space."""

@@ -17,14 +17,12 @@ from sprawl.clock import Clock, SystemClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, Store, Upload
+from sprawl.decoding import prepared
 from sprawl.errors import Closed, ObjectDamaged, StoreRefused
 from sprawl.worker.work import Call, Handler, Response
 
 # The fraction of the caller's timeout that the store may use.
 _STORE_TIMEOUT_FRACTION: Final = 0.9
-
-# msgspec can crash if two threads are the first to convert to a type. This prepares the types.
-msgspec.msgpack.Decoder(tuple[StoreLocation, Upload])
 
 
 def open_store(place: StoreLocation, upload_bytes_per_s: int = 0) -> Store:
@@ -66,7 +64,7 @@ class ObjectHandlers:
 
     def load(self, call: Call) -> Response:
         """Create the store client, unless its settings are unchanged. Sends no request."""
-        place = msgspec.convert(call.members["place"], StoreLocation)
+        place = msgspec.convert(call.members["place"], prepared(StoreLocation))
         upload_bytes_per_s = msgspec.convert(call.members["upload_bytes_per_s"], int)
         with self._lock:
             if self._store_settings != (place, upload_bytes_per_s):
@@ -163,7 +161,7 @@ class ObjectHandlers:
 
     def abort(self, call: Call) -> Response:
         """Abort the unfinished ``upload``."""
-        upload = msgspec.convert(call.members["upload"], Upload)
+        upload = msgspec.convert(call.members["upload"], prepared(Upload))
         self.store.abort(upload, self._deadline(call))
         return Response()
 

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec import msgpack
 
 from sprawl.cloud.tools.restore_transactions import OffsetCommit, PartialTransactions
+from sprawl.decoding import prepared
 from sprawl.log.checkpoint.kinds import COMMITTED_OFFSET_KINDS
 from sprawl.log.checkpoint.offset_history import HISTORY_KEY, ReplacedOffset, is_history_key
 
@@ -21,7 +22,7 @@ def read_offset_history(records: Mapping[bytes, bytes]) -> dict[_OffsetId, list[
     history: dict[_OffsetId, list[OffsetCommit]] = {}
     for key in sorted(filter(is_history_key, records)):
         _, digest, marker_ns = HISTORY_KEY.unpack_from(key, _KIND_AT)
-        one = msgpack.decode(records[key], type=ReplacedOffset)
+        one = msgpack.decode(records[key], type=prepared(ReplacedOffset))
         history.setdefault((key[:_KIND_AT], digest), []).append(
             OffsetCommit(
                 one.producer_id, one.producer_epoch, one.started_ns, marker_ns, one.previous

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import DecodeError, Raw, Struct, msgpack
 
+from sprawl.decoding import prepared
 from sprawl.log.checkpoint.kinds import RECEIPTS_KIND, kind_code
 from sprawl.log.checkpoint.transaction_keys import RECEIPTS_HEADER
 
@@ -91,11 +92,13 @@ def _is_restored(kind: bytes, stored: bytes, is_uploaded: IsUploaded) -> bool:
 
 def _decode_batches(kind: bytes, stored: bytes) -> list[_Batch]:
     if kind == RECEIPTS_KIND:
-        return msgpack.decode(stored[RECEIPTS_HEADER.size :], type=_SharedReceipts).batches
+        return msgpack.decode(
+            stored[RECEIPTS_HEADER.size :], type=prepared(_SharedReceipts)
+        ).batches
     # A transactional id keeps the receipts while markers are written, and afterwards if unshared.
     fields = msgpack.decode(stored)
     if not (receipt := fields[_RECEIPT_FIELD]):
         return []
     if fields[0].startswith(_SHARED_ID_PREFIX):
-        return msgpack.decode(receipt, type=_SharedReceipts).batches
-    return msgpack.decode(receipt, type=_RequestReceipts).batches
+        return msgpack.decode(receipt, type=prepared(_SharedReceipts)).batches
+    return msgpack.decode(receipt, type=prepared(_RequestReceipts)).batches

@@ -22,6 +22,7 @@ from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import build_name
 from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.cloud.upload.pacing import UploadPacing
+from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
 from sprawl.features import Feature
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
@@ -70,10 +71,6 @@ class _BuildResponse(msgspec.Struct):
     covers: list[tuple[int, int, int, int]]
     objects: list[tuple[str, int]]
     manifests: list[int]
-
-
-# msgspec can crash if two threads are the first to decode a struct type. A decoder prepares it.
-msgspec.msgpack.Decoder(_BuildResponse)
 
 
 class SegmentBuilder:
@@ -379,7 +376,7 @@ class SegmentBuilder:
 def _decode_build(
     epoch: int | None, window: LocalWindow, fields: object, body: Body
 ) -> WindowBuild:
-    response = msgspec.convert(fields, _BuildResponse)
+    response = msgspec.convert(fields, prepared(_BuildResponse))
     manifests, at = [], 0
     for length in response.manifests:
         manifests.append(SegmentManifest(bytes(body[at : at + length])))

@@ -21,6 +21,7 @@ from sprawl.cloud.store.objects import Bytes
 from sprawl.cloud.store.transaction_index import BuildTransactions, encode_index, find_commits
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.cloud.upload.log_reader import read_stored_ranges
+from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_PART_BYTES, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
 from sprawl.log.store.payloads import StoredRanges
@@ -87,10 +88,6 @@ class _TransferRequest(msgspec.Struct):
     cpu_percent: int = 100
 
 
-# msgspec can crash if two threads are the first to decode a struct type. A decoder prepares it.
-msgspec.msgpack.Decoder(tuple[_BuildRequest, _TransferRequest, StoredRanges])
-
-
 class _BuiltObject(msgspec.Struct):
     data: Bytes
     sha256: bytes | None = None
@@ -126,20 +123,24 @@ class SegmentBuildHandlers:
         Ranges are MessagePack. The response has ``covers``, ``objects`` (key and size, in upload
         order) and ``manifests`` (their sizes). Its body is the concatenated manifests.
         """
-        request = msgspec.convert(call.members, _BuildRequest)
+        request = msgspec.convert(call.members, prepared(_BuildRequest))
         for window in set(self._builds).difference(request.keep):
             self._builds.pop(window, None)
         body = memoryview(call.body).toreadonly()
         packed, body = body[: request.retention_bytes], body[request.retention_bytes :]
-        starts, classes = msgspec.msgpack.decode(packed, type=_Retention) if packed else ([], [])
+        starts, classes = (
+            msgspec.msgpack.decode(packed, type=prepared(_Retention)) if packed else ([], [])
+        )
         states_end = request.topics_bytes + request.states_bytes
-        topics = msgspec.json.decode(body[: request.topics_bytes], type=Topics)
+        topics = msgspec.json.decode(body[: request.topics_bytes], type=prepared(Topics))
         aborted_end = states_end + request.aborted_bytes
         transactions_end = aborted_end + (request.transactions_bytes or 0)
         packed, rest = body[states_end:aborted_end], body[transactions_end:]
-        aborted = msgspec.msgpack.decode(packed, type=_AbortedRanges) if packed else []
+        aborted = msgspec.msgpack.decode(packed, type=prepared(_AbortedRanges)) if packed else []
         stored = (
-            msgspec.msgpack.decode(rest, type=StoredRanges) if request.has_file_ranges else None
+            msgspec.msgpack.decode(rest, type=prepared(StoredRanges))
+            if request.has_file_ranges
+            else None
         )
         with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
             covers, built = build_segments(
@@ -210,7 +211,7 @@ class SegmentBuildHandlers:
         is uploaded, the response has only a ``reason``.
         """
         encoded, topics, obsolete, removals = msgspec.msgpack.decode(
-            call.body, type=_RevisionRequest
+            call.body, type=prepared(_RevisionRequest)
         )
         prefix, key = (msgspec.convert(call.members[name], str) for name in ("prefix", "key"))
         old, store, deadline = (
@@ -236,7 +237,7 @@ class SegmentBuildHandlers:
         return Response(body=manifest)
 
     def _find_object(self, call: Call) -> tuple[_TransferRequest, _BuiltObject]:
-        request = msgspec.convert(call.members, _TransferRequest)
+        request = msgspec.convert(call.members, prepared(_TransferRequest))
         if (built := self._builds.get(request.window, {}).get(request.key)) is None:
             raise ObjectNotFound(f"{request.key} is not part of the worker's current builds")
         return request, built

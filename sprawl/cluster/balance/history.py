@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance.planning import Plan
+from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken
 from sprawl.limits import BALANCE_HISTORY_MAX, BALANCE_MOVE_TIMEOUT_S, SLOTS_COUNT
 
@@ -53,6 +54,6 @@ class MoveHistory:
 def decode_moves(data: bytes) -> list[MoveRecord]:
     """Decode a peer's history. Raises LinkBroken if it is malformed."""
     try:
-        return msgspec.msgpack.decode(data, type=list[MoveRecord])
+        return msgspec.msgpack.decode(data, type=prepared(list[MoveRecord]))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise LinkBroken("invalid list of leader moves from a peer") from error

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip.member import NodeId
 from sprawl.cluster.gossip.messages import SEAL_BYTES, Datagram, PageRequest, decoded, encoded
+from sprawl.decoding import prepared
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
     GOSSIP_REPLAY_WINDOW,
@@ -258,7 +259,7 @@ def _decode_plaintext(name: bytes, plain: bytes, size: int) -> Datagram | Drop:
     """
     body = plain[_LENGTH.size :][: _LENGTH.unpack_from(plain)[0]]
     try:
-        sender = msgspec.convert(name.decode("ascii"), NodeId)
+        sender = msgspec.convert(name.decode("ascii"), prepared(NodeId))
     except (UnicodeDecodeError, msgspec.ValidationError):
         return Drop.MALFORMED
     datagram = decoded(sender, body)

@@ -33,6 +33,7 @@ from sprawl.cluster.replication.snapshot_state import (
     Step,
     Transfer,
 )
+from sprawl.decoding import prepared
 from sprawl.errors import Unavailable
 from sprawl.log.snapshot.messages import Page, Request
 from sprawl.model import short_id
@@ -70,7 +71,7 @@ class SnapshotReceiver:
 
     def restore(self, state: bytes, *, is_lost: bool = False) -> None:
         """Load the last saved state at startup. ``is_lost`` means that the log was discarded."""
-        saved = msgpack.decode(state, type=InstallState) if state else InstallState()
+        saved = msgpack.decode(state, type=prepared(InstallState)) if state else InstallState()
         if is_lost and not state:
             saved.witnessed = dict.fromkeys(range(limits.SLOTS_COUNT), UNKNOWN_POSITION)
         self._context.witnessed, self._context.installing = saved.witnessed, saved.installing

@@ -6,6 +6,7 @@ from typing import Final
 import xxhash
 from msgspec import Struct, json
 
+from sprawl.decoding import prepared
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
@@ -96,4 +97,4 @@ def is_group_config(key: bytes) -> bool:
 
 def read_group_config(value: bytes) -> tuple[str, GroupConfig]:
     """Decode a config record into the group's name and its config."""
-    return json.decode(value, type=tuple[str, GroupConfig])
+    return json.decode(value, type=prepared(tuple[str, GroupConfig]))

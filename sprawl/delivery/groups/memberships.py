@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 import xxhash
 from msgspec import DecodeError, Struct, field, msgpack, structs
 
+from sprawl.decoding import prepared
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code
 
@@ -194,7 +195,9 @@ class Memberships:
             by_group.setdefault(key[:-1], []).append(found[key])
         for chunks in by_group.values():
             try:
-                stored = msgpack.decode(zlib.decompress(b"".join(chunks)), type=Membership)
+                stored = msgpack.decode(
+                    zlib.decompress(b"".join(chunks)), type=prepared(Membership)
+                )
             except (zlib.error, DecodeError, UnicodeDecodeError) as error:
                 _log.warning("Ignoring a corrupt group snapshot; members will rejoin: %s", error)
                 continue

@@ -23,6 +23,7 @@ import orjson
 import xxhash
 from msgspec import Struct, msgpack
 
+from sprawl.decoding import prepared
 from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
     GroupConfig,
@@ -746,7 +747,7 @@ def is_group(key: bytes) -> bool:
 
 def read_group(value: bytes) -> Group:
     """Decode a group record."""
-    return msgspec.convert(orjson.loads(value), Group)
+    return msgspec.convert(orjson.loads(value), prepared(Group))
 
 
 def group_slots(records: Mapping[bytes, bytes]) -> dict[bytes, int]:

@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from sprawl.decoding import prepared
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.errors import LinkBroken
@@ -335,6 +336,6 @@ def decode_response(body: bytes) -> Response:
 def decode_result(data: bytes, kind: type[_T]) -> _T:
     """Decode the result of a query. Raises LinkBroken if it is malformed."""
     try:
-        return msgspec.msgpack.decode(data, type=kind)
+        return msgspec.msgpack.decode(data, type=prepared(kind))
     except _DECODE_ERRORS as error:
         raise LinkBroken(f"malformed subscription query result: {error}") from error

@@ -14,6 +14,7 @@ import xxhash
 from msgspec import Struct, json
 from msgspec.structs import replace
 
+from sprawl.decoding import prepared
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
@@ -77,8 +78,8 @@ class ScheduleTable:
             if (stored_progress := found.get(_PROGRESS_KEY_PREFIX + key[1:])) is None:
                 continue
             try:
-                definition = json.decode(value, type=ScheduleDefinition)
-                progress = json.decode(stored_progress, type=ScheduleProgress)
+                definition = json.decode(value, type=prepared(ScheduleDefinition))
+                progress = json.decode(stored_progress, type=prepared(ScheduleProgress))
             except DECODE_ERRORS as error:
                 log_invalid_record("schedule", key, str(error))
             else:

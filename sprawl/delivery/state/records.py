@@ -13,6 +13,7 @@ import orjson
 from msgspec import Meta, Struct, convert, json, to_builtins
 
 from sprawl._native import bundle_progress, slot_of
+from sprawl.decoding import prepared
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
@@ -355,7 +356,7 @@ def try_decode_config(value: bytes) -> StoredSubscription | None:
 
 def decode_config_record(value: bytes) -> StoredSubscription:
     """Decode and validate a configuration record. Raises one of ``DECODE_ERRORS``."""
-    record = json.decode(value, type=_ConfigRecord)
+    record = json.decode(value, type=prepared(_ConfigRecord))
     if record.version not in {_VERSION, _VERSION_SHARDED}:
         raise LogDamaged(
             f"subscription record has unsupported version {record.version}, this node reads {_VERSION} and {_VERSION_SHARDED}"
@@ -365,8 +366,8 @@ def decode_config_record(value: bytes) -> StoredSubscription:
     convert(record.config.get("topics"), list[str])
     config = read_config(record.name, record.config)
     fields = to_builtins(config)
-    convert(fields, SubscriptionConfig)
-    convert(fields, _ConfigRanges)
+    convert(fields, prepared(SubscriptionConfig))
+    convert(fields, prepared(_ConfigRanges))
     return StoredSubscription(
         record.name,
         config,

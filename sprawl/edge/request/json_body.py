@@ -12,6 +12,7 @@ import msgspec
 import orjson
 from msgspec import UnsetType, inspect, structs
 
+from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest
 from sprawl.limits import JSON_DEPTH_MAX
 
@@ -44,7 +45,7 @@ def decode_fields(body: bytes, model: type[msgspec.Struct]) -> dict[str, object]
 def convert(value: object, model: type[_T], pointer: str = "") -> _T:
     """Convert parsed JSON to ``model``. ``pointer`` is the value's location, used in errors."""
     try:
-        return msgspec.convert(value, model)
+        return msgspec.convert(value, prepared(model))
     except msgspec.ValidationError as error:
         info = inspect.type_info(model)
         if not _is_too_long(value, info):
@@ -89,7 +90,7 @@ def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRe
 def _validate(document: object, model: type[_T]) -> tuple[object, _T]:
     """Return the document and its conversion. Like JSON Schema, accept 3600.0 as an integer."""
     try:
-        return document, msgspec.convert(document, model)
+        return document, msgspec.convert(document, prepared(model))
     except msgspec.ValidationError:
         document = _whole_floats_to_integers(document, inspect.type_info(model))
     return document, convert(document, model)

@@ -14,6 +14,7 @@ from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
 from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
+from sprawl.decoding import prepared
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
@@ -85,7 +86,7 @@ async def status(call: Call) -> Response:
 
 async def _start_job(call: Call, action: Action) -> Response:
     request = decode(call.body, DeadLetterRequest)
-    selection = msgspec.convert(msgspec.to_builtins(request.filter), Selection)
+    selection = msgspec.convert(msgspec.to_builtins(request.filter), prepared(Selection))
     spec = JobSpec(action, selection, request.limit or None, request.rate or None)
     await flush_dead_letters(call.broker.delivery, _subscription(call).name)
     live = _subscription(call)

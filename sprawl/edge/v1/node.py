@@ -10,6 +10,7 @@ from sprawl.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
+from sprawl.decoding import prepared
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.query import choice, integer
@@ -101,7 +102,7 @@ def history(call: Call) -> Response:
 async def backup_step(call: Call) -> Response:
     """Handle one request of a ``sprawlctl backup create`` session. The response is MessagePack."""
     try:
-        request = msgspec.json.decode(call.body, type=BackupRequest)
+        request = msgspec.json.decode(call.body, type=prepared(BackupRequest))
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         detail = f"invalid backup request: {str(error)[:200]}"
         raise InvalidRequest(detail, code="invalid_member") from error

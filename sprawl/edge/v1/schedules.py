@@ -15,6 +15,7 @@ from sprawl.broker.operations.requests import (
     ScheduleStatus,
 )
 from sprawl.broker.schedules.message import format_occurrence
+from sprawl.decoding import prepared
 from sprawl.delivery.schedules.config import ScheduleConfig, ValueField
 from sprawl.delivery.schedules.recurrence import find_timezone
 from sprawl.delivery.state.config import check_name
@@ -96,7 +97,9 @@ def _read_value(request: ScheduleRequest, body: bytes) -> tuple[bytes, ValueFiel
         raise InvalidRequest(detail, code="invalid_member", location="/payload")
     if request.json is not UNSET:
         # Encoding the parsed value again would round large numbers.
-        fields = msgspec.json.decode(body.removeprefix(BOM_UTF8), type=dict[str, msgspec.Raw])
+        fields = msgspec.json.decode(
+            body.removeprefix(BOM_UTF8), type=prepared(dict[str, msgspec.Raw])
+        )
         return bytes(fields["json"]), "json"
     if not isinstance(encoded := request.base64, str):
         return (request.payload or "").encode(), "payload"

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import msgpack
 
 from sprawl._native import SlotSnapshots
+from sprawl.decoding import prepared
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint.records import sequence_states
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
@@ -40,7 +41,7 @@ def resume_state(slot: int, topic_id: int, partition: int, offset: int) -> dict[
 def sequence_after_snapshot(store: StateStore, slot: int) -> int:
     """Return the sequence at which a slot continued after its snapshot, or 0 if it had none."""
     value = store.get(_SLOT_KEY_STRUCT.pack(SLOT_END_STATE, slot))
-    return 0 if value is None else msgpack.decode(value, type=SlotEnd)[1]
+    return 0 if value is None else msgpack.decode(value, type=prepared(SlotEnd))[1]
 
 
 def snapshot_positions(store: StateStore) -> list[tuple[int, int, int]]:
@@ -67,7 +68,9 @@ def _slot_ends(store: StateStore) -> dict[int, SlotEnd]:
     values = (
         value for name, value in store.items(SLOT_END_STATE) if len(name) == _SLOT_KEY_STRUCT.size
     )
-    return {end[0]: end for end in (msgpack.decode(value, type=SlotEnd) for value in values)}
+    return {
+        end[0]: end for end in (msgpack.decode(value, type=prepared(SlotEnd)) for value in values)
+    }
 
 
 def restore_slot_ends(log: SlotSnapshots, store: StateStore) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from sprawl._native import SlotSnapshots, decode_envelopes
+from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.floors import load_floors
@@ -53,7 +54,7 @@ class Loss(Struct, array_like=True, frozen=True):
 def load_losses(store: StateStore) -> list[Loss]:
     """Return the recorded losses in log order. Raises LogDamaged."""
     value = store.get(_LOST_STATE)
-    return [] if value is None else msgpack.decode(value, type=list[Loss])
+    return [] if value is None else msgpack.decode(value, type=prepared(list[Loss]))
 
 
 def unidentified_loss_end_lsn(store: StateStore) -> int:

@@ -4,6 +4,7 @@ from typing import Annotated, Literal, TypeVar
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
+from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.wire_types import Number, Slot, SlotEnd
@@ -65,6 +66,6 @@ class PageContent(Struct, omit_defaults=True):
 def decode(data: bytes, kind: type[T]) -> T:
     """Decode a snapshot message. Raises InvalidRequest."""
     try:
-        return msgpack.decode(data, type=kind)
+        return msgpack.decode(data, type=prepared(kind))
     except (DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise InvalidRequest(f"invalid snapshot message: {error}") from error

@@ -15,6 +15,7 @@ from sprawl import portable
 from sprawl.clock import SystemClock
 from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
+from sprawl.decoding import prepared
 from sprawl.errors import StartError
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
@@ -136,14 +137,14 @@ def _broker_ids_of(file: Path, node_id: str, stored: object) -> dict[str, int]:
         # An earlier release wrote the file.
         return {node_id: derived_broker_id(node_id)}
     try:
-        return msgspec.convert(stored, dict[NodeId, BrokerId])
+        return msgspec.convert(stored, prepared(dict[NodeId, BrokerId]))
     except msgspec.ValidationError as error:
         raise unusable_error(file, f"invalid broker_ids field: {error}") from error
 
 
 def _resync_of(file: Path, member: object) -> Resync | None:
     try:
-        return msgspec.convert(member, Resync | None)
+        return msgspec.convert(member, prepared(Resync | None))
     except msgspec.ValidationError as error:
         raise unusable_error(file, f"invalid resync field: {error}") from error
 

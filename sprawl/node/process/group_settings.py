@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from sprawl.cluster.addresses import format_address
+from sprawl.decoding import prepared
 from sprawl.errors import StartError
 from sprawl.limits import MEMORY_BYTES_MIN, NODE_ID_BYTES_MAX
 from sprawl.settings import Settings
@@ -38,7 +39,7 @@ class GroupMember(msgspec.Struct, frozen=True):
 def group_member(environment: Mapping[str, str]) -> GroupMember | None:
     """Return this process's place, or None if no supervisor started it."""
     text = environment.get(VARIABLE)
-    return msgspec.json.decode(text, type=GroupMember) if text else None
+    return msgspec.json.decode(text, type=prepared(GroupMember)) if text else None
 
 
 def process_settings(settings: Settings, member: GroupMember) -> Settings:

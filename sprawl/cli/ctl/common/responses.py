@@ -7,6 +7,7 @@ import msgspec
 
 from sprawl.cli.ctl.common import exits
 from sprawl.client import Client
+from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, NotAvailable, SprawlError
 
 _Response = TypeVar("_Response")
@@ -17,7 +18,7 @@ _MEMBERS_PATH: Final = "/v1/cluster?load=true"
 def read(response: object, kind: type[_Response]) -> _Response:
     """Convert a response to ``kind``. Raise BadAnswer if it does not match."""
     try:
-        return msgspec.convert(response, kind)
+        return msgspec.convert(response, prepared(kind))
     except msgspec.ValidationError as error:
         raise BadAnswer(f"unexpected response from the node: {error}") from error
 

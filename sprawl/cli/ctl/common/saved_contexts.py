@@ -17,6 +17,7 @@ import msgspec
 from sprawl import portable
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.output import print_stderr
+from sprawl.decoding import prepared
 from sprawl.errors import NotFound
 from sprawl.text import decode_file
 
@@ -72,7 +73,7 @@ def load_context(name: str) -> SavedContext:
     with _file_errors("read", path):
         data, mode = path.read_bytes(), path.stat().st_mode
     try:
-        context = msgspec.json.decode(decode_file(data), type=SavedContext)
+        context = msgspec.json.decode(decode_file(data), type=prepared(SavedContext))
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         detail = f"{path} is not a valid context: {error}; correct or delete it"
         raise click.ClickException(escape_line(detail)) from None

@@ -19,6 +19,7 @@ from sprawl.client import Client, Message
 from sprawl.client import message as wire
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
+from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer
 
 _topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID only in this topic.")
@@ -144,6 +145,6 @@ async def fetch_message(client: Client, name: str, topic: str | None = None) -> 
     query = "" if topic is None else f"?{urlencode({'topic': topic})}"
     response = await client.get(f"/v1/messages/{path_segment(name, 'message id')}{query}")
     try:
-        return Message(**wire.members_of(msgspec.convert(response, wire.Wire)))
+        return Message(**wire.members_of(msgspec.convert(response, prepared(wire.Wire))))
     except (msgspec.ValidationError, ValueError) as error:
         raise BadAnswer(f"invalid response for message {name}: {error}") from error

@@ -16,6 +16,7 @@ from sprawl.cli.ctl.messages.message import fetch_message
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
+from sprawl.decoding import prepared
 from sprawl.errors import NotFound
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
@@ -164,7 +165,7 @@ async def _count_matching_dead_letters(letters: DeadLetters, options: dict[str, 
     # Imported late, because only previews need the server's filter.
     from sprawl.broker.dead_letters.redrive_ledger import Selection
 
-    selection, count = msgspec.convert(options, Selection), 0
+    selection, count = msgspec.convert(options, prepared(Selection)), 0
     async for letter in letters.list():
         count += selection.matches(letter)
         if count == options.get("limit"):

@@ -23,6 +23,7 @@ from sprawl.cli.ctl.messages.pub import header_option, read_payload, unique_head
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
+from sprawl.decoding import prepared
 
 _PATH: Final = "/v1/schedules"
 
@@ -142,7 +143,7 @@ def _value_field(data: bytes, is_json: bool) -> dict[str, object]:
     """Return the request field for a payload. One that is not UTF-8 keeps its bytes."""
     try:
         if is_json:
-            return {"json": msgspec.json.decode(data, type=msgspec.Raw)}
+            return {"json": msgspec.json.decode(data, type=prepared(msgspec.Raw))}
         return {"payload": data.decode()}
     except msgspec.DecodeError as error:
         raise click.UsageError(f"PAYLOAD is not JSON: {error}") from error

@@ -18,6 +18,7 @@ from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.slot_copies import SlotCopies, is_copies_request
+from sprawl.decoding import prepared
 from sprawl.errors import (
     Conflict,
     ConnectionFailed,
@@ -127,7 +128,7 @@ class Admin:
             detail = "the leader of slot 0 is not responding"
             raise Unavailable(detail, code="no_leader", retry_after_s=1) from error
         try:
-            topics = msgspec.msgpack.decode(data, type=_TopicList)
+            topics = msgspec.msgpack.decode(data, type=prepared(_TopicList))
         except ValueError as error:
             raise LinkBroken("invalid topic list from the coordinator") from error
         return topics.count, topics.names

@@ -13,6 +13,7 @@ import msgspec
 from sprawl.cluster.control.commands import NodeId
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.decoding import prepared
 from sprawl.errors import Conflict, LinkBroken
 from sprawl.limits import CONTROL_TIMEOUT_S
 
@@ -56,7 +57,9 @@ class QuorumRecovery:
         if request.startswith(_RAFT_POSITION):
             return msgspec.msgpack.encode(await self._raft.control.last_position())
         try:
-            lost = msgspec.msgpack.decode(request.removeprefix(_FORCE_QUORUM), type=list[NodeId])
+            lost = msgspec.msgpack.decode(
+                request.removeprefix(_FORCE_QUORUM), type=prepared(list[NodeId])
+            )
         except ValueError as error:
             raise LinkBroken("invalid list of lost members") from error
         await self._force_quorum(lost)
