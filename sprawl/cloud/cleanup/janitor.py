@@ -45,8 +45,8 @@ _AUDITED_DAYS_COUNT: Final = 2
 _SEGMENTS_PER_REQUEST: Final = 2_000
 
 
-RepairMerges = Callable[[Collection[str], Collection[str], int | None], Awaitable[None]]
-"""See ``MergeRepair.repair_slots``."""
+ScheduleRepairs = Callable[[Collection[str], int | None], Awaitable[set[str]]]
+"""See ``MergeRepair.schedule``."""
 
 
 class Janitor:
@@ -58,11 +58,11 @@ class Janitor:
         recorder: Recorder,
         *,
         on_stray_revisions: Callable[[set[str]], None],
-        repair_merges: RepairMerges,
+        schedule_repairs: ScheduleRepairs,
         supports: Callable[[Feature], bool],
     ) -> None:
         self.trash: Final = Trash(recorder, log.now_ns)
-        self._repair_merges: Final = repair_merges
+        self._schedule_repairs: Final = schedule_repairs
         self._supports: Final = supports
         self._recorder: Final = recorder
         self._ownership: Final = recorder.ownership
@@ -133,7 +133,8 @@ class Janitor:
             if records := await asyncio.to_thread(lambda: [*filter(is_merge_record_key, stored)]):
                 await self._recorder.begin_upload(records)
             elif missing:
-                await self._repair_merges(missing, stored, epoch)
+                days = set(map(object_day, missing))
+                await self._schedule_repairs([k for k in stored if object_day(k) in days], epoch)
 
     async def _sweep_unreferenced(
         self, objects: Sequence[ObjectInfo], named: set[str]
@@ -180,7 +181,9 @@ class Janitor:
         )
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if self._ownership.is_owner:
-            for day, of_day in groupby(sorted(due), object_day):
+            needed = await self._schedule_repairs(due, epoch)
+            unneeded = sorted(key for key in due if build_name(key) not in needed)
+            for day, of_day in groupby(unneeded, object_day):
                 keys = list(of_day)
                 for at in range(0, len(keys), _SEGMENTS_PER_REQUEST):
                     await self._delete_released(day, keys[at : at + _SEGMENTS_PER_REQUEST], epoch)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl._native import SegmentManifest
-from sprawl.cloud.commit.slot_requests import SlotReport
+from sprawl.cloud.commit.slot_requests import DescribeParts, SlotParts, SlotReport
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
     SLOT_KEY,
@@ -117,6 +117,26 @@ def list_sequences(
                 ids.add(row.segment_id)
             report.sequences[slot] = sorted(sequences)
         report.segments = sorted(reader.segment(one).manifest.key for one in ids)
+    return report
+
+
+def describe_parts(catalogue: Catalogue, slots: list[int], request: DescribeParts) -> SlotReport:
+    """Summarize each slot's parts of the requested segments. Slots without any are omitted."""
+    scanned, manifests = scan_parts(catalogue, slots, request.keys)
+    report = SlotReport(scanned)
+    for key in sorted(manifests):
+        manifest = manifests[key]
+        ((slot, epoch, _, sequence),) = manifest.covers
+        first, last = request.ranges.get(slot, (0, -1))
+        if not first <= sequence <= last:
+            continue
+        parts = report.parts.setdefault(slot, SlotParts())
+        parts.epoch, parts.last_sequence = max(parts.epoch, epoch), sequence
+        if manifest.key not in parts.keys[-1:]:
+            parts.keys.append(manifest.key)
+        for span in manifest.partitions:
+            offset, newest_ns = parts.ends.get(span.partition_id, (0, 0))
+            parts.ends[span.partition_id] = max(offset, span.last), max(newest_ns, span.newest_ns)
     return report
 
 

@@ -15,6 +15,9 @@ _Number = Annotated[int, Meta(ge=0)]
 Removal = tuple[_Number, Slot, _Number, _Number]
 """Topic id, partition, start offset, and the time by which removed rows have expired."""
 
+PartitionEnds = dict[tuple[_Number, Slot], tuple[_Number, int]]
+"""The last offset and the newest append time, by topic id and partition."""
+
 T = TypeVar("T")
 
 
@@ -98,6 +101,16 @@ class ListSequences(_Message, tag=10):
     ranges: dict[Slot, tuple[_Number, _Number]]
 
 
+class DescribeParts(_Message, tag=11):
+    """Report ``parts`` for the segments ``keys``, within ``ranges`` as in ``ListSequences``.
+
+    Needs feature level 11.
+    """
+
+    keys: list[str]
+    ranges: dict[Slot, tuple[_Number, _Number]]
+
+
 Operation = (
     Append
     | GetCovers
@@ -109,6 +122,7 @@ Operation = (
     | Seal
     | GetUsage
     | ListSequences
+    | DescribeParts
 )
 
 
@@ -140,6 +154,15 @@ class SegmentUsage(_Message):
         return any(live for _, live, _ in self.groups.values())
 
 
+class SlotParts(_Message):
+    """The segments that a slot references among the requested ones, and where they end."""
+
+    keys: list[str] = []
+    epoch: _Number = 0
+    last_sequence: int = -1
+    ends: PartitionEnds = {}
+
+
 class SlotReport(Struct, omit_defaults=True):
     """The result of an operation for ``slots``. It says nothing about any other slot."""
 
@@ -159,6 +182,7 @@ class SlotReport(Struct, omit_defaults=True):
     """By key, a segment's size, its number of ranges in the slots, and its oldest append time."""
     sequences: dict[Slot, list[int]] = {}
     """The distinct last sequences of each slot's segments, in ascending order."""
+    parts: dict[Slot, SlotParts] = {}
     ahead: bool = False
     """Whether the upload reaches past the end of the log."""
     pending: bool = False
@@ -189,6 +213,7 @@ class SlotReport(Struct, omit_defaults=True):
         for key, (size, ranges, oldest_ns) in other.sizes.items():
             self.sizes[key] = size, ranges + self.sizes.get(key, (0, 0))[1], oldest_ns
         self.sequences |= other.sequences
+        self.parts |= other.parts
         self.ahead |= other.ahead
         self.pending |= other.pending
         self.part_counts |= other.part_counts

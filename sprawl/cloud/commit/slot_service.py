@@ -144,6 +144,10 @@ class SlotService:
                 report = await asyncio.to_thread(
                     segment_scans.list_sequences, catalogue, slots, ranges
                 )
+            case requests.DescribeParts():
+                report = await asyncio.to_thread(
+                    segment_scans.describe_parts, catalogue, slots, operation
+                )
             case requests.Expire():
                 report = await expire_segments(self._local_log, self.log, slots, operation)
             case requests.LocateUpload(lasts):

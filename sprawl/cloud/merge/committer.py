@@ -74,17 +74,33 @@ class MergeCommitter:
         referenced = await self._recorder.inventory.referenced(_days_of(keys), epoch)
         return _of_builds(referenced, set(map(build_name, keys))) == set(keys)
 
+    async def are_unchanged(self, segments: Sequence[SegmentManifest], epoch: int | None) -> bool:
+        """Like ``are_current``, but accept segments that exist although no slot references them."""
+        keys = {one.key for one in segments}
+        referenced = await self._recorder.inventory.referenced(_days_of(keys), epoch)
+        return _of_builds(referenced, set(map(build_name, keys))) <= keys and all(
+            await map_concurrently(self._prefix.has, keys)
+        )
+
     async def commit(
-        self, inputs: Sequence[SegmentManifest], outputs: Sequence[SegmentManifest], epoch: int
+        self,
+        inputs: Sequence[SegmentManifest],
+        outputs: Sequence[SegmentManifest],
+        epoch: int,
+        *,
+        stale_keys: Mapping[int, list[str]] | None = None,
     ) -> bool:
-        """Commit a staged merge. Return False if an input has changed since it was selected."""
+        """Commit a staged merge. Return False if an input has changed since it was selected.
+
+        In a repair, ``stale_keys`` has the segments that some slots reference instead of ``inputs``.
+        """
         record = MergeRecord([one.key for one in inputs], [one.key for one in outputs])
         await asyncio.to_thread(_require_records_fit, inputs, outputs)
         while True:
             # A full pass would miss the rows that move to another segment after its scan.
             async with self._erasure_lock, self._recorder.maintenance(epoch):
                 if not self._is_backup_running():
-                    return await self._commit(record, inputs, epoch)
+                    return await self._commit(record, inputs, stale_keys or {}, epoch)
             await asyncio.sleep(_BACKUP_POLL_S)
 
     async def finish_interrupted(self, epoch: int | None) -> None:
@@ -95,7 +111,7 @@ class MergeCommitter:
                 # The record may still arrive. The janitor removes its name after a day.
                 unrecorded.add(key)
             else:
-                await self._finish(decode_merge_record(key, data), (), epoch)
+                await self._finish(decode_merge_record(key, data), (), {}, epoch)
         self._unrecorded_keys = unrecorded
 
     def _announced_keys(self) -> list[str]:
@@ -104,9 +120,17 @@ class MergeCommitter:
         return [key for key in keys if is_merge_record_key(key)]
 
     async def _commit(
-        self, record: MergeRecord, inputs: Sequence[SegmentManifest], epoch: int
+        self,
+        record: MergeRecord,
+        inputs: Sequence[SegmentManifest],
+        stale_keys: Mapping[int, list[str]],
+        epoch: int,
     ) -> bool:
-        if not await self.are_current(record.inputs, epoch):
+        if stale_keys:
+            is_current = await self.are_unchanged(inputs, epoch)
+        else:
+            is_current = await self.are_current(record.inputs, epoch)
+        if not is_current:
             await self._delete_staged(record)
             return False
         await self._recorder.begin_upload([record.key])
@@ -115,10 +139,14 @@ class MergeCommitter:
         except ObjectDamaged:
             # A corrupt record would block all maintenance.
             await self._prefix.put_verified(record.key, record.encode())
-        return await self._finish(record, inputs, epoch)
+        return await self._finish(record, inputs, stale_keys, epoch)
 
     async def _finish(
-        self, record: MergeRecord, inputs: Sequence[SegmentManifest], epoch: int | None
+        self,
+        record: MergeRecord,
+        inputs: Sequence[SegmentManifest],
+        stale_keys: Mapping[int, list[str]],
+        epoch: int | None,
     ) -> bool:
         """Roll a recorded merge forward, or else discard it and return False."""
         recorder, days = self._recorder, _days_of(record.inputs)
@@ -127,13 +155,16 @@ class MergeCommitter:
         remaining = _of_builds(referenced, record.input_builds)
         await recorder.confirm_leadership(epoch)
         is_committed = bool(_of_builds(referenced, {record.build})) or (
-            remaining == set(record.inputs) and await self._publish(record)
+            (bool(stale_keys) or remaining == set(record.inputs)) and await self._publish(record)
         )
         if is_committed:
-            if remaining:
+            if remaining or stale_keys:
                 inputs = inputs or await map_concurrently(self._download_input_manifest, remaining)
                 outputs = await map_concurrently(self._prefix.manifest, record.outputs)
-                await self.install(await asyncio.to_thread(_keys_by_slot, inputs), outputs, epoch)
+                keys_by_slot = await asyncio.to_thread(_keys_by_slot, inputs)
+                for slot, keys in stale_keys.items():
+                    keys_by_slot.setdefault(slot, []).extend(keys)
+                await self.install(keys_by_slot, outputs, epoch)
             await self._update_inventory(record, epoch)
             await self._trash_builds(record.inputs)
             await self._delete_staged(record)

@@ -20,6 +20,7 @@ from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.merge.candidates import Candidates, ListedBuild
 from sprawl.cloud.merge.committer import MergeCommitter
+from sprawl.cloud.merge.repair import MergeRepair
 from sprawl.cloud.merge.selection import Build, exceeds_one_merge, is_fragmented, select_merges
 from sprawl.cloud.merge.staging import MergePostponed, stage_merge
 from sprawl.cloud.plan.interfaces import LocalLog
@@ -49,6 +50,7 @@ class Merger:
         log: LocalLog,
         recorder: Recorder,
         committer: MergeCommitter,
+        repair: MergeRepair,
         *,
         owner_epoch: Callable[[], int | None],
         upload_age_s: float,
@@ -59,6 +61,7 @@ class Merger:
         self._prefix: Final = recorder.prefix
         self._candidates: Final = Candidates(log, recorder)
         self._committer: Final = committer
+        self._repair: Final = repair
         self._owner_epoch: Final = owner_epoch
         self._upload_age_s: Final = upload_age_s
         self._lock: Final = asyncio.Lock()
@@ -73,16 +76,21 @@ class Merger:
         await jobs.every("cloud.merge", CLOUD_MERGE_INTERVAL_S, self.run_pass)
 
     async def run_pass(self) -> None:
-        """Visit the days that are due, if this node may merge. Raises SprawlError."""
+        """Run repairs and visit the days that are due, if this node may merge. Raises SprawlError."""
         async with self._lock:
             if (epoch := self._owner_epoch()) is None:
                 return
+            await self._repair.repair_scheduled(epoch, partial(self._require_writable, epoch))
             state, now_ns = (epoch, self._recorder.commits_count), self._now_ns()
             if state == self._visited_state and now_ns < self._next_visit_ns:
                 return
             self._postponed = {name: ns for name, ns in self._postponed.items() if ns > now_ns}
             self._next_visit_ns = await self._visit_days(epoch)
             self._visited_state = state
+
+    def _require_writable(self, epoch: int) -> None:
+        if self._owner_epoch() != epoch:
+            raise Unavailable("this node may no longer write to the bucket", retry_after_s=1)
 
     async def _visit_days(self, epoch: int) -> int:
         """Return the time at which the next day is due."""
@@ -166,11 +174,7 @@ class Merger:
 
     async def _merge(self, builds: Sequence[Build], recovery_point_ns: int, epoch: int) -> bool:
         """Merge builds. Otherwise postpone at least one of them, and return False."""
-
-        def require_writable() -> None:
-            if self._owner_epoch() != epoch:
-                raise Unavailable("this node may no longer write to the bucket", retry_after_s=1)
-
+        require_writable = partial(self._require_writable, epoch)
         names, delay_ns = [one.name for one in builds], 0
         inputs = [one for build in builds for one in build.manifests]
         try:

@@ -1,21 +1,29 @@
 """Apply the bucket's finished merges to a log that lacks them.
 
-That is an older copy of the log, or one in which only a lagging replica of a slot has survived.
+That is an older copy of the log, or one in which only a lagging replica of a slot has survived. If
+the log also lacks a merge's last inputs, it assigns their offsets again. The outputs are then
+trimmed: rewritten as a new build that ends where the log's inputs end.
 """
 
 import logging
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.covers import list_covered
 from sprawl.cloud.commit.recorder import Recorder
+from sprawl.cloud.commit.slot_requests import DescribeParts, SlotParts
 from sprawl.cloud.merge.committer import MergeCommitter
+from sprawl.cloud.merge.staging import stage_trimmed
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
+    MANIFESTS_PREFIX,
     build_name,
     first_part,
+    is_merge_record_key,
     locate_objects,
     manifest_key,
     object_day,
@@ -28,36 +36,65 @@ _log: Final = logging.getLogger("sprawl.log")
 
 
 class MergeRepair:
-    """Points slots from the inputs of merges to their outputs. It does not change the bucket."""
+    """Points slots from the inputs of merges to their outputs, on the coordinator."""
 
-    def __init__(self, recorder: Recorder, committer: MergeCommitter) -> None:
+    def __init__(self, log: LocalLog, recorder: Recorder, committer: MergeCommitter) -> None:
+        self._local_log: Final = log
         self._recorder: Final = recorder
+        self._prefix: Final = recorder.prefix
         self._committer: Final = committer
+        self._pending_days: Final[set[str]] = set()
 
-    async def repair_slots(
-        self, missing: Collection[str], stored: Collection[str], epoch: int | None
-    ) -> None:
-        """Replace the referenced segments that are ``missing`` from the ``stored`` objects.
+    async def schedule(self, keys: Collection[str], epoch: int | None) -> set[str]:
+        """Schedule the repair of the merged builds among ``keys`` that a slot has missed.
 
-        The caller is in ``Recorder.maintenance``.
+        Return their names. They have the only copy of that slot's rows, and must not be deleted.
         """
-        async for outputs in self._merged_builds(stored, set(map(object_day, missing))):
-            report = await list_covered(self._recorder.leaders, outputs[0].covers, epoch)
-            if inputs := _inputs_among(report.segments, outputs).intersection(missing):
-                await self._replace(inputs, outputs, epoch)
+        segments = (key for key in sorted(keys) if key.startswith(DATA_PREFIX) and object_name(key))
+        missed, checked = set[str](), set[str]()
+        for key in segments:
+            if first_part(build := build_name(key)) and build not in checked:
+                with suppress(LogDamaged, ObjectNotFound):
+                    if await self._missing_inputs(await self._prefix.manifest(key), epoch):
+                        missed.add(build)
+                        self._pending_days.add(object_day(key))
+                    checked.add(build)
+        return missed
+
+    async def repair_scheduled(self, epoch: int, require_writable: Callable[[], None]) -> None:
+        """Run the scheduled repairs. No merge may run meanwhile. Raises SprawlError."""
+        if not (days := set(self._pending_days)):
+            return
+        async with self._recorder.maintenance(epoch):
+            # A build can have segments in any number of days.
+            stored = {info.key for info in await self._prefix.build_objects(None)}
+        if records := list(filter(is_merge_record_key, stored)):
+            # The next pass finishes these merges first.
+            await self._recorder.begin_upload(records)
+            return
+        originals = set(map(original_key, stored))
+        async for outputs in self._merged_builds(stored, days):
+            missing = await self._missing_inputs(outputs[0], epoch)
+            inputs = [key for key in missing if original_key(key) not in originals]
+            try:
+                if inputs and not await self._repair(inputs, outputs, epoch, require_writable):
+                    days = days.difference(object_day(one.key) for one in outputs)
+            except (LogDamaged, ObjectNotFound) as error:
+                _log.warning("cannot repeat the merge into %s: %s", outputs[0].key, error.detail)
+        self._pending_days.difference_update(days)
 
     async def prepare_fork(self, epoch: int | None) -> None:
         """Apply the merges that are partly applied, or whose inputs have left the trash.
 
         Raises InvalidRequest if such a merge includes uploads that this log lacks.
         """
-        stored = {info.key for info in await self._recorder.prefix.objects()}
+        stored = {info.key for info in await self._prefix.objects()}
         located = locate_objects(stored)
         days = set(map(object_day, await self._recorder.inventory.referenced(None, epoch)))
         async for outputs in self._merged_builds(stored, days):
             key, covers = outputs[0].key, outputs[0].covers
             report = await list_covered(self._recorder.leaders, covers, epoch)
-            inputs = _inputs_among(report.segments, outputs)
+            inputs = _inputs_among(report.segments, outputs[0])
             if build_name(key) not in map(build_name, report.segments):
                 if all(one in located and manifest_key(one) in located for one in inputs):
                     continue
@@ -68,46 +105,109 @@ class MergeRepair:
                         "`sprawlctl backup create --skip-damaged`"
                     )
             if inputs:
-                await self._replace(inputs, outputs, epoch)
+                parts = await self._describe(inputs, outputs[0], epoch)
+                await self._committer.install(_keys_by_slot(parts), outputs, epoch)
+
+    async def _repair(
+        self,
+        inputs: Collection[str],
+        outputs: Sequence[SegmentManifest],
+        epoch: int,
+        require_writable: Callable[[], None],
+    ) -> bool:
+        """Replace ``inputs``. Return False if ``outputs`` change meanwhile."""
+        if not await self._committer.are_unchanged(outputs, epoch):
+            raise ObjectNotFound("one of its segments is missing or is being replaced")
+        parts = await self._describe(inputs, outputs[0], epoch)
+        lagging = _lagging_slots(parts, outputs[0])
+        _log.warning(
+            "repeating the merge into %s in %d slots, of which %d lack its last uploads",
+            outputs[0].key,
+            len(parts),
+            len(lagging),
+        )
+        if not lagging:
+            async with self._recorder.maintenance(epoch):
+                if is_current := await self._committer.are_unchanged(outputs, epoch):
+                    await self._committer.install(_keys_by_slot(parts), outputs, epoch)
+                return is_current
+        await self._recorder.ownership.acquire()
+        trimmed = await stage_trimmed(
+            self._local_log,
+            self._prefix,
+            outputs,
+            lagging,
+            target=self._prefix,
+            first_part=outputs[0].part[1],
+            require_writable=require_writable,
+        )
+        return not trimmed or await self._committer.commit(
+            outputs, trimmed, epoch, stale_keys=_keys_by_slot(parts)
+        )
+
+    async def _missing_inputs(self, output: SegmentManifest, epoch: int | None) -> list[str]:
+        """Return the inputs of a merge that slots reference, although they have left the bucket."""
+        report = await list_covered(self._recorder.leaders, output.covers, epoch)
+        inputs = sorted(_inputs_among(report.segments, output))
+        found = await map_concurrently(self._prefix.has, inputs)
+        return [key for key, exists in zip(inputs, found, strict=True) if not exists]
+
+    async def _describe(
+        self, keys: Collection[str], output: SegmentManifest, epoch: int | None
+    ) -> dict[int, SlotParts]:
+        """Return what each slot of a merge has in the segments ``keys``, within its cover."""
+        ranges = {slot: (first, last) for slot, _, first, last in output.covers}
+        request = DescribeParts(sorted(keys), ranges)
+        return (await self._recorder.leaders.require(request, epoch, ranges)).parts
 
     async def _merged_builds(
         self, stored: Collection[str], days: set[str]
     ) -> AsyncIterator[list[SegmentManifest]]:
-        """Yield the newest manifests of each complete merged build with a segment in ``days``."""
+        """Yield the newest manifests of each committed merged build with a segment in ``days``.
+
+        ``stored`` has the objects of all days.
+        """
         newest: dict[str, dict[str, str]] = {}
         names = set(map(object_name, stored))
         for key in sorted(stored):
             if key.startswith(DATA_PREFIX) and object_name(key) and manifest_key(key) in stored:
                 newest.setdefault(build_name(key), {})[original_key(key)] = key
-        for build in sorted(filter(first_part, newest.keys() & names)):
+        incomplete = _incomplete_builds(stored)
+        for build in sorted(filter(first_part, (newest.keys() & names) - incomplete)):
             if days.isdisjoint(map(object_day, keys := newest[build].values())):
                 continue
             try:
-                outputs = await map_concurrently(self._recorder.prefix.manifest, keys)
+                outputs = await map_concurrently(self._prefix.manifest, keys)
             except (LogDamaged, ObjectNotFound) as error:
                 _log.warning("cannot check the merged build %s: %s", build, error.detail)
                 continue
-            # A manifest that was not listed would leave a gap.
-            if len(outputs) == outputs[0].part[1] - first_part(build):
-                yield outputs
-
-    async def _replace(
-        self, inputs: set[str], outputs: Sequence[SegmentManifest], epoch: int | None
-    ) -> None:
-        """Install ``outputs`` in the slots that have the last input, and nothing but ``inputs``."""
-        keys_by_slot: dict[int, list[str]] = {}
-        for cover in outputs[0].covers:
-            slot, _, _, last = cover
-            report = await list_covered(self._recorder.leaders, [cover], epoch)
-            if last in report.sequences.get(slot, ()) and inputs.issuperset(report.segments):
-                keys_by_slot[slot] = report.segments
-        if keys_by_slot:
-            _log.warning(
-                "repeating the merge into %s in %d slots", outputs[0].key, len(keys_by_slot)
-            )
-            await self._committer.install(keys_by_slot, outputs, epoch)
+            yield outputs
 
 
-def _inputs_among(covered: Sequence[str], outputs: Sequence[SegmentManifest]) -> set[str]:
+def _incomplete_builds(stored: Collection[str]) -> set[str]:
+    """Return the builds in which a segment lacks its file or its manifest. Retention removes both."""
+    files, manifests = (
+        {
+            original_key(object_name(key))
+            for key in stored
+            if key.startswith(prefix) and not is_merge_record_key(key)
+        }
+        for prefix in (DATA_PREFIX, MANIFESTS_PREFIX)
+    )
+    return {name.partition("-")[0] for name in files ^ manifests}
+
+
+def _inputs_among(covered: Sequence[str], output: SegmentManifest) -> set[str]:
     """Omit the segments of this merge, and of later ones, from those within its covers."""
-    return {key for key in covered if first_part(build_name(key)) < outputs[0].part[0]}
+    own = first_part(build_name(output.key))
+    return {key for key in covered if first_part(build_name(key)) < own}
+
+
+def _lagging_slots(parts: Mapping[int, SlotParts], output: SegmentManifest) -> dict[int, SlotParts]:
+    """Select the slots whose parts end before the merge does."""
+    lasts = {slot: last for slot, _, _, last in output.covers}
+    return {slot: one for slot, one in parts.items() if one.last_sequence < lasts[slot]}
+
+
+def _keys_by_slot(parts: Mapping[int, SlotParts]) -> dict[int, list[str]]:
+    return {slot: one.keys for slot, one in parts.items()}

@@ -4,13 +4,14 @@ Queries and restores do not see them there, and an interrupted merge needs no cl
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from sprawl._native import SegmentManifest, state_entries, state_pack
 from sprawl.cloud.commit.covers import join_covers
+from sprawl.cloud.commit.slot_requests import SlotParts
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.merge.messages import PlanRequest, WriteRequest
 from sprawl.cloud.merge.selection import Build, first_output_part
@@ -55,11 +56,55 @@ async def stage_merge(
     """
     index = await _join_transaction_indexes(prefix, builds, recovery_point_ns)
     require_writable()
-    request, topic_records = await asyncio.to_thread(_plan_request, log, builds)
+    manifests = [one for build in builds for one in build.manifests]
+    request, topic_records = await asyncio.to_thread(
+        _plan_request, log, prefix, manifests, first_output_part(builds)
+    )
+    request.covers = await asyncio.to_thread(
+        join_covers, (cover for build in builds for cover in build.covers.values())
+    )
+    return await _stage(log, prefix, manifests, request, topic_records + index, require_writable)
+
+
+async def stage_trimmed(
+    log: LocalLog,
+    source: Prefix,
+    manifests: Sequence[SegmentManifest],
+    lagging: Mapping[int, SlotParts],
+    *,
+    target: Prefix,
+    first_part: int,
+    require_writable: Callable[[], None],
+) -> list[SegmentManifest]:
+    """Like ``stage_merge``, but copy one build, up to where the ``lagging`` slots' parts end.
+
+    The copy has no transaction index, which could name offsets that are assigned again.
+    """
+    require_writable()
+    request, topic_records = await asyncio.to_thread(
+        _plan_request, log, source, manifests, first_part
+    )
+    request.ends_by_slot = {slot: parts.ends for slot, parts in lagging.items()}
+    for slot, epoch, first, last in manifests[0].covers:
+        if (parts := lagging.get(slot)) is None:
+            request.covers.append((slot, epoch, first, last))
+        elif parts.keys:
+            request.covers.append((slot, parts.epoch, first, parts.last_sequence))
+    return await _stage(log, target, manifests, request, topic_records, require_writable)
+
+
+async def _stage(
+    log: LocalLog,
+    prefix: Prefix,
+    inputs: Sequence[SegmentManifest],
+    request: PlanRequest,
+    topics_object: bytes,
+    require_writable: Callable[[], None],
+) -> list[SegmentManifest]:
     require_writable()
     body = await asyncio.to_thread(msgspec.msgpack.encode, request)
     plan = await prefix.remote.call("merge.plan", {}, body, timeout_s=CLOUD_BUILD_TIMEOUT_S)
-    size_bytes = min(SEGMENT_BYTES, sum(one.size_bytes for one in builds))
+    size_bytes = min(SEGMENT_BYTES, sum(one.size for one in inputs))
     timeout_s = 2 * CLOUD_BUILD_TIMEOUT_S + 8 * size_bytes / CLOUD_OBJECT_BYTES_PER_S
     outputs = []
     for output in range(msgspec.convert(plan.members["outputs_count"], int)):
@@ -68,25 +113,27 @@ async def stage_merge(
         response = await prefix.remote.call("merge.write", fields, timeout_s=timeout_s)
         outputs.append(SegmentManifest(bytes(response.body)))
     if outputs:
-        await prefix.put_verified(trash_key(topics_key(outputs[0].key)), topic_records + index)
+        await prefix.put_verified(trash_key(topics_key(outputs[0].key)), topics_object)
     # A restart must not bring back a purged topic, whose rows are omitted.
     await log.disk.save_start_offsets()
     return outputs
 
 
-def _plan_request(log: LocalLog, builds: Sequence[Build]) -> tuple[PlanRequest, bytes]:
-    """Return the worker's request, and the packed records of its topics."""
-    engine, manifests = log.engine, [one for build in builds for one in build.manifests]
+def _plan_request(
+    log: LocalLog, source: Prefix, manifests: Sequence[SegmentManifest], first_part: int
+) -> tuple[PlanRequest, bytes]:
+    """Return the worker's request without its covers, and the packed records of its topics."""
+    engine = log.engine
     ids = sorted({span.topic_id for one in manifests for span in one.partitions})
     records = pack_states([state for one in ids for state in engine.topic_states([one])])
-    first_part = first_output_part(builds)
     request = PlanRequest(
+        prefix=source.path,
         manifests=[one.encode() for one in manifests],
         topics=[topic for one in ids for topic in engine.topics_for_segment([one])],
         classes={one: found[0] for one in ids if (found := engine.segment_retention(one))},
         build=new_merged_build_name(first_part),
         first_part=first_part,
-        covers=join_covers(cover for build in builds for cover in build.covers.values()),
+        covers=[],
         segment_bytes=SEGMENT_BYTES,
     )
     return request, records

@@ -8,6 +8,7 @@ import msgspec
 
 from sprawl._native import SegmentManifest, SegmentMerge
 from sprawl.clock import SystemClock
+from sprawl.cloud.merge.manifest_trim import trim_manifest
 from sprawl.cloud.merge.messages import PlanRequest, WriteRequest
 from sprawl.cloud.store.layout import manifest_key, trash_key
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
@@ -37,6 +38,13 @@ class MergeHandlers:
         """Replace the plan with that of a ``PlanRequest``, and respond with its ``outputs_count``."""
         request = msgspec.msgpack.decode(call.body, type=prepared(PlanRequest))
         inputs = list(map(SegmentManifest, request.manifests))
+        if request.ends_by_slot:
+            store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
+
+            def read(key: str, start: int, length: int) -> bytes:
+                return store.get(request.prefix + key, deadline, start=start, length=length)
+
+            inputs = [trim_manifest(one, request.ends_by_slot, read) for one in inputs]
         merge = SegmentMerge(
             inputs,
             request.topics,
@@ -46,7 +54,7 @@ class MergeHandlers:
             request.covers,
             request.segment_bytes,
         )
-        self._plans = {request.build: (merge, [one.key for one in inputs])}
+        self._plans = {request.build: (merge, [request.prefix + one.key for one in inputs])}
         return Response({"outputs_count": merge.outputs_count})
 
     def write(self, call: Call) -> Response:
@@ -59,7 +67,7 @@ class MergeHandlers:
 
         def download(located: tuple[int, int, int]) -> bytes:
             index, start, length = located
-            return store.get(request.prefix + keys[index], deadline, start=start, length=length)
+            return store.get(keys[index], deadline, start=start, length=length)
 
         with ThreadPoolExecutor(_DOWNLOADS_MAX, "merge-download") as pool:
             chunks = list(pool.map(download, merge.downloads(request.output)))

@@ -51,12 +51,13 @@ class Maintenance:
             now_ns=log.now_ns,
         )
         recorder.finish_merges = self._merge_committer.finish_interrupted
-        self._merge_repair: Final = MergeRepair(recorder, self._merge_committer)
+        self._merge_repair: Final = MergeRepair(log, recorder, self._merge_committer)
         connection.fencing.prepare_fork = self._prepare_fork
         self.merger: Final = Merger(
             log,
             recorder,
             self._merge_committer,
+            self._merge_repair,
             owner_epoch=self._epoch_if_may_merge,
             upload_age_s=upload_age_s,
         )
@@ -64,7 +65,7 @@ class Maintenance:
             log,
             recorder,
             on_stray_revisions=self.revisions.invalidate,
-            repair_merges=self._merge_repair.repair_slots,
+            schedule_repairs=self._merge_repair.schedule,
             supports=membership.supports,
         )
         self.usage_meter: Final = UsageMeter(log)

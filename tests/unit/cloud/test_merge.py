@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from sprawl._native import slot_of
 from sprawl.clock import SystemClock
 from sprawl.cloud.cleanup import reclaimer, trash
 from sprawl.cloud.commit import grace_periods
@@ -17,6 +18,7 @@ from sprawl.cloud.tools.verify import verify
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.errors import StartError, Unavailable
 from sprawl.features import Feature
+from sprawl.log.catalogue.updates import overwriting_updates
 from tests.support.nodes.variants.merging import STEPS, after_step
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.stores import new_store
@@ -235,8 +237,67 @@ async def test_a_slot_that_lost_a_replacement_gets_it_again(storage, cloud, plac
         async with cloud.pause_commits():
             assert (len(segments(place)), cloud.catalogue.segments_count) == (1, 4)
     await cloud.janitor.clean_up()
+    await cloud.merger.run_pass()
     await cloud.recorder.reconcile()
     assert contents(cloud, place) == (1, 9)
+
+
+async def merge_and_roll_back(storage, cloud, top, topics):
+    """Merge three builds, and leave the slots of ``topics`` with only the first two."""
+    catalogue, slots = cloud.catalogue, [slot_of(topic, 0) for topic in topics]
+
+    def parts():
+        return {key: one.encode() for slot in slots for key, one in catalogue.manifest_parts(slot)}
+
+    def roll_back():
+        catalogue.remove_parts(list(parts()))
+        catalogue.apply(overwriting_updates(older.items(), 0))
+
+    await upload_builds(storage, cloud, 2)
+    older = parts()
+    await upload_builds(storage, cloud, 1)
+    await merge(storage, cloud)
+    await storage.tier.committer.execute(roll_back)
+    shutil.rmtree(top / "_sprawl/trash")
+
+
+async def readable_rows(cloud, topic):
+    """Count the rows that a slot's manifest parts decode from the bucket."""
+    count = 0
+    for _, part in list(cloud.catalogue.manifest_parts(slot_of(topic, 0))):
+        data = await cloud.recorder.prefix.get(part.key)
+        for span in part.partitions:
+            count += part.page(0, data, *span.partition_id, 0, 0, 0, 1 << 20)[2]
+    return count
+
+
+@pytest.mark.parametrize(
+    ("topics", "step"), [("a", ""), ("a", "record"), ("ab", "copy topics"), ("ab", "first slot")]
+)
+async def test_a_slot_without_the_last_input_keeps_the_others(
+    storage, cloud, place, top, monkeypatch, topics, step
+):
+    monkeypatch.setattr(committer, "MANIFEST_BATCH_BYTES", 1)
+    await merge_and_roll_back(storage, cloud, top, topics)
+    await cloud.janitor.clean_up()
+    if step:
+        await interrupt_merge(storage, cloud, step)
+    await cloud.merger.run_pass()
+    await cloud.recorder.reconcile()
+    expected = [4, 2 if "b" in topics else 3]
+    assert [await readable_rows(cloud, topic) for topic in "ab"] == expected
+    assert contents(cloud, place) == (1, sum(expected))
+
+
+async def test_an_output_is_kept_for_a_slot_that_missed_its_merge(storage, cloud, top):
+    await merge_and_roll_back(storage, cloud, top, "a")
+    storage.engine.topic_purge("b", [3])
+    await storage.tier.maintenance.step()
+    for _ in range(3):
+        await cloud.janitor.clean_up()
+        storage.now_ns += DAY
+    await cloud.merger.run_pass()
+    assert await readable_rows(cloud, "a") == 4
 
 
 @pytest.mark.parametrize("copied_at", ["before the merge", "first slot", "before the last upload"])

@@ -16,6 +16,7 @@ from sprawl._native import (
 )
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.covers import join_covers
+from sprawl.cloud.merge.manifest_trim import _count_rows, trim_manifest
 from sprawl.errors import LogDamaged
 from tests.models import segment
 
@@ -104,6 +105,37 @@ def test_outputs_read_like_inputs(windows, start_offset, file_bytes):
     for topic_id in (8, 9):
         assert describe(outputs, topic_id) == describe(inputs, topic_id)
         assert describe(merged(outputs), topic_id) == describe(inputs, topic_id)
+
+
+def trimmed(segments, ends_by_slot):
+    files = {manifest.key: data for manifest, data in segments}
+
+    def read(key, at, length):
+        return files[key][at : at + length]
+
+    return merged([(trim_manifest(one, ends_by_slot, read), data) for one, data in segments])
+
+
+@pytest.mark.medium
+@given(
+    st.lists(st.lists(BATCH, min_size=1, max_size=4), min_size=2, max_size=4),
+    st.integers(0, 8),
+    st.integers(1, 3),
+)
+def test_trimmed_outputs_read_like_the_first_inputs(windows, start_offset, count):
+    inputs, first = build_inputs(windows, start_offset), build_inputs(windows[:count], start_offset)
+    spans = filter(None, (one.partition(9, 0) for one, _ in first))
+    outputs = trimmed(merged(inputs), {9: {(9, 0): (one.last, one.newest_ns) for one in spans}})
+    assert describe(outputs, 9)[:2] == describe(first, 9)[:2]
+    assert describe(outputs, 8) == describe(inputs, 8)
+
+
+def test_rows_are_counted_across_row_groups():
+    ((manifest, data),) = build_inputs([[(9, 0, [0] * 3, 900_000)] * 3], start_offset=2)
+    assert len(manifest.row_groups(9, 0, 0)) > 1
+    for last in (1, 3, 7):
+        span = manifest.partition(9, 0)._replace(last=last)
+        assert _count_rows(manifest, span, lambda _, at, size: data[at : at + size]) == last - 1
 
 
 def test_purged_topics_are_omitted_and_bad_inputs_are_named():
