@@ -24,10 +24,12 @@ from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     CONDITIONAL_PUT_KEY,
     DATA_PREFIX,
+    TRASH_PREFIX,
     cluster_prefix,
     locate_objects,
     object_name,
 )
+from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.catalogue.bucket_identity import OwnerRecord
 
@@ -74,7 +76,7 @@ class Fencing:
         self._switch_prefix = switch_prefix
         # Kept after a failed fork, so that a retry leaves no second partial copy.
         self._fork_id = ""
-        self.prepare_fork: Callable[[int | None], Awaitable[None]] | None = None
+        self.prepare_fork: Callable[[Prefix, int | None], Awaitable[None]] | None = None
         self.is_forking = False
         self.fork_status = ""
         """Progress of the running fork, or why the last one failed."""
@@ -197,8 +199,11 @@ class Fencing:
     async def _fork_to_new_prefix(self) -> None:
         """Copy every object that the log references, then commit the new prefix."""
         recorder, source, epoch = self._recorder, self._recorder.prefix, self._recorder.epoch
-        fork_id = self._fork_id = self._fork_id or secrets.token_hex(16)
-        target = cluster_prefix(fork_id)
+        # An attempt can fail although its commit takes effect.
+        if self._fork_id in ("", self._ownership.record.fork_id):
+            self._fork_id = secrets.token_hex(16)
+        fork_id = self._fork_id
+        target = Prefix(source.remote, cluster_prefix(fork_id))
         async with recorder.commit_lock:
             # Drop open permits and finish a partly recorded build, as a new coordinator does.
             recorder.require_leading(epoch)
@@ -206,20 +211,19 @@ class Fencing:
             await recorder.catch_up()
             await recorder.finish_builds(epoch)
         if self.prepare_fork is not None:
-            await self.prepare_fork(epoch)
+            await self.prepare_fork(target, epoch)
         async with recorder.commit_lock:
             report = await recorder.leaders.require(ListSegments(), epoch)
             names = await asyncio.to_thread(object_names_of, report.segments)
-            # The owner may have compacted some segments and moved them to the trash.
-            located = locate_objects(info.key for info in await source.objects())
-            keys = [key for key in located if object_name(key) in names]
+            located = await _prepare_copies(source, target, names)
+            keys = list(located)
             missing = {name for name in names if "-" in name}
 
             async def copy(numbered: tuple[int, str]) -> None:
                 count, key = numbered
-                self.fork_status = f"copied {count} of {len(keys)} objects to {target}"
+                self.fork_status = f"copied {count} of {len(keys)} objects to {target.path}"
                 recorder.require_leading(epoch)
-                is_copied = await source.remote.copy(source.path + located[key], target + key)
+                is_copied = await source.remote.copy(located[key], target.path + key)
                 if is_copied and key.startswith(DATA_PREFIX):
                     missing.discard(object_name(key))
 
@@ -233,3 +237,23 @@ class Fencing:
                 "%d segments were deleted before the fork; `sprawlctl tier verify` lists them",
                 len(missing),
             )
+
+
+async def _prepare_copies(source: Prefix, target: Prefix, names: frozenset[str]) -> dict[str, str]:
+    """Map the key of each object in ``names`` to the full key from which a fork copies it.
+
+    Delete the other builds that an interrupted attempt has left in ``target``.
+    """
+    existing = [info.key for info in await target.objects()]
+    await map_concurrently(
+        target.delete, [key for key in existing if (name := object_name(key)) and name not in names]
+    )
+    staged = [key for key in existing if key.startswith(TRASH_PREFIX)]
+    # The owner may have replaced some segments and moved them to the trash.
+    stored = [info.key for info in await source.objects()]
+    return {
+        key: prefix.path + current
+        for prefix, keys in ((target, staged), (source, stored))
+        for key, current in locate_objects(keys).items()
+        if object_name(key) in names
+    }

@@ -28,8 +28,10 @@ from sprawl.cloud.store.layout import (
     manifest_key,
     object_day,
     object_name,
+    part_number,
 )
-from sprawl.errors import InvalidRequest, LogDamaged, ObjectNotFound
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -83,30 +85,44 @@ class MergeRepair:
                 _log.warning("cannot repeat the merge into %s: %s", outputs[0].key, error.detail)
         self._pending_days.difference_update(days)
 
-    async def prepare_fork(self, epoch: int | None) -> None:
+    async def prepare_fork(
+        self, target: Prefix, epoch: int | None, require_writable: Callable[[], None]
+    ) -> None:
         """Apply the merges that are partly applied, or whose inputs have left the trash.
 
-        Raises InvalidRequest if such a merge includes uploads that this log lacks.
+        Trimmed outputs are staged in the trash of ``target``. The current prefix is not changed.
         """
         stored = {info.key for info in await self._prefix.objects()}
         located = locate_objects(stored)
         days = set(map(object_day, await self._recorder.inventory.referenced(None, epoch)))
         async for outputs in self._merged_builds(stored, days):
-            key, covers = outputs[0].key, outputs[0].covers
-            report = await list_covered(self._recorder.leaders, covers, epoch)
-            inputs = _inputs_among(report.segments, outputs[0])
-            if build_name(key) not in map(build_name, report.segments):
-                if all(one in located and manifest_key(one) in located for one in inputs):
-                    continue
-                if any(last not in report.sequences.get(slot, ()) for slot, _, _, last in covers):
-                    raise InvalidRequest(
-                        f"the bucket's owner has merged this cluster's messages of {object_day(key)} "
-                        "with newer ones; use `sprawlctl tier restore`, or keep the rest with "
-                        "`sprawlctl backup create --skip-damaged`"
-                    )
-            if inputs:
-                parts = await self._describe(inputs, outputs[0], epoch)
-                await self._committer.install(_keys_by_slot(parts), outputs, epoch)
+            build = build_name(outputs[0].key)
+            report = await list_covered(self._recorder.leaders, outputs[0].covers, epoch)
+            applied = {key for key in report.segments if build_name(key) == build}
+            # This includes the trimmed outputs of an interrupted fork.
+            missing = {
+                key
+                for key in set(report.segments) - applied
+                if key not in located or manifest_key(key) not in located
+            }
+            inputs = _inputs_among(report.segments, outputs[0]) | missing
+            if not (missing or (applied and inputs)):
+                continue
+            parts = await self._describe(inputs | applied, outputs[0], epoch)
+            empty = {slot: SlotParts() for slot, *_ in outputs[0].covers}
+            if not (lagging := _lagging_slots(empty | parts, outputs[0])):
+                stale = {slot: one for slot, one in parts.items() if inputs.issuperset(one.keys)}
+                await self._committer.install(_keys_by_slot(stale), outputs, epoch)
+            elif trimmed := await stage_trimmed(
+                self._local_log,
+                self._prefix,
+                outputs,
+                lagging,
+                target=target,
+                first_part=max(outputs[0].part[1], max(map(part_number, inputs)) + 1),
+                require_writable=require_writable,
+            ):
+                await self._committer.install(_keys_by_slot(parts), trimmed, epoch)
 
     async def _repair(
         self,

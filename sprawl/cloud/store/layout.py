@@ -66,6 +66,11 @@ def build_name(key: str) -> str:
     return _parse_segment_key(key)["cover"]
 
 
+def part_number(key: str) -> int:
+    """Return the number that a segment has within its build."""
+    return int(_parse_segment_key(key)["part"].partition("r")[0])
+
+
 def object_name(key: str) -> str:
     """Return the file name, without extension, of a segment, manifest or topics object.
 

@@ -14,7 +14,9 @@ from sprawl.cloud.merge.committer import MergeCommitter
 from sprawl.cloud.merge.merger import Merger
 from sprawl.cloud.merge.repair import MergeRepair
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
+from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.wiring.connection import Connection
+from sprawl.errors import Unavailable
 from sprawl.features import Feature
 from sprawl.log.store.read_pool import RunInPool
 
@@ -83,9 +85,17 @@ class Maintenance:
         is_supported = self._connection.membership.supports(Feature.SEGMENT_MERGES)
         return self._connection.epoch_if_may_write() if is_supported else None
 
-    async def _prepare_fork(self, epoch: int | None) -> None:
-        if self._connection.membership.supports(Feature.SEGMENT_MERGES):
-            await self._merge_repair.prepare_fork(epoch)
+    async def _prepare_fork(self, target: Prefix, epoch: int | None) -> None:
+        membership = self._connection.membership
+
+        def require_writable() -> None:
+            self._connection.recorder.require_leading(epoch)
+            if not membership.has_metadata():
+                # A topic that is not known yet would be treated as purged.
+                raise Unavailable("the topic metadata is not current; try again", retry_after_s=1)
+
+        if membership.supports(Feature.SEGMENT_MERGES):
+            await self._merge_repair.prepare_fork(target, epoch, require_writable)
 
     async def _finish_replacements(self) -> None:
         epoch = self._connection.epoch_if_may_write()

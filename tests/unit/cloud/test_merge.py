@@ -67,16 +67,23 @@ async def merge(storage, cloud, after_days=2):
     await cloud.merger.run_pass()
 
 
-async def interrupt_merge(storage, cloud, step):
-    async def fail():
-        raise Unavailable("the store is down")
+async def fail():
+    raise Unavailable("the store is down")
 
+
+async def fork(cloud):
+    await cloud.fork()
+    await until(lambda: not cloud.fencing.is_forking)
+    return cloud.fencing.fork_status
+
+
+async def interrupt_merge(storage, cloud, step):
     with after_step(step, fail), pytest.raises(Unavailable, match="is down"):
         await merge(storage, cloud)
 
 
-def verified_rows(place):
-    bucket = Bucket(new_store(place), "0" * 32, SystemClock())
+def verified_rows(place, cluster_id="0" * 32):
+    bucket = Bucket(new_store(place), cluster_id, SystemClock())
     return verify(bucket, lambda key, why: pytest.fail(f"{key}: {why}")).records
 
 
@@ -317,7 +324,7 @@ async def test_an_old_copy_of_the_log_loses_no_merged_rows(
     await storage.publish("a", 1)
     await storage.tier.evict_memory()
     await copy_log("before the last upload")
-    await upload(storage, cloud)
+    await upload(storage, cloud, a=1, c=1)
     await copy_log("before the merge")
     with after_step("first slot", lambda: copy_log("first slot")):
         await merge(storage, cloud)
@@ -327,19 +334,23 @@ async def test_an_old_copy_of_the_log_loses_no_merged_rows(
     try:
         async with running(copy, worker, place) as other:
             await until(lambda: other.stats().is_fenced)
-            await other.fork()
-            await until(lambda: not other.fencing.is_forking)
+            expected, owned = [6, 2, 1], set(top.glob("**/day=*/*"))
             if copied_at == "before the last upload":
-                assert "has merged" in other.fencing.fork_status
+                expected = [5, 2, 0]
                 assert await other.recorder.unknown_builds(only_recent=False) == (True, set())
                 with pytest.raises(StartError, match="tier restore"):
                     await other.session._require_bucket_not_ahead(
                         dict.fromkeys(range(4096), (9, 9))
                     )
-            else:
-                (key,) = other.catalogue.segment_keys()
-                assert other.stats().prefix != cloud.stats().prefix
-                assert (await other.recorder.prefix.manifest(key)).records == 7
+                for step in ("first slot", "copy topics"):
+                    with after_step(step, fail):
+                        assert "is down" in await fork(other)
+            assert await fork(other) == ""
+            await upload(copy, other, b=1)
+            expected[1] += 1
+            assert [await readable_rows(other, topic) for topic in "abc"] == expected
+            assert verified_rows(place, other.recorder.ownership.record.fork_id) == sum(expected)
+            assert set(top.glob("**/day=*/*")) == owned
     finally:
         await copy.tier.stop()
 
