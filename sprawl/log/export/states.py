@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from sprawl._native import SegmentManifest
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
-from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY, Record
+from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY, SLOT_KEY, Record
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.catalogue.slot_export import export_cloud_index
 from sprawl.log.checkpoint.records import dedup_state_names, load_subscriptions
@@ -69,9 +69,17 @@ def manifest_record_items(
         if slot == first[0] and first[1]:
             is_past_parts = first[1][0]
             first_key = slot.to_bytes(2) + b"\xff" if is_past_parts else first[1][1:]
+        # A watermark implies all parts below it, and a merge can add some between two pages. It
+        # therefore has the position of the next part, from which the parts are read again.
+        after_parts = slot, b"\0" + SLOT_KEY.pack(slot)
+        if first_key:
+            after_parts = slot, min(first[1], b"\1" + SLOT_KEY.pack(slot))
         for key, value in export_cloud_index(store, catalogue, slot, first_key):
-            # A stored upload watermark implies its manifest parts, so it goes last.
-            position = slot, bytes([len(key) != MANIFEST_PART_KEY.size]) + key
+            if len(key) == MANIFEST_PART_KEY.size:
+                position = slot, b"\0" + key
+                after_parts = slot, b"\0" + (int.from_bytes(key) + 1).to_bytes(len(key))
+            else:
+                position = after_parts if len(key) == SLOT_KEY.size else (slot, b"\1" + key)
             yield position, len(value), (slot, (key, value))
 
 

@@ -26,6 +26,7 @@ from sprawl.log.catalogue.manifest_records import (
 )
 from sprawl.log.catalogue.schema import Segment
 from sprawl.log.catalogue.segments import Catalogue, dropped_slots_state
+from sprawl.log.catalogue.updates import overwriting_updates
 from sprawl.log.export import states
 from sprawl.log.store.log_store import LogStore
 from tests.unit.log.engine.world import NOW, SECOND, World, fresh
@@ -168,6 +169,27 @@ def test_an_interrupted_conversion_resumes_and_snapshots_get_the_same_parts(stor
         page, position = states.take_page(items, position)
         exported += [record for _, record in page]
     assert exported == history.records[::2] + history.records[-1:]
+
+
+def test_a_snapshot_has_a_merge_that_precedes_its_watermark(store, monkeypatch):
+    history, catalogue = History(3), Catalogue(store)
+    # Only the first upload has left the disk.
+    catalogue.apply(overwriting_updates(history.records[:2], 0))
+    catalogue.apply(overwriting_updates(history.records[2:], 1 << 40))
+
+    def page_at(position):
+        items = states.manifest_record_items(store, catalogue, [SLOT], position)
+        page, position = states.take_page(items, position)
+        return [record for _, record in page], position
+
+    with monkeypatch.context() as patch:
+        patch.setattr(states, "SNAPSHOT_PAGE_ENTRIES_MAX", 1)
+        first, position = page_at(states.START)
+    assert (first, page_at(position)) == (history.records[:1], (history.records[1:2], None))
+    output, _ = history.build(1, 3)
+    ((_, records),) = slot_records(output.covers, [output])
+    applied(store, replacement_records(SLOT, NOW, history.keys[1:], records[:-1]))
+    assert page_at(position) == (records, None)
 
 
 def test_dropping_a_slot_leaves_nothing(store, monkeypatch):
