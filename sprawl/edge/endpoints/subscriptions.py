@@ -72,7 +72,7 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(Parameter("dry_run", bool, "Only return the `warnings`, and change nothing."),),
         handler=v1_subscriptions.patch,
         request=requests.SubscriptionPatch,
-        responses={200: responses.Subscription},
+        responses={200: responses.PatchedSubscription},
         errors=(*_SETTINGS_ERRORS, "subscription_not_found"),
         since="0.5.0",
     )

@@ -190,7 +190,6 @@ class Subscription(TypedDict):
     name: str
     paused: bool
     config: SubscriptionConfig
-    warnings: NotRequired[list[str]]
     backlog: Count
     backlog_bytes: Count
     backlog_s: Seconds
@@ -215,6 +214,12 @@ class Subscription(TypedDict):
     partitions: list[Any]
     diagnosis: Diagnosis | None
     endpoint: NotRequired[PushStatus]
+
+
+class PatchedSubscription(Subscription):
+    """A subscription. After a dry run, `warnings` says how the patch could discard messages."""
+
+    warnings: NotRequired[list[str]]
 
 
 class SubscriptionPage(TypedDict):

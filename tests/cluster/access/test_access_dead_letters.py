@@ -64,4 +64,4 @@ def test_edit_explains_a_hidden_dead_letter_topic(secured):
     connection = ("-n", secured.nodes[-1].url, "--token", secured.tokens["owner"])
     done = run_ctl("subscription", "edit", "team-edit", "--lease=5s", *connection)
     assert done.returncode == 4
-    assert "publish to its dead-letter topic" in done.stderr
+    assert "publish to the subscription's dead-letter topic" in done.stderr
