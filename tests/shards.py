@@ -26,14 +26,15 @@ SHARDS: Final = {
     "storage": _prefixed(
         "cluster",
         "backup bucket cloud dropped fencing full_disk key_compaction purge recovery repair "
-        "restored sharded_cloud snapshots stale_disk start_offsets tier uploads",
+        "restored segment sharded_cloud snapshots stale_disk start_offsets tier uploads",
     ),
     "delivery": [
         "accounting/*",
         "isolation/*",
         "transactions/*",
         *_prefixed(
-            "cluster", "delay delivery job queue redrive sharded_subscriptions subscription webhook"
+            "cluster",
+            "delay delivery job queue redrive removal sharded_subscriptions subscription webhook",
         ),
     ],
     "cluster": ["cluster/*"],

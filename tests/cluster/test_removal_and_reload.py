@@ -21,10 +21,11 @@ from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
-REMOVALS = ("ttl", "compaction", "retention", "purge")
+REMOVALS = ("ttl", "compaction", "count", "size", "purge")
 CONFIGS = {"key": {}, "none": {"order": "none"}, "fair": {"fair": True}}
 # The model's clock stays at 0, so no lease or delay ends.
 LATER = 1
+SIZE_LIMIT = 20_000
 
 
 class Consumer:
@@ -90,12 +91,14 @@ class Topic:
             **({"cleanup_policy": "compact"} if removal == "compaction" else {}),
         )
         self.consumers = [Consumer(node, name, order) for order in CONFIGS]
-        self.moves_start = removal in {"retention", "purge"}
+        self.moves_start = removal in {"count", "size", "purge"}
         removed = jobs_of(["leased", "ready"], 2)
         kept = jobs_of([*tenants(20), "leased", "ready"])
         delayed = [job | {"delay_s": 590} for job in jobs_of(["removed", "cancelled", "promoted"])]
         if self.moves_start:
             removed += delayed[:1]
+        if removal == "size":
+            removed = [job | {"payload": "x" * SIZE_LIMIT} for job in removed]
         if removal == "ttl":
             removed = [job | {"ttl_s": 10} for job in removed]
         if removal != "compaction":
@@ -107,9 +110,11 @@ class Topic:
             consumer.start(removed + kept)
 
     def remove(self, node):
-        if self.removal == "retention":
+        if self.removal == "count":
             retention = {"count": len(self.ids) - self.removed_count}
             call(node, "PUT", f"topics/{self.name}", retention=retention)
+        elif self.removal == "size":
+            call(node, "PUT", f"topics/{self.name}", retention={"bytes": SIZE_LIMIT})
         elif self.removal == "purge":
             call(node, "POST", f"topics/{self.name}:purge", below=[self.removed_count])
         if self.removal != "compaction":
