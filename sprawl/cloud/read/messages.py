@@ -45,6 +45,13 @@ class PageRequest(msgspec.Struct):
     hidden_ranges: list[tuple[int, int]] = []
 
 
+class PrefetchRequest(msgspec.Struct):
+    """A request to start downloads."""
+
+    prefix: str
+    ranges: list[ByteRange]
+
+
 class PageResponse(msgspec.Struct):
     """The response to a page request. Its body has the log entries up to the offset ``end``."""
 

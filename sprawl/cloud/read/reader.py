@@ -17,7 +17,13 @@ import msgspec
 from sprawl._native import Page
 from sprawl.cloud.read.chunks import Chunk, plan_chunk
 from sprawl.cloud.read.hidden_rows import Ranges
-from sprawl.cloud.read.messages import ByteRange, DownloadCounts, PageRequest, PageResponse
+from sprawl.cloud.read.messages import (
+    ByteRange,
+    DownloadCounts,
+    PageRequest,
+    PageResponse,
+    PrefetchRequest,
+)
 from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.prefix import Prefix
@@ -266,7 +272,9 @@ class CloudReader:
         async def request() -> None:
             # A reader that needs one of the ranges downloads it and gets the error.
             with suppress(SprawlError):
-                await self._call_worker("segments.prefetch", (self._prefix.path, ranges))
+                await self._call_worker(
+                    "segments.prefetch", PrefetchRequest(self._prefix.path, ranges)
+                )
 
         if not self._is_stopped:
             self._start_task(request())

@@ -14,7 +14,13 @@ from msgspec.structs import asdict
 from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
 from sprawl.cloud.read.hidden_rows import hide_entries
-from sprawl.cloud.read.messages import ByteRange, DownloadCounts, PageRequest, PageResponse
+from sprawl.cloud.read.messages import (
+    ByteRange,
+    DownloadCounts,
+    PageRequest,
+    PageResponse,
+    PrefetchRequest,
+)
 from sprawl.cloud.read.range_cache import Fetch, RangeCache
 from sprawl.cloud.store.layout import trash_key
 from sprawl.cloud.store.objects import Deadline, Store
@@ -25,7 +31,7 @@ from sprawl.worker.work import Call, Handler, Response
 
 # msgspec can crash if two threads are the first to decode a type, so the types are prepared here.
 _PAGE_DECODER: Final = msgpack.Decoder(PageRequest)
-_PREFETCH_DECODER: Final = msgpack.Decoder(tuple[str, list[ByteRange]])
+_PREFETCH_DECODER: Final = msgpack.Decoder(PrefetchRequest)
 
 
 class SegmentReadHandlers:
@@ -66,10 +72,12 @@ class SegmentReadHandlers:
         return Response(asdict(page) | self._take_counts(), entries)
 
     def prefetch(self, call: Call) -> Response:
-        """Start downloading. The body has the prefix and a list of byte ranges."""
-        prefix, ranges = _PREFETCH_DECODER.decode(call.body)
+        """Start the downloads of a ``PrefetchRequest``."""
+        request = _PREFETCH_DECODER.decode(call.body)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
-        self._cache.prefetch(ranges, partial(self._download, store, prefix, deadline))
+        self._cache.prefetch(
+            request.ranges, partial(self._download, store, request.prefix, deadline)
+        )
         return Response(self._take_counts())
 
     def clear(self, _call: Call) -> Response:
