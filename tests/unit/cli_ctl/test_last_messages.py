@@ -11,13 +11,27 @@ from sprawl.client import Message
 pytestmark = pytest.mark.medium
 
 
+class FakeReader:
+    def __init__(self, messages):
+        self._messages, self.aclose = messages, messages.aclose
+
+    def __aiter__(self):
+        return self._messages
+
+    def include_times(self):
+        return self
+
+
 class FakeClient:
     """Serves two partitions of 100 kB messages with alternating timestamps."""
 
     def __init__(self):
         self.offsets = list(range(0, 300, 3))
 
-    async def read(self, topic, *, from_, partition, limit, **_):
+    def read(self, topic, **options):
+        return FakeReader(self._generate(topic, **options))
+
+    async def _generate(self, topic, *, from_, partition, limit, **_):
         start = int(from_.removeprefix("offset:"))
         for offset in [one for one in self.offsets if one >= start][:limit]:
             yield Message(
