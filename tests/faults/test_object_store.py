@@ -244,9 +244,8 @@ def test_data_stays_on_disk_until_its_upload_is_verified(
     # Do not read uploaded data: an injected 404 would be reported as a lost segment.
     workload = harness.begin(readers=0, pace_s=_PACE_S)
     names = list(LIES) * _ROUNDS
-    # Give the janitor a stale listing. One response is replayed, so the rule must not match
-    # listings of other prefixes.
-    listing = r".*list-type=2.*prefix=sprawl(/|%2F)[0-9a-f]{32}(/|%2F)(&.*)?$"
+    # Give the janitor stale listings of the days that it checks.
+    listing = r".*list-type=2.*prefix=sprawl[^&]*day(=|%3D).*"
     stale = Rule(broken.StaleAnswers(), "GET", listing, count=None)
     with StoreBroken(harness.history, "stale list", stale).active(harness.proxy):
         for name in harness.draw.sample(names, len(names)):

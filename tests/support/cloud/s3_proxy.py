@@ -194,16 +194,16 @@ async def forgotten(exchange: Exchange) -> None:
 
 
 class StaleAnswers:
-    """Replays the first response for all later requests, to simulate a stale listing."""
+    """Replays the first response for each path, to simulate a stale listing."""
 
     def __init__(self) -> None:
-        self._first: bytes | None = None
+        self._first: dict[str, bytes] = {}
 
     async def __call__(self, exchange: Exchange) -> None:
         """Apply the fault."""
-        if self._first is None:
-            self._first = b"".join(await exchange.forward())
-        exchange.writer.write(self._first)
+        if exchange.path not in self._first:
+            self._first[exchange.path] = b"".join(await exchange.forward())
+        exchange.writer.write(self._first[exchange.path])
 
 
 class S3Proxy:
