@@ -901,9 +901,9 @@ def test_subscription_reports_stats(start: Start) -> None:
     until(lambda: metric(node, "sprawl_subscription_backlog") == 3, "the backlog is reported")
     node.kill()
     node.start()
-    # Messages blocked on a key are counted only after a pull has scanned them.
+    # The stored count of messages blocked on a key is an estimate until a pull has scanned them.
     reported = ask(node, "/v1/subscriptions/work")
-    assert (reported["backlog"], reported["estimated"]) == (2, ["backlog", "backlog_bytes"])
+    assert (reported["backlog"], reported["estimated"]) == (3, ["backlog", "backlog_bytes"])
     assert _texts(_pull(node, "work")) == ["a1"]
     reported = ask(node, "/v1/subscriptions/work")
     assert (reported["backlog"], reported["estimated"]) == (3, ["backlog_bytes"])
