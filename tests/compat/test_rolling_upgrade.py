@@ -73,7 +73,7 @@ def _use_transactions_and_schedules(cluster, step, committed):
         assert [commit(node, messages, key) for node in cluster] == [receipts] * len(cluster)
     for node, other in zip(cluster, [*cluster[1:], cluster[0]], strict=True):
         name = f"atomic-{node.name}-{step}"
-        call(node, "PUT", f"/v1/topics/{name}", {"partitions": 4})
+        call(node, "PUT", f"/v1/topics/{name}", {"partitions": 4, "dedup_window_s": 3_600})
         call(node, "PUT", f"/v1/subscriptions/{name}", {"topics": [name], "from": "earliest"})
         messages = [{"topic": name, "partition": at, "payload": str(at)} for at in range(4)]
         receipts = commit(node, messages, name)
