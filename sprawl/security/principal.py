@@ -10,11 +10,16 @@ ClaimValues = tuple[tuple[str, str], ...]
 
 @dataclass(frozen=True, slots=True)
 class Quotas:
-    """Limits for one principal on each node. Zero means unlimited."""
+    """Limits for one principal. Zero means unlimited. Rates and connections count per node."""
 
     requests_per_s: int = 0
     publish_bytes_per_s: int = 0
     connections: int = 0
+    read_bytes_per_s: int = 0
+    partitions: int = 0
+    """The partitions of all topics that it manages."""
+    stored_bytes: int = 0
+    """The size of one copy of all topics that it manages."""
 
 
 @dataclass(frozen=True, slots=True)

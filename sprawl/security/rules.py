@@ -24,7 +24,7 @@ KINDS: Final = ("token", "certificate", "jwt")
 TOKEN_PREFIX: Final = "sprawl_"  # noqa: S105 # lets secret scanners recognize tokens
 NO_SUBSCRIPTIONS: Final = ("!",)
 """A subscription list that matches no valid name. An empty list would allow all of them."""
-QUOTA_MAX: Final = 2**32 - 1
+QUOTA_MAX: Final = 2**53 - 1
 NAME_CHARS_MAX: Final = 255
 
 _LIST_OPTIONS: Final = ("publish", "read", "fetch", "describe", "manage", "subscription")
@@ -33,6 +33,9 @@ _QUOTAS: Final = {
     "request-rate": "requests_per_s",
     "publish-rate": "publish_bytes_per_s",
     "connections": "connections",
+    "read-rate": "read_bytes_per_s",
+    "partitions": "partitions",
+    "stored-bytes": "stored_bytes",
 }
 _SCRAM_OPTIONS: Final = {mechanism.lower(): mechanism for mechanism in HASH_NAMES}
 _OPTIONS: Final = (*_FLAG_OPTIONS, *_LIST_OPTIONS, *_QUOTAS, "expires", *_SCRAM_OPTIONS, "sha256")
@@ -254,8 +257,9 @@ def _parse_flag(name: str, options: dict[str, str]) -> bool:
 
 
 def _parse_quota(name: str, text: str) -> int:
+    parse = parse_bytes if "bytes" in _QUOTAS[name] else parse_integer
     try:
-        value = (parse_bytes if name == "publish-rate" else parse_integer)(text.removesuffix("/s"))
+        value = parse(text.removesuffix("/s"))
     except ValueError as error:
         raise ValueError(f"{name} {text!r} {error}") from None
     if not 0 <= value <= QUOTA_MAX:

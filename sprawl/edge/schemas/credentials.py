@@ -26,11 +26,14 @@ class IssuedTicket(TypedDict):
 
 
 class Quotas(TypedDict):
-    """Limits on each node. Zero means unlimited."""
+    """Zero means unlimited. Rates and connections count per node."""
 
     requests_per_s: Count
     publish_bytes_per_s: Count
     connections: Count
+    read_bytes_per_s: Count
+    partitions: Count
+    stored_bytes: Count
 
 
 class Caller(TypedDict):
