@@ -389,6 +389,8 @@ FAILED_LOGINS_BURST: Final = 50
 FAILED_LOGINS_PER_S: Final = 5
 # New credentials verified per second for an address that has used up its failed logins.
 THROTTLED_LOGINS_PER_S: Final = 100
+# Kafka ACL bindings of one user, or of User:*.
+ACLS_PER_USER_MAX: Final = 1_000
 # Entries in each cache of credentials, and addresses whose failed logins are counted.
 LOGIN_CACHE_MAX: Final = 4_096
 # Interval between checks for connections whose credential has expired or changed.

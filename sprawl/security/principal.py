@@ -1,8 +1,10 @@
 """The identity of a caller, and the interface that derives it from a credential."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
+
+from sprawl.security.acls import AclSet
 
 ClaimValues = tuple[tuple[str, str], ...]
 """The names and values of JWT claims, sorted by name."""
@@ -49,11 +51,18 @@ class Principal:
     """Patterns of further topics that it may read directly, but not through a subscription or group."""
     jwt_claims: ClaimValues = ()
     """The claims of its JWT, other than `sub`, that the patterns of its rules refer to."""
+    acls: tuple[AclSet, ...] = ()
+    """The Kafka ACLs that add to or deny the rights above. Users of the auth file have none."""
 
     @property
     def topic_patterns(self) -> tuple[str, ...]:
         """The patterns of all its rights on topics."""
         return self.describe + self.read + self.publish + self.manage + self.fetch
+
+
+def with_acls(principal: Principal, own: AclSet, all_users: AclSet) -> Principal:
+    """Attach a cluster user's own bindings and those of ``User:*``. An admin is a super user."""
+    return principal if principal.admin else replace(principal, acls=(own, all_users))
 
 
 class Authenticator(Protocol):

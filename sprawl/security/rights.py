@@ -11,6 +11,7 @@ from typing import Final
 
 from sprawl._native import pattern_covers
 from sprawl.errors import NotAllowed
+from sprawl.security.acls import Operation
 from sprawl.security.principal import Principal
 
 ANONYMOUS: Final = Principal(name="")
@@ -31,6 +32,11 @@ def is_admin(principal: Principal | None) -> bool:
 def may_monitor(principal: Principal | None) -> bool:
     """Return True if the caller may see metrics and the state of nodes."""
     return principal is None or principal.admin or principal.monitor
+
+
+def may_use_cluster(principal: Principal | None, operation: Operation) -> bool:
+    """Return True if the caller may perform one of Kafka's operations on the cluster."""
+    return may_monitor(principal) if operation == Operation.DESCRIBE else is_admin(principal)
 
 
 def may_publish(principal: Principal | None, topic: str) -> bool:

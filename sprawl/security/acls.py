@@ -1,0 +1,82 @@
+"""Kafka ACL bindings. They are stored as the client sent them, and compiled on first use."""
+
+from enum import IntEnum
+from typing import Final
+
+from msgspec import Struct
+
+ALL_USERS: Final = "*"
+"""The name in ``User:*``, whose bindings apply to every user of the cluster."""
+
+CLUSTER_NAME: Final = "kafka-cluster"
+"""The name of the only cluster resource."""
+
+
+class ResourceType(IntEnum):
+    """The kind of resource that a binding applies to, with Kafka's codes."""
+
+    TOPIC = 2
+    GROUP = 3
+    CLUSTER = 4
+    TRANSACTIONAL_ID = 5
+    DELEGATION_TOKEN = 6
+    USER = 7
+
+
+class PatternType(IntEnum):
+    """How a binding's name is matched. The literal name ``*`` matches every resource."""
+
+    LITERAL = 3
+    PREFIXED = 4
+
+
+class Operation(IntEnum):
+    """An ACL operation. Its code is also its position in a bit set of operations."""
+
+    ALL = 2
+    READ = 3
+    WRITE = 4
+    CREATE = 5
+    DELETE = 6
+    ALTER = 7
+    DESCRIBE = 8
+    CLUSTER_ACTION = 9
+    DESCRIBE_CONFIGS = 10
+    ALTER_CONFIGS = 11
+    IDEMPOTENT_WRITE = 12
+    CREATE_TOKENS = 13
+    DESCRIBE_TOKENS = 14
+    TWO_PHASE_COMMIT = 15
+
+
+class Permission(IntEnum):
+    """The effect of a binding. Deny takes precedence."""
+
+    DENY = 2
+    ALLOW = 3
+
+
+class AclBinding(Struct, frozen=True, array_like=True, gc=False):
+    """One ACL of a user. It applies to all hosts."""
+
+    resource_type: ResourceType
+    pattern_type: PatternType
+    name: str
+    operation: Operation
+    permission: Permission
+
+    def describe(self) -> dict[str, str]:
+        """Return the binding as the HTTP API shows it."""
+        return {
+            "permission": self.permission.name.lower(),
+            "operation": self.operation.name.lower(),
+            "resource_type": self.resource_type.name.lower(),
+            "pattern_type": self.pattern_type.name.lower(),
+            "name": self.name,
+        }
+
+
+class AclSet(Struct, frozen=True, array_like=True, dict=True, cache_hash=True):
+    """The bindings of one user, or of ``User:*``."""
+
+    bindings: tuple[AclBinding, ...] = ()
