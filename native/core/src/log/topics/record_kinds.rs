@@ -90,6 +90,9 @@ record_kinds! {
     /// A schedule's progress.
     SCHEDULE_PROGRESS = b'h', 17, Slot;
 
+    /// A user's credentials, rights and quotas, in the coordinator's slot.
+    USER = b'A', 17, Slot;
+
     /// A chunk of a transactional id's state.
     TRANSACTIONAL_ID = b'y', 17, Slot;
     /// A chunk of the idempotency keys of HTTP transactions.
