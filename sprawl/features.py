@@ -67,6 +67,7 @@ class Feature(IntEnum):
     FILTER_RESULTS = 11  # Progress records count filtered messages.
     HELD_RANGES = 11  # Progress records store the keys of held messages.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
+    USERS = 11  # User records and their operations.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
     INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.

@@ -393,6 +393,14 @@ THROTTLED_LOGINS_PER_S: Final = 100
 ACLS_PER_USER_MAX: Final = 1_000
 # Entries in each cache of credentials, and addresses whose failed logins are counted.
 LOGIN_CACHE_MAX: Final = 4_096
+# The stored size of one user, with its rights and ACL bindings.
+USER_BYTES_MAX: Final = 1000 * KIB
+# The stored size of the users that one request changes.
+USER_CHANGE_BYTES_MAX: Final = 16 * MIB
+# The stored size of all users. A token takes about 250 bytes, and a password 600.
+USERS_BYTES_MAX: Final = 32 * MIB
+# Time before a credential's expiry from which the cluster's health warns about it.
+CREDENTIAL_EXPIRY_WARN_S: Final = 7 * 86_400
 # Interval between checks for connections whose credential has expired or changed.
 SESSION_CHECK_S: Final = 0.5
 # Time for a request to complete after that check, before its connection is closed.

@@ -50,6 +50,9 @@ from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.broker.transactions.revocation import RevocationMonitor
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
+from sprawl.broker.users.cache import UserCache
+from sprawl.broker.users.coordinator import UserCoordinator
+from sprawl.broker.users.directory import UserDirectory
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.delivery.push.endpoint import Spawn
@@ -128,6 +131,13 @@ class LocalBroker:
             engine, view, peers, self._execute_operation, lambda: self.groups.is_routed_by_name
         )
         self.operations: Final = router
+        slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
+        self._user_coordinator: Final = UserCoordinator(self.delivery.users, slots, peers, spawn)
+        self.users: Final = (
+            None
+            if authenticator is None
+            else UserDirectory(authenticator, UserCache(authenticator, router, slots), router, view)
+        )
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
         )
@@ -151,7 +161,7 @@ class LocalBroker:
         )
         self.activity: Final = ActivityRecorder(engine, view, self.delivery.metrics)
         self.transactions: Final = Transactions(
-            ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers),
+            slots,
             self.delivery.transactions,
             self.groups,
             router,
@@ -222,6 +232,8 @@ class LocalBroker:
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
         ]
+        if self.users is not None:
+            self._tasks.append(self._spawn("auth.users", self.users.cache.run()))
         if self._revocations is not None:
             self._tasks.append(self._spawn("broker.revocations", self._revocations.run()))
 
@@ -300,6 +312,8 @@ class LocalBroker:
         result: object = None
         if isinstance(operation, requests.CoordinatorOperation | requests.WriteMarkers):
             return await self.transactions.execute(operation)
+        if isinstance(operation, requests.UserOperation):
+            return await self._user_coordinator.execute(operation)
         match operation:
             case requests.DescribeTopic(topic):
                 result = describe_topic(find_topic(self.engine, topic), self.view.cluster)

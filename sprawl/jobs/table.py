@@ -41,6 +41,7 @@ def _reload(subject: str, fallback: str) -> Job:
 JOBS: Final[Mapping[str, Job]] = {
     "auth.jwks": _reload("the JWT keys", "keeping the known keys"),
     "auth.reload": _reload("the access rules", "keeping the previous rules"),
+    "auth.users": Job(RETRY_EXPECTED, "copies the users from the coordinator", backoff_s_max=0),
     "broker.acknowledged-retention": Job(RETRY, "deletes acknowledged messages"),
     "broker.activity": Job(RETRY, "samples the console's charts"),
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),

@@ -1,7 +1,7 @@
 """The authentication state of one connection."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,17 +11,23 @@ from sprawl.security import audit
 from sprawl.security.logins import Attempt, Credential
 from sprawl.security.principal import Principal
 from sprawl.security.rights import ANONYMOUS, NODE
-from sprawl.security.scram import ScramExchange
+from sprawl.security.scram import ScramExchange, Verifier
 from sprawl.security.sessions import Sessions, grant_for
 
 
 @dataclass(slots=True)
 class SaslExchange:
-    """A SASL exchange in progress. If it ``is_raw``, its tokens have no Kafka headers."""
+    """A SASL exchange in progress. If it ``is_raw``, its tokens have no Kafka headers.
+
+    ``user`` is the name whose password is checked. ``lacked_users`` is set if the node did not have
+    the cluster's users at some step.
+    """
 
     mechanism: str
     is_raw: bool
     scram: ScramExchange | None = None
+    user: str = ""
+    lacked_users: bool = False
 
 
 class Login:
@@ -48,6 +54,7 @@ class Login:
         self.principal: Principal | None = None if sessions is None else ANONYMOUS
         self.sasl: SaslExchange | None = None
         self.has_failed = False
+        self._sasl_user: str | None = None
         self.group_member: tuple[str, str] | None = None
         self.is_stalled: Callable[[], bool] | None = None
         if sessions is None:
@@ -64,8 +71,16 @@ class Login:
         if exchange.is_raw:
             self._native.expect_sasl_token()
 
+    async def authenticate_password(
+        self, user: str, password: str, verifiers: Sequence[Verifier]
+    ) -> None:
+        """Like ``authenticate``, for a password that one of ``verifiers`` must match."""
+        assert self._sessions is not None
+        logins = self._sessions.logins
+        await self.authenticate(await logins.hash_password(self.address, user, password, verifiers))
+
     async def authenticate(self, credential: Credential) -> None:
-        """Replace the caller. Raises NotAllowed or RateLimited."""
+        """Replace the caller. Raises NotAllowed, RateLimited or Unavailable."""
         if self._sessions is None:
             return
         future: asyncio.Future[Principal | SprawlError] = asyncio.Future()
@@ -75,11 +90,19 @@ class Login:
         if isinstance(result := await future, SprawlError):
             raise result
         # The rules may have changed before this task resumed.
-        if self._sessions.logins.recheck(credential) != result:
+        if (principal := self._sessions.logins.recheck(credential)) is None:
             raise NotAllowed("the credential has changed", code="unauthenticated")
+        if credential.kind != "certificate":
+            if self._sasl_user not in (None, principal.name):
+                raise NotAllowed(
+                    f"cannot change the user from {self._sasl_user!r} to {principal.name!r} "
+                    "during re-authentication",
+                    code="unauthenticated",
+                )
+            self._sasl_user = principal.name
         self.close()
-        self._native.set_grant(self._sessions.open(self, credential, result))
-        self.principal = result
+        self._native.set_grant(self._sessions.open(self, credential, principal))
+        self.principal = principal
 
     def revoke(self) -> None:
         """Close the connection. A client whose rights have only changed reconnects."""

@@ -1,7 +1,7 @@
 """Serve SaslHandshake and the SASL tokens that follow it.
 
-PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628) carry a token or JWT of the HTTP API. SCRAM proves a
-password in two round trips.
+PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628) carry a token or JWT of the HTTP API. PLAIN also carries
+a user's password, which SCRAM proves in two round trips.
 """
 
 import time
@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Final
 
-from sprawl.errors import NotAllowed, RateLimited
+from sprawl.errors import NotAllowed, RateLimited, Unavailable
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.login import Login, SaslExchange
@@ -66,29 +66,45 @@ async def _serve_token(login: Login, rules: RuleAuthenticator | None, token: byt
     """Return the server's next token. Audits a failure, and raises NotAllowed or ProtocolError."""
     exchange, login.sasl = login.sasl, None
     assert exchange is not None
+    exchange.lacked_users |= rules is not None and not rules.has_current_users
     try:
         if exchange.mechanism in _BEARER_MECHANISMS:
-            await login.authenticate(Credential("token", _bearer_token(exchange.mechanism, token)))
+            await _serve_bearer(login, rules, exchange, token)
             return b""
         assert rules is not None, "SCRAM is offered only with authentication on"
         return await _serve_scram(login, rules, exchange, token)
-    except (NotAllowed, RateLimited) as error:
+    except (NotAllowed, RateLimited, Unavailable) as error:
         reason = error.detail
         # An unknown name may be a password in the wrong field.
-        if rules and exchange.scram and exchange.scram.user in rules.scram_users:
-            reason = f"{exchange.mechanism} login as {exchange.scram.user!r}: {reason}"
+        if rules and exchange.user in rules.scram_users:
+            reason = f"{exchange.mechanism} login as {exchange.user!r}: {reason}"
         login.record_denial("SaslAuthenticate", reason, error.status)
-        if isinstance(error, RateLimited):
+        if exchange.lacked_users or not isinstance(error, NotAllowed):
             # Clients treat a failed authentication as fatal, but retry after a disconnect.
             raise ProtocolError(error.detail) from error
         raise
+
+
+async def _serve_bearer(
+    login: Login, rules: RuleAuthenticator | None, exchange: SaslExchange, message: bytes
+) -> None:
+    token = _bearer_token(exchange.mechanism, message)
+    if exchange.mechanism != "PLAIN" or rules is None or not rules.may_be_password(token):
+        await login.authenticate(Credential("token", token))
+        return
+    authorization_id, exchange.user, password = message.decode(errors="replace").split("\0")
+    if authorization_id not in ("", exchange.user):
+        raise NotAllowed("the authorization id differs from the user name", code="unauthenticated")
+    verifiers = [one for name in HASH_NAMES for one in rules.find_verifiers(name, exchange.user)]
+    await login.authenticate_password(exchange.user, password, verifiers)
 
 
 async def _serve_scram(
     login: Login, rules: RuleAuthenticator, exchange: SaslExchange, token: bytes
 ) -> bytes:
     if exchange.scram is None:
-        exchange.scram = ScramExchange(token, partial(rules.find_verifier, exchange.mechanism))
+        exchange.scram = ScramExchange(token, partial(rules.find_verifiers, exchange.mechanism))
+        exchange.user = exchange.scram.user
         login.expect_token(exchange)
         return exchange.scram.server_first
     stored_key, server_final = exchange.scram.finish(token)

@@ -21,7 +21,9 @@ DENIALS_PER_CLIENT_MAX: Final = 10
 DENIALS_MAX: Final = 200
 
 # Free-form fields, which may hold credentials or message contents.
-_REDACTED_FIELDS: Final = frozenset({"base64", "headers", "json", "metadata", "payload", "session"})
+_REDACTED_FIELDS: Final = frozenset(
+    {"base64", "headers", "json", "metadata", "password", "payload", "rules", "session", "token"}
+)
 
 _log: Final = logging.getLogger(LOGGER)
 

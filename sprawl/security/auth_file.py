@@ -6,7 +6,6 @@ on the file's directory, because replacing the file would discard a lock on the 
 
 import fcntl
 import os
-import secrets
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -17,8 +16,8 @@ from sprawl.errors import Conflict, InvalidRequest, NotFound, SettingsError
 from sprawl.limits import MIB
 from sprawl.portable import fsync
 from sprawl.security.principal import Principal
-from sprawl.security.rules import TOKEN_PREFIX, Rule, check_rule, hash_token, parse_rules
-from sprawl.security.scram import HASH_NAMES, Verifier
+from sprawl.security.rules import Rule, check_rule, generate_token, hash_token, parse_rules
+from sprawl.security.scram import derive_verifiers
 from sprawl.text import decode_file
 
 FILE_BYTES_MAX: Final = 4 * MIB
@@ -69,15 +68,15 @@ def create_token(path: Path, principal: Principal, *, with_scram: bool = False) 
 
     ``with_scram`` makes the token a SCRAM password too.
     """
-    token = TOKEN_PREFIX + secrets.token_urlsafe(32)
-    verifiers = _derive_verifiers(token) if with_scram else ()
+    token = generate_token()
+    verifiers = derive_verifiers(token) if with_scram else ()
     _add_rule(path, Rule("token", principal, hash_token(token), verifiers))
     return token
 
 
 def add_password(path: Path, principal: Principal, password: str) -> None:
     """Store the SCRAM verifiers of a password. It may be guessable, so it gets no ``sha256``."""
-    _add_rule(path, Rule("token", principal, verifiers=_derive_verifiers(password)))
+    _add_rule(path, Rule("token", principal, verifiers=derive_verifiers(password)))
 
 
 def revoke_token(path: Path, name: str) -> None:
@@ -107,10 +106,6 @@ def replace_private(path: Path, data: bytes) -> None:
         Path(name).replace(path)
     finally:
         Path(name).unlink(missing_ok=True)
-
-
-def _derive_verifiers(password: str) -> tuple[Verifier, ...]:
-    return tuple(Verifier.derive(mechanism, password) for mechanism in HASH_NAMES)
 
 
 def _add_rule(path: Path, rule: Rule) -> None:

@@ -1,20 +1,28 @@
-"""Authenticate tokens, passwords, JWTs, client certificates and tickets against an auth file."""
+"""Authenticate tokens, passwords, JWTs, client certificates and tickets.
+
+A user is defined in the auth file or in the cluster. If both have a name, the file applies.
+"""
 
 import hmac
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections import ChainMap
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
+from sprawl.limits import CREDENTIAL_EXPIRY_WARN_S
+from sprawl.security.acls import ALL_USERS
 from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights, referenced_claims
-from sprawl.security.namespaces import ReservedNames, reserves
-from sprawl.security.principal import ClaimValues, Principal
+from sprawl.security.logins import users_unavailable
+from sprawl.security.principal import ClaimValues, Principal, with_acls
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
 from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
+from sprawl.security.user_index import UserIndex
+from sprawl.security.users import CERTIFICATE_PREFIX, PreviousSecret, UserRecord, record_of_rule
 
 if TYPE_CHECKING:
     from sprawl.security.jwt_verifier import JwtVerifier
@@ -22,15 +30,14 @@ if TYPE_CHECKING:
 TICKET_CHARS_MAX: Final = 4096
 """Half of a proxy's usual request line limit, which leaves space for the path and a cursor."""
 
-_CERTIFICATE_PREFIX: Final = "cert:"
-
 
 class RuleAuthenticator:
     """Implements ``principal.Authenticator`` and issues tickets.
 
     ``ticket_keys`` returns the keys that verify tickets, starting with the one that signs them.
     ``digest`` is equal on nodes with the same rules, JWT issuer and audience. ``scram_users`` has
-    the verifiers of each user that can log in with SCRAM.
+    the verifiers of each user that can log in with SCRAM. The cluster's users can log in only
+    while ``has_current_users`` is set.
     """
 
     def __init__(
@@ -45,20 +52,45 @@ class RuleAuthenticator:
         self._jwts = jwts
         self._callbacks: list[Callable[[], None]] = []
         self.digest = ""
+        self._cluster_index: Final = UserIndex()
+        self.users: Final[Mapping[str, UserRecord]] = self._cluster_index.records
+        self.has_current_users = True
         self.use_rules(rules)
 
     def use_rules(self, rules: Collection[Rule]) -> None:
-        """Replace all rules."""
-        self._rules = {(rule.kind, rule.name): rule for rule in rules}
-        self._rules_by_token_hash = {rule.sha256: rule for rule in rules if rule.sha256}
-        self.scram_users = {rule.name: rule.verifiers for rule in rules if rule.verifiers}
-        self._jwt_conditions = [rule.name for rule in rules if rule.kind == "jwt"]
-        self._reserved = ReservedNames(
-            pattern for rule in rules for pattern in rule.principal.subscriptions
+        """Replace all rules of the auth file."""
+        index = self._file_index = UserIndex()
+        for rule in rules:
+            (index.reserve if rule.kind == "jwt" else index.add)(record_of_rule(rule))
+        self.indexes = index, self._cluster_index
+        self._jwt_rules = {rule.name: rule for rule in rules if rule.kind == "jwt"}
+        self.file_users: Mapping[str, UserRecord] = index.records
+        self.scram_users: Mapping[str, tuple[Verifier, ...]] = ChainMap(
+            index.verifiers, self._cluster_index.verifiers
         )
         issuer = () if self._jwts is None else (self._jwts.issuer, self._jwts.audience)
         self.digest = rules_digest(rules, *issuer)
         self.notify_change()
+
+    def put_user(self, name: str, record: UserRecord | None) -> None:
+        """Replace or remove one of the cluster's users. Call ``notify_change`` afterwards."""
+        self._cluster_index.remove(name)
+        if record is not None:
+            self._cluster_index.add(record)
+
+    def find_token_owner(self, sha256: str) -> str | None:
+        """Return the name of the user that has or had a token, even if it is no longer valid."""
+        in_file = self._file_index.names_by_token_hash.get(sha256)
+        return in_file or self._cluster_index.names_by_token_hash.get(sha256)
+
+    def expiring_users(self) -> list[tuple[int, str]]:
+        """Return the expiry and name of each user that expires soon, earliest first."""
+        now_s = math.ceil(self._clock.now_ns() / SECOND_NS)
+        period = now_s, now_s + CREDENTIAL_EXPIRY_WARN_S
+        stored = [
+            one for one in self._cluster_index.expiring(*period) if one[1] not in self.file_users
+        ]
+        return sorted(self._file_index.expiring(*period) + stored)
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Register a callback for changes to the rules or the JWT keys."""
@@ -74,16 +106,28 @@ class RuleAuthenticator:
         identity = self._identify(token)
         return None if identity is None else self._resolve_principal(identity)
 
-    def find_verifier(self, mechanism: str, user: str) -> Verifier:
-        """Return a user's SCRAM verifier, or a mock that hides that there is none."""
-        found = (one for one in self.scram_users.get(user, ()) if one.mechanism == mechanism)
-        return next(found, Verifier.mock(mechanism, user, self._ticket_keys()[0]))
+    def may_be_password(self, secret: str) -> bool:
+        """Return False for a known token or a JWT, or if no user has a password."""
+        is_jwt = self._jwts is not None and secret.startswith("ey") and secret.count(".") == 2
+        return bool(self.scram_users) and not (is_jwt or self.find_token_owner(hash_token(secret)))
+
+    def find_verifiers(self, mechanism: str, user: str) -> list[Verifier]:
+        """Return a user's SCRAM verifiers, which share a salt, or a mock if there is none."""
+        record = self.file_users.get(user) or self.users.get(user)
+        secrets = () if record is None else self._valid_secrets(record)
+        found = [
+            one for secret in secrets for one in secret.verifiers if one.mechanism == mechanism
+        ]
+        mock = Verifier.mock(mechanism, user, self._ticket_keys()[0])
+        return found or [mock]
 
     def authenticate_scram(self, user: str, stored_key: bytes) -> Principal | None:
         """Authenticate the StoredKey that was computed from a client's SCRAM proof."""
-        rule = self._active_rule("token", user)
-        if rule and any(hmac.compare_digest(one.stored_key, stored_key) for one in rule.verifiers):
-            return rule.principal
+        if user.startswith(CERTIFICATE_PREFIX) or (record := self._active_user(user)) is None:
+            return None
+        for secret in self._valid_secrets(record):
+            if any(hmac.compare_digest(one.stored_key, stored_key) for one in secret.verifiers):
+                return self._principal(record, secret)
         return None
 
     def authenticate_certificate(self, name: str) -> Principal | None:
@@ -115,16 +159,18 @@ class RuleAuthenticator:
         ``token`` is the caller's bearer token, unless a certificate identified the caller.
         """
         identity = (
-            Identity("certificate", caller.name.removeprefix(_CERTIFICATE_PREFIX))
-            if caller.name.startswith(_CERTIFICATE_PREFIX)
+            Identity("certificate", caller.name.removeprefix(CERTIFICATE_PREFIX))
+            if caller.name.startswith(CERTIFICATE_PREFIX)
             else self._identify(token)
         )
-        if identity is None or self._resolve_principal(identity) != caller:
+        # The connection's principal can be up to one session check older.
+        current = None if identity is None else self._resolve_principal(identity)
+        if identity is None or current is None or current.name != caller.name:
             raise NotAllowed("the credential is no longer valid", code="unauthenticated")
         expires_at_s = self._clock.now_ns() / SECOND_NS + ttl_s
         expires_at_s = min(expires_at_s, caller.expires_at_s or expires_at_s)
         ticket = Ticket(identity, tuple(topics), subscription, expires_at_s)
-        if not _may_issue(caller, ticket):
+        if not (_may_issue(caller, ticket) and _may_issue(current, ticket)):
             raise NotAllowed("a ticket cannot grant more than the caller itself may read")
         text = sign_ticket(ticket, self._ticket_keys()[0])
         if len(text) > TICKET_CHARS_MAX:
@@ -137,21 +183,18 @@ class RuleAuthenticator:
 
     def is_reserved_by_others(self, caller: Principal, topic: str) -> bool:
         """Return True if a dead-letter topic is among those that another rule reads or manages."""
-        own = _rule_key(caller.name)
-        others = (rule.principal for key, rule in self._rules.items() if key != own)
-        return any(
-            reserves(pattern, topic)
-            for one in others
-            for pattern in one.read + one.fetch + one.manage
-        )
+        # A JWT rule is shared, so it never counts as the caller's own.
+        own = "" if caller.name.startswith(JWT_PREFIX) else caller.name
+        return any(index.reserved_topics.has_other_owner(topic, own) for index in self.indexes)
 
     def is_granted_to_others(self, caller: Principal, name: str) -> bool:
         """Return True if a subscription or group name was granted, but not to the caller."""
-        return name in self._reserved and not is_granted_name(caller, name)
+        is_reserved = any(name in index.reserved_names for index in self.indexes)
+        return is_reserved and not is_granted_name(caller, name)
 
     def is_revoked(self, user: str) -> bool:
         """Return True if no valid rule can apply to a principal's name."""
-        return self.current_rights(user) is ANONYMOUS
+        return self._is_known(user) and self.current_rights(user) is ANONYMOUS
 
     def current_rights(
         self,
@@ -162,27 +205,30 @@ class RuleAuthenticator:
         """Return the rights of a principal's name under the current rules; none if it is revoked.
 
         Without the principal's ``jwt_conditions``, the result for a JWT is an upper bound,
-        except that it covers no topic whose name depends on unknown ``jwt_claims``.
+        except that it covers no topic whose name depends on unknown ``jwt_claims``. Raises
+        Unavailable if the result depends on the cluster's users, and they are not current.
         """
+        if not self._is_known(user):
+            raise users_unavailable()
         if not user.startswith(JWT_PREFIX):
-            rule = self._active_rule(*_rule_key(user))
-            return ANONYMOUS if rule is None else rule.principal
+            record = self._active_user(user)
+            return ANONYMOUS if record is None else self._principal(record, record)
         subject = user.removeprefix(JWT_PREFIX)
         granted = [
             rule.principal
-            for condition in self._jwt_conditions
+            for condition in self._jwt_rules
             if may_match(condition, subject, jwt_conditions)
-            and (rule := self._active_rule("jwt", condition))
+            and (rule := self._active_jwt_rule(condition))
         ]
         return merge_rights(subject, math.inf, granted, jwt_claims) if granted else ANONYMOUS
 
     def _identify(self, token: str) -> Identity | None:
-        if rule := self._rules_by_token_hash.get(hash_token(token)):
-            return Identity("token", rule.name, _fingerprint(rule))
+        if name := self.find_token_owner(sha256 := hash_token(token)):
+            return Identity("token", name, _fingerprint(sha256))
         if self._jwts is None or token.count(".") != 2 or not (jwt := self._jwts.verify(token)):
             return None
-        conditions = tuple(each for each in self._jwt_conditions if matches(each, jwt.claims))
-        rules = (self._rules["jwt", condition].principal for condition in conditions)
+        conditions = tuple(each for each in self._jwt_rules if matches(each, jwt.claims))
+        rules = (self._jwt_rules[condition].principal for condition in conditions)
         claims = referenced_claims(rules, jwt.claims)
         return Identity(
             "jwt", jwt.subject, jwt.key.fingerprint, conditions, jwt.expires_at_s, claims
@@ -192,40 +238,65 @@ class RuleAuthenticator:
         """Return the current rights of a credential, or None if it is revoked or expired."""
         if identity.kind == "jwt":
             return self._resolve_jwt(identity)
-        rule = self._active_rule(identity.kind, identity.name)
-        if rule is None:
+        is_certificate = identity.kind == "certificate"
+        record = self._active_user(
+            CERTIFICATE_PREFIX + identity.name if is_certificate else identity.name
+        )
+        if record is None:
             return None
-        if rule.kind == "certificate":
-            return replace(rule.principal, name=_CERTIFICATE_PREFIX + rule.name)
-        return rule.principal if identity.fingerprint == _fingerprint(rule) else None
+        for secret in self._valid_secrets(record):
+            if is_certificate or identity.fingerprint == _fingerprint(secret.sha256):
+                return self._principal(record, secret)
+        return None
+
+    def _is_known(self, user: str) -> bool:
+        """Return True if this node can tell a principal's rights."""
+        return self.has_current_users or user in self.file_users or user.startswith(JWT_PREFIX)
+
+    def _active_user(self, name: str) -> UserRecord | None:
+        record = self.file_users.get(name)
+        if record is None and self.has_current_users:
+            record = self.users.get(name)
+        if record is None or not record.has_credential or self._has_passed(record.expires_at_s):
+            return None
+        return record
+
+    def _valid_secrets(self, record: UserRecord) -> Iterator[UserRecord | PreviousSecret]:
+        yield record
+        if record.previous is not None and not self._has_passed(record.previous.expires_at_s):
+            yield record.previous
+
+    def _principal(self, record: UserRecord, secret: UserRecord | PreviousSecret) -> Principal:
+        """Return the principal of a user that logged in with ``secret``, and expires with it."""
+        principal = record.principal()
+        if isinstance(secret, PreviousSecret):
+            expires_at_s = min(secret.expires_at_s, record.expires_at_s or math.inf)
+            principal = replace(principal, expires_at_s=expires_at_s)
+        if record.name in self.file_users:
+            return principal
+        index = self._cluster_index
+        return with_acls(principal, index.acl_set(record.name), index.acl_set(ALL_USERS))
 
     def _resolve_jwt(self, identity: Identity) -> Principal | None:
         if self._has_passed(identity.expires_at_s):
             return None
         if self._jwts is None or not self._jwts.has_key(identity.fingerprint):
             return None
-        rules = (self._active_rule("jwt", condition) for condition in identity.conditions)
+        rules = (self._active_jwt_rule(condition) for condition in identity.conditions)
         rights = [rule.principal for rule in rules if rule is not None]
         return merge_rights(identity.name, identity.expires_at_s, rights, identity.claims)
 
-    def _active_rule(self, kind: str, name: str) -> Rule | None:
-        rule = self._rules.get((kind, name))
+    def _active_jwt_rule(self, condition: str) -> Rule | None:
+        rule = self._jwt_rules.get(condition)
         return None if rule is None or self._has_passed(rule.principal.expires_at_s) else rule
 
     def _has_passed(self, time_s: float | None) -> bool:
         return time_s is not None and self._clock.now_ns() / SECOND_NS >= time_s
 
 
-def _rule_key(user: str) -> tuple[str, str]:
-    """Return the kind and name of the rule that defines a token's or certificate's principal."""
-    if user.startswith(_CERTIFICATE_PREFIX):
-        return "certificate", user.removeprefix(_CERTIFICATE_PREFIX)
-    return "token", user
-
-
-def _fingerprint(rule: Rule) -> str:
+def _fingerprint(sha256: str) -> str:
     """Distinguish a token from a later one with the same name."""
-    return hash_token(rule.sha256)[:16]
+    return hash_token(sha256)[:16]
 
 
 def _may_issue(issuer: Principal, ticket: Ticket) -> bool:

@@ -7,11 +7,12 @@ once, and its other credentials queue to be verified at a fixed rate.
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from ipaddress import ip_network
 from typing import Final, Literal, NamedTuple
+from weakref import WeakValueDictionary
 
-from sprawl.errors import NotAllowed, RateLimited, SprawlError
+from sprawl.errors import NotAllowed, RateLimited, SprawlError, Unavailable
 from sprawl.limits import (
     FAILED_LOGINS_BURST,
     FAILED_LOGINS_PER_S,
@@ -19,6 +20,10 @@ from sprawl.limits import (
     THROTTLED_LOGINS_PER_S,
 )
 from sprawl.security.principal import Authenticator, Principal
+from sprawl.security.scram import Verifier, derive_stored_key
+
+# A node usually has the cluster's users a few milliseconds after it is ready.
+_USERS_WAIT_S: Final = 1.0
 
 
 class Credential(NamedTuple):
@@ -55,6 +60,15 @@ def invalid_credential(credential: Credential) -> NotAllowed:
     return NotAllowed(detail, code="unauthenticated")
 
 
+def users_unavailable() -> Unavailable:
+    """Build the retryable error of a node that cannot tell whether a user exists."""
+    detail = (
+        "this node cannot get the cluster's users from the coordinator; "
+        "retry, or use a credential from the auth file"
+    )
+    return Unavailable(detail, retry_after_s=1)
+
+
 class Logins:
     """Authenticates the credentials that clients present."""
 
@@ -67,6 +81,10 @@ class Logins:
         # The time at which each address has its full burst of failures again.
         self._burst_refilled_at_s: Final[dict[str, float]] = {}
         self._queues: Final[dict[str, deque[Attempt]]] = {}
+        # The deadline and attempt of each login that waits for the cluster's users.
+        self._deferred: list[tuple[float, Attempt]] = []
+        self._hashing_lock: Final = asyncio.Lock()
+        self._hashing_locks_by_source: Final = WeakValueDictionary[str, asyncio.Lock]()
 
     def submit(self, address: str, attempt: Attempt) -> None:
         """Authenticate a credential, immediately unless ``address`` has failed too often."""
@@ -85,6 +103,18 @@ class Logins:
         else:
             self._complete(source, attempt)
 
+    async def hash_password(
+        self, address: str, user: str, password: str, verifiers: Sequence[Verifier]
+    ) -> Credential:
+        """Convert a password to a credential for ``submit``. Addresses take turns on one thread."""
+        source = _throttle_key(address)
+        async with self._hashing_locks_by_source.setdefault(source, asyncio.Lock()):
+            if self._is_throttled(source):
+                await asyncio.sleep(1 / THROTTLED_LOGINS_PER_S)
+            async with self._hashing_lock:
+                stored_key = await asyncio.to_thread(derive_stored_key, password, verifiers)
+        return Credential("scram", stored_key.hex(), user)
+
     def recheck(self, credential: Credential) -> Principal | None:
         """Return the current principal of a credential that is in use, or None if it is invalid."""
         return self._cached_principal(credential) or self._verify(credential, redeemed=True)
@@ -97,6 +127,20 @@ class Logins:
     def forget_rejections(self) -> None:
         """Discard cached rejections. Call this periodically: a JWT can become valid with time."""
         self._rejected.clear()
+        self._resume_deferred()
+
+    def _resume_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        for deadline_s, attempt in deferred:
+            if attempt.is_abandoned():
+                continue
+            if self._authenticator.has_current_users:
+                principal = self._verify(attempt.credential)
+                attempt.done(principal or invalid_credential(attempt.credential))
+            elif self._loop.time() >= deadline_s:
+                attempt.done(users_unavailable())
+            else:
+                self._deferred.append((deadline_s, attempt))
 
     def _cached_principal(self, credential: Credential) -> Principal | None:
         principal = self._accepted.get(credential)
@@ -120,8 +164,12 @@ class Logins:
         return principal
 
     def _complete(self, source: str, attempt: Attempt) -> None:
-        principal = self._verify(attempt.credential)
-        attempt.done(principal or self._count_failure(source, attempt.credential))
+        result = self._verify(attempt.credential) or self._count_failure(source, attempt.credential)
+        if isinstance(result, NotAllowed) and not self._authenticator.has_current_users:
+            self._rejected.discard(attempt.credential)
+            self._deferred.append((self._loop.time() + _USERS_WAIT_S, attempt))
+        else:
+            attempt.done(result)
 
     def _count_failure(self, source: str, credential: Credential) -> SprawlError:
         error = invalid_credential(credential)

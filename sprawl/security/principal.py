@@ -73,6 +73,9 @@ class Authenticator(Protocol):
     credential again. Requests in progress end unless the result is an equal principal.
     """
 
+    has_current_users: bool
+    """False while the node lacks the cluster's users, so an unknown credential may be valid."""
+
     def authenticate_token(self, token: str) -> Principal | None:
         """Authenticate a bearer token or JWT."""
 

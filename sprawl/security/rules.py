@@ -6,6 +6,7 @@ line but never quote a token, a hash or a verifier.
 
 import hashlib
 import re
+import secrets
 import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
@@ -94,6 +95,11 @@ class Rule:
         return " ".join([self.kind, shlex.quote(self.name), *self.options(), *verifiers, *digest])
 
 
+def generate_token() -> str:
+    """Return a new token with 256 random bits."""
+    return TOKEN_PREFIX + secrets.token_urlsafe(32)
+
+
 def hash_token(token: str) -> str:
     """Return the stored form of a token. Tokens are random, so a slow hash would add nothing."""
     return hashlib.sha256(token.encode("utf-8", "replace")).hexdigest()
@@ -140,17 +146,22 @@ def check_rule(rule: Rule) -> None:
         raise ValueError(f"token name {rule.name!r} may contain only letters, digits and _.@+-")
     if rule.kind == "jwt" and not all(rule.name.partition("=")):
         raise ValueError(f"expected CLAIM=VALUE after jwt, not {rule.name!r}")
+    check_patterns(rule.principal, has_placeholders=rule.kind == "jwt")
+
+
+def check_patterns(principal: Principal, *, has_placeholders: bool = False) -> None:
+    """Raise ValueError if one of a principal's patterns is invalid."""
 
     def example(pattern: str) -> str:
-        return placeholders.fill(pattern, "x") if rule.kind == "jwt" else pattern
+        return placeholders.fill(pattern, "x") if has_placeholders else pattern
 
-    for pattern in rule.principal.topic_patterns:
+    for pattern in principal.topic_patterns:
         if not is_topic_pattern(example(pattern)):
             raise ValueError(
                 f"{pattern!r} is not a topic or pattern such as orders, orders.*, orders.> or orders-*"
             )
         placeholders.check_delimiters(pattern, is_topic=True)
-    for pattern in rule.principal.subscriptions:
+    for pattern in principal.subscriptions:
         if not _SUBSCRIPTION_PATTERN.fullmatch(example(pattern)):
             raise ValueError(f"{pattern!r} is not a subscription name or pattern such as billing-*")
         placeholders.check_delimiters(pattern, is_topic=False)

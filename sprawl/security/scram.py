@@ -8,7 +8,7 @@ import hmac
 import re
 import secrets
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -42,13 +42,15 @@ class Verifier:
     server_key: bytes
 
     @classmethod
-    def derive(cls, mechanism: str, password: str) -> Self:
-        """Derive a verifier with a random salt."""
-        name, salt = HASH_NAMES[mechanism], secrets.token_bytes(_SALT_BYTES)
-        salted = hashlib.pbkdf2_hmac(name, password.encode(), salt, _ITERATIONS)
+    def derive(
+        cls, mechanism: str, password: str, salt: bytes = b"", iterations: int = _ITERATIONS
+    ) -> Self:
+        """Derive a verifier, by default with a random salt."""
+        name, salt = HASH_NAMES[mechanism], salt or secrets.token_bytes(_SALT_BYTES)
+        salted = hashlib.pbkdf2_hmac(name, password.encode(), salt, iterations)
         stored_key = hashlib.new(name, hmac.digest(salted, b"Client Key", name)).digest()
         return cls(
-            mechanism, _ITERATIONS, salt, stored_key, hmac.digest(salted, b"Server Key", name)
+            mechanism, iterations, salt, stored_key, hmac.digest(salted, b"Server Key", name)
         )
 
     @classmethod
@@ -83,6 +85,27 @@ class Verifier:
         )
 
 
+def derive_verifiers(password: str, replaced: Iterable[Verifier] = ()) -> tuple[Verifier, ...]:
+    """Derive a verifier for each mechanism, keeping the salts of the ``replaced`` ones. Blocks.
+
+    An exchange announces one salt, so two passwords are both accepted only if they share it.
+    """
+    earlier = {one.mechanism: (one.salt, one.iterations) for one in replaced}
+    return tuple(
+        Verifier.derive(mechanism, password, *earlier.get(mechanism, (b"", _ITERATIONS)))
+        for mechanism in HASH_NAMES
+    )
+
+
+def derive_stored_key(password: str, verifiers: Iterable[Verifier]) -> bytes:
+    """Return the StoredKey of the verifier that a password matches, or an empty one. Blocks."""
+    for one in verifiers:
+        derived = Verifier.derive(one.mechanism, password, one.salt, one.iterations)
+        if hmac.compare_digest(derived.stored_key, one.stored_key):
+            return one.stored_key
+    return b""
+
+
 class ScramExchange:
     """One exchange, starting with the client's first message. Invalid messages raise NotAllowed.
 
@@ -91,7 +114,9 @@ class ScramExchange:
         server_first: The response to the first message.
     """
 
-    def __init__(self, client_first: bytes, find_verifier: Callable[[str], Verifier]) -> None:
+    def __init__(
+        self, client_first: bytes, find_verifiers: Callable[[str], Sequence[Verifier]]
+    ) -> None:
         if (first := _CLIENT_FIRST.fullmatch(client_first)) is None:
             raise _invalid("the first message is malformed or requires channel binding")
         if first["authzid"] not in (None, first["user"]):
@@ -99,9 +124,10 @@ class ScramExchange:
         escaped = first["user"].decode(errors="replace")
         self.user: Final = escaped.replace("=2C", ",").replace("=3D", "=")
         self._first: Final = first
-        self._verifier: Final = find_verifier(self.user)
+        # During a rotation there are two, with the same salt.
+        self._verifiers: Final = find_verifiers(self.user)
         self._nonce: Final = first["nonce"] + secrets.token_hex(16).encode()
-        salt, iterations = b64encode(self._verifier.salt), self._verifier.iterations
+        salt, iterations = b64encode(self._verifiers[0].salt), self._verifiers[0].iterations
         self.server_first: Final = b"r=%b,s=%b,i=%d" % (self._nonce, salt, iterations)
 
     def finish(self, client_final: bytes) -> tuple[bytes, bytes]:
@@ -116,16 +142,19 @@ class ScramExchange:
             raise _invalid("the nonce belongs to another exchange")
         if final["binding"] != b64encode(self._first["header"]):
             raise _invalid("the channel binding differs from the first message")
-        name = HASH_NAMES[self._verifier.mechanism]
         auth_message = b",".join((self._first["bare"], self.server_first, final["bare"]))
-        signature = hmac.digest(self._verifier.stored_key, auth_message, name)
-        try:
-            proof = b64decode(final["proof"], validate=True)
-            client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
-        except ValueError:
-            raise _invalid(f"the proof is not {len(signature)} bytes in base64") from None
-        server_signature = hmac.digest(self._verifier.server_key, auth_message, name)
-        return hashlib.new(name, client_key).digest(), b"v=" + b64encode(server_signature)
+        for verifier in self._verifiers:
+            name = HASH_NAMES[verifier.mechanism]
+            signature = hmac.digest(verifier.stored_key, auth_message, name)
+            try:
+                proof = b64decode(final["proof"], validate=True)
+                client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
+            except ValueError:
+                raise _invalid(f"the proof is not {len(signature)} bytes in base64") from None
+            stored_key = hashlib.new(name, client_key).digest()
+            if hmac.compare_digest(stored_key, verifier.stored_key):
+                break
+        return stored_key, b"v=" + b64encode(hmac.digest(verifier.server_key, auth_message, name))
 
 
 def _invalid(reason: str) -> NotAllowed:

@@ -1,18 +1,23 @@
 """The record of a user that is stored in the cluster. See ``docs/design/users.md``."""
 
-from collections.abc import Callable, Collection, Mapping
-from typing import Final, Protocol
+from collections.abc import Callable
+from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, msgpack, structs
 
-from sprawl.security.acls import AclBinding
-from sprawl.security.principal import Quotas
+from sprawl.errors import InvalidRequest
+from sprawl.security.acls import ALL_USERS, AclBinding
+from sprawl.security.claims import JWT_PREFIX
+from sprawl.security.principal import Principal, Quotas
+from sprawl.security.rules import NAME_CHARS_MAX, Rule
 from sprawl.security.scram import Verifier
 
 CERTIFICATE_PREFIX: Final = "cert:"
 
+_PREFIX_BY_KIND: Final = {"token": "", "certificate": CERTIFICATE_PREFIX, "jwt": JWT_PREFIX}
 
-class Rights(Struct, frozen=True, kw_only=True, omit_defaults=True):
+
+class Rights(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The rights that an auth file can also grant. ``Principal`` describes each."""
 
     admin: bool = False
@@ -33,7 +38,7 @@ class PreviousSecret(Struct, frozen=True):
     expires_at_s: float
 
 
-class UserRecord(Struct, frozen=True, omit_defaults=True):
+class UserRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     """Everything that the cluster stores about one principal. Field names are storage format.
 
     A record may have ACL bindings or quotas without a credential. The record named ``*`` has the
@@ -49,29 +54,59 @@ class UserRecord(Struct, frozen=True, omit_defaults=True):
     previous: PreviousSecret | None = None
     expires_at_s: int | None = None
 
+    @property
+    def has_credential(self) -> bool:
+        """Whether a token, a password or a client certificate identifies the user."""
+        is_certificate = self.name.startswith(CERTIFICATE_PREFIX)
+        return self.name != ALL_USERS and bool(self.sha256 or self.verifiers or is_certificate)
+
+    def principal(self) -> Principal:
+        """Return the user's principal, without its ACL bindings."""
+        rights = structs.asdict(self.rights)
+        return Principal(self.name, quotas=self.quotas, expires_at_s=self.expires_at_s, **rights)
+
 
 Edit = Callable[[UserRecord], UserRecord]
 """Computes a user's new record from its current one, which is empty for an unknown user."""
 
 
-class UserDirectory(Protocol):
-    """The cluster's users, as seen from any node. Callers check rights and write audit records."""
+_decoder: Final = msgpack.Decoder(UserRecord)
 
-    @property
-    def records(self) -> Mapping[str, UserRecord]:
-        """This node's copy of all records, by name."""
 
-    async def refresh(self) -> None:
-        """Wait until ``records`` has every completed change. Raises Unavailable."""
+def encode_user(record: UserRecord) -> bytes | None:
+    """Return the stored form of a record, or None if it is empty."""
+    return None if record == UserRecord(record.name) else msgpack.encode(record)
 
-    def check_name(self, name: str) -> None:
-        """Raise InvalidRequest for an invalid name, or Conflict for one in the auth file."""
 
-    async def update(self, names: Collection[str], edit: Edit) -> dict[str, UserRecord]:
-        """Atomically edit some users, wait for the connected nodes, and return the old records.
+def decode_user(value: bytes) -> UserRecord:
+    """Decode a stored record. Raises DecodeError."""
+    return _decoder.decode(value)
 
-        ``edit`` runs again after a concurrent change, and may raise to change nothing.
-        """
 
-    def on_change(self, callback: Callable[[str], None]) -> None:
-        """Register a callback that receives the name of each changed record."""
+def record_of_rule(rule: Rule) -> UserRecord:
+    """Convert a rule of an auth file."""
+    principal = rule.principal
+    return UserRecord(
+        _PREFIX_BY_KIND[rule.kind] + rule.name,
+        Rights(**{name: getattr(principal, name) for name in Rights.__struct_fields__}),
+        quotas=principal.quotas,
+        sha256=rule.sha256,
+        verifiers=rule.verifiers,
+        expires_at_s=None if principal.expires_at_s is None else int(principal.expires_at_s),
+    )
+
+
+def check_user_name(name: str) -> None:
+    """Raise InvalidRequest unless a record can have this name. Kafka allows almost any."""
+    if not (
+        0 < len(name.removeprefix(CERTIFICATE_PREFIX)) <= NAME_CHARS_MAX and name.isprintable()
+    ):
+        problem = f"must have 1 to {NAME_CHARS_MAX} printable characters"
+    elif name.startswith(JWT_PREFIX):
+        problem = "is that of a JWT, whose rights come from the jwt rules of the auth file"
+    elif name.startswith("$") or name.endswith(":rotate") or name in (".", ".."):
+        # These are internal principals, or cannot be addressed under /v1/users.
+        problem = "is reserved"
+    else:
+        return
+    raise InvalidRequest(f"user name {name[:64]!r} {problem}", code="invalid_parameter")

@@ -403,6 +403,16 @@ class Settings:
     auth_file: str = _option(
         "", "path", "file of tokens and access rules; turns authentication on", "SPRAWL_AUTH_FILE"
     )
+    user_cache_ttl_s: float = _option(
+        60.0,
+        "duration",
+        "time for which a node accepts the cluster's users without reaching the coordinator",
+        "SPRAWL_USER_CACHE_TTL_S",
+        flag="userCacheTtl",
+        unit="seconds",
+        low=5,
+        high=86_400,
+    )
     jwt_issuer: str = _option("", "text", "accept JWTs with this iss claim", "SPRAWL_JWT_ISSUER")
     jwt_audience: str = _option("", "text", "aud claim that JWTs must have", "SPRAWL_JWT_AUDIENCE")
     jwt_jwks: str = _option(

@@ -47,7 +47,7 @@ def check_schedule_quotas(
 
 def largest_author(table: ScheduleTable, rules: RuleAuthenticator | None) -> Usage:
     """Return the usage of ``SCHEDULES_PER_CREDENTIAL_MAX``, from which admins are exempt."""
-    if rules is not None:
+    if rules is not None and rules.has_current_users:
         for owner, count in table.shares.counts.most_common():
             if owner.kind == "credential" and not rules.current_rights(owner.name).admin:
                 return count, str(owner)

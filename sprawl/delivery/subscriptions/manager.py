@@ -40,6 +40,7 @@ from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
 from sprawl.delivery.state.redrive_topics import redrive_topics
+from sprawl.delivery.state.users import UserTable
 from sprawl.delivery.subscriptions.acks import AckHandler
 from sprawl.delivery.subscriptions.consumer import PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
@@ -154,6 +155,7 @@ class Subscriptions:
         )
         self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
         self.schedules: Final = ScheduleTable(records, found)
+        self.users: Final = UserTable(records, found)
         self.transactions: Final = TransactionTable(records, found)
         self._background_job_steps: Final = self._background_jobs()
         self.loader.take_over(slots, found, keeps_leases=is_graceful_restart)

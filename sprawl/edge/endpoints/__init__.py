@@ -17,6 +17,7 @@ from sprawl.edge.endpoints import (
     subscriptions,
     topics,
     transactions,
+    users,
 )
 from sprawl.edge.endpoints.endpoint import Endpoint
 
@@ -27,6 +28,7 @@ ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *nodes.endpoints(),
     *subscriptions.endpoints(),
     *schedules.endpoints(),
+    *users.endpoints(),
     *groups.endpoints(),
     *dead_letters.endpoints(),
     *legacy_api.endpoints(),

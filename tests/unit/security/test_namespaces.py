@@ -30,6 +30,7 @@ def test_reserves(pattern, topic, expected):
 
 
 def test_only_specific_patterns_reserve_names():
-    reserved = ReservedNames(["*", "{sub}-*", "team-*", "*.audit", "user-{sub}", "exact"])
+    reserved = ReservedNames()
+    reserved.add("owner", ["*", "{sub}-*", "team-*", "*.audit", "user-{sub}", "exact"])
     assert all(name in reserved for name in ("team-", "team-a", "x.audit", "user-ann", "exact"))
     assert not any(name in reserved for name in ("", "team", "ann-a", "exactly", "x.audits"))

@@ -14,7 +14,7 @@ def test_the_example_of_rfc_7677(monkeypatch):
     fixed = SimpleNamespace(token_bytes=lambda _: b64decode(salt), token_hex=lambda _: suffix)
     monkeypatch.setattr(scram, "secrets", fixed)
     verifier = scram.Verifier.derive("SCRAM-SHA-256", "pencil")
-    exchange = scram.ScramExchange(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO", {"user": verifier}.get)
+    exchange = scram.ScramExchange(b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO", {"user": [verifier]}.get)
     nonce = b"rOprNGfwEbeRWgbNEkqO" + suffix.encode()
     assert exchange.server_first == b"r=%b,s=%b,i=4096" % (nonce, salt)
     final = b"c=biws,r=%b,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=" % nonce

@@ -1,218 +1,226 @@
-"""``sprawlctl token``: create, list and revoke the tokens of an auth file."""
+"""``sprawlctl token``: manage the users of a cluster, or the tokens of an auth file."""
 
-import math
-import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Any, Final
+from urllib.parse import quote
 
 import click
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import SettingOption, Size, output_option
-from sprawl.clock import SECOND_NS, rfc3339
-from sprawl.limits import TTL_S_MAX
-from sprawl.security.auth_file import add_password, create_token, read_rules, revoke_token
-from sprawl.security.principal import Principal, Quotas
-from sprawl.security.rules import QUOTA_MAX, Rule, parse_time
-from sprawl.text import clean_path, clean_secret, clean_value, decode_file
-from sprawl.units import parse_seconds
-
-_PASSWORD_BYTES_MAX: Final = 4_096
-_QUOTA_RANGE: Final = click.IntRange(0, QUOTA_MAX)
-_file_option: Final = click.option(
-    "--file",
-    "path",
-    cls=SettingOption,
-    envvar="SPRAWL_AUTH_FILE",
-    show_envvar=True,
-    required=True,
-    metavar="PATH",
-    callback=lambda _context, _parameter, text: Path(clean_path(text or "")),
-    help="The file that nodes load with -authFile.",
+from sprawl.cli.ctl.common.options import WholeSeconds, nodes_option, output_option
+from sprawl.cli.ctl.common.responses import require_endpoint
+from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.security.token_options import (
+    expires_option,
+    file_or_nodes_option,
+    principal_of,
+    request_fields,
+    rights_options,
+    secret_options,
 )
+from sprawl.client import Client
+from sprawl.client.urls import path_segment
+from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.errors import Conflict
+from sprawl.security.auth_file import add_password, create_token, read_rules, revoke_token
+from sprawl.security.rules import Rule, generate_token
+from sprawl.security.users import CERTIFICATE_PREFIX
+from sprawl.text import clean_path, clean_value
 
-
-def _parse_patterns(
-    _context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]
-) -> tuple[str, ...]:
-    return tuple(item.strip() for value in values for item in clean_value(value).split(","))
-
-
-def _parse_expiry(
-    _context: click.Context, _parameter: click.Parameter, text: str | None
-) -> int | None:
-    if text is None:
-        return None
-    text, now_s = clean_value(text), time.time()
-    try:
-        at_s = parse_time(text) if re.match(r"\d{4}-", text) else now_s + parse_seconds(text)
-    except ValueError:
-        raise click.BadParameter(
-            f"{text!r} is not a duration such as 12h or 90d, or a date such as 2030-01-31"
-        ) from None
-    if not 0 < at_s - now_s <= TTL_S_MAX:
-        raise click.BadParameter(f"{text!r} must be in the future, by at most 100 years")
-    return math.ceil(at_s)
-
-
-def _read_password(
-    _context: click.Context, _parameter: click.Parameter, file: BinaryIO | None
-) -> str | None:
-    if file is None:
-        return None
-    if file.isatty():
-        return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    with file:
-        data = file.read(_PASSWORD_BYTES_MAX + 1)
-    with suppress(UnicodeDecodeError):
-        password = clean_secret(decode_file(data))
-        if password and "\n" not in password and len(data) <= _PASSWORD_BYTES_MAX:
-            return password
-    raise click.BadParameter(f"expected one line of UTF-8 with 1 to {_PASSWORD_BYTES_MAX} bytes")
+_PATH: Final = "/v1/users"
+_RULES_PER_REQUEST: Final = 200
 
 
 @click.group()
 def token() -> None:
-    """Manage the access tokens in an auth file."""
+    """Manage users and their tokens or passwords."""
 
 
 @token.command()
-@click.argument("name")
-@_file_option
-@click.option("--admin", is_flag=True, help="Allow every operation.")
-@click.option("--monitor", is_flag=True, help="Allow reading metrics and cluster state.")
-@click.option(
-    "--publish",
-    multiple=True,
-    callback=_parse_patterns,
-    metavar="PATTERN",
-    help="Allow publishing to these topics. Repeatable.",
-)
-@click.option(
-    "--read",
-    multiple=True,
-    callback=_parse_patterns,
-    metavar="PATTERN",
-    help="Allow reading and subscribing to these topics. Repeatable.",
-)
-@click.option(
-    "--fetch",
-    multiple=True,
-    callback=_parse_patterns,
-    metavar="PATTERN",
-    help="Allow reading these topics, but no subscriptions or consumer groups. Repeatable.",
-)
-@click.option(
-    "--describe",
-    multiple=True,
-    callback=_parse_patterns,
-    metavar="PATTERN",
-    help="Allow seeing these topics and their statistics, but no messages. Repeatable.",
-)
-@click.option(
-    "--manage",
-    multiple=True,
-    callback=_parse_patterns,
-    metavar="PATTERN",
-    help="Allow creating, configuring, purging and deleting these topics. Repeatable.",
-)
-@click.option(
-    "--subscription",
-    multiple=True,
-    callback=_parse_patterns,
-    metavar="PATTERN",
-    help="Allow only these subscription and group names, such as 'billing-*'. Repeatable.",
-)
-@click.option(
-    "--expires",
-    callback=_parse_expiry,
-    metavar="WHEN",
-    help="A duration such as 90d, or a date or time in UTC.  [default: never]",
-)
-@click.option("--request-rate", type=_QUOTA_RANGE, default=0, help="Limit requests/s on each node.")
-@click.option(
-    "--publish-rate",
-    type=Size(0, QUOTA_MAX),
-    default=0,
-    help="Limit published bytes/s on each node.",
-)
-@click.option("--connections", type=_QUOTA_RANGE, default=0, help="Limit connections to each node.")
-@click.option("--scram", is_flag=True, help="Also accept the token as NAME's SASL/SCRAM password.")
-@click.option(
-    "--password-file",
-    "password",
-    type=click.File("rb"),
-    callback=_read_password,
-    metavar="PATH",
-    help="Use an existing SASL/SCRAM password instead of a new token. - reads standard input.",
-)
+@click.argument("name", type=clean_value)
+@rights_options
+@secret_options
+@file_or_nodes_option
 def create(
     name: str,
-    path: Path,
-    admin: bool,
-    monitor: bool,
-    publish: tuple[str, ...],
-    read: tuple[str, ...],
-    fetch: tuple[str, ...],
-    describe: tuple[str, ...],
-    manage: tuple[str, ...],
-    subscription: tuple[str, ...],
-    expires: int | None,
-    request_rate: int,
-    publish_rate: int,
-    connections: int,
+    path: Path | None,
+    nodes: tuple[str, ...],
     scram: bool,
     password: str | None,
+    **options: Any,
 ) -> None:
-    """Create a token and print it. Only its hash is stored, so it cannot be shown again.
+    """Create a user and print its token. Only the hash is stored, so it cannot be shown again.
 
     Quote patterns such as 'orders.>' and prefixes such as 'orders-*' to protect them from the shell.
     """
-    principal = Principal(
-        name=clean_value(name),
-        admin=admin,
-        monitor=monitor,
-        publish=publish,
-        read=read,
-        fetch=fetch,
-        describe=describe,
-        manage=manage,
-        subscriptions=subscription,
-        quotas=Quotas(request_rate, publish_rate, connections),
-        expires_at_s=expires,
-    )
-    with _warn_if_readers_lose_access(path):
-        if password is None:
-            out.line(create_token(path, principal, with_scram=scram))
-        else:
-            add_password(path, principal, password)
-            out.line(f"created SCRAM user {principal.name}")
-    if not (admin or monitor or principal.topic_patterns):
+    fields = request_fields(options)
+    principal = principal_of(name, fields)
+    if path is None:
+        body = {"name": name, **fields, **_secret_fields(name, password, scram=scram)}
+        out.line(_call(nodes, "POST", _PATH, body).get("token") or f"created user {name}")
+    else:
+        with _warn_if_readers_lose_access(path):
+            if password is None:
+                out.line(create_token(path, principal, with_scram=scram))
+            else:
+                add_password(path, principal, password)
+                out.line(f"created SCRAM user {name}")
+    if not (principal.admin or principal.monitor or principal.topic_patterns):
         out.print_stderr(
             "warning: the token has no rights; see --publish, --read, --monitor and --admin"
         )
 
 
 @token.command("list")
-@_file_option
 @output_option
-def list_(path: Path, output: str) -> None:
-    """Validate the file and list its tokens, certificate rules and JWT rules."""
-    out.rows([_row(rule, is_table=output == "table") for rule in read_rules(path)], output)
+@file_or_nodes_option
+def list_(path: Path | None, nodes: tuple[str, ...], output: str) -> None:
+    """List the cluster's users, or validate a file and list its rules."""
+    if path is not None:
+        out.rows([_row(rule, is_table=output == "table") for rule in read_rules(path)], output)
+        return
+    users: list[dict[str, Any]] = []
+    page_token: str | None = ""
+    while page_token is not None:
+        page = _call(nodes, "GET", f"{_PATH}?page_token={quote(page_token)}")
+        users += page["users"]
+        page_token = page["next_page_token"]
+    _print_users(users, output)
 
 
 @token.command()
-@click.argument("name")
-@_file_option
-def revoke(name: str, path: Path) -> None:
-    """Remove a token. Nodes reject it and close its streams within 5 seconds."""
+@click.argument("name", type=clean_value)
+@rights_options
+@click.option("--remove", is_flag=True, help="Remove the given rights instead of adding them.")
+@click.option("--replace", is_flag=True, help="Replace each given list of patterns. '' empties it.")
+@output_option
+@nodes_option
+def edit(
+    name: str, remove: bool, replace: bool, nodes: tuple[str, ...], output: str, **options: Any
+) -> None:
+    """Add rights to a user, or change its quotas or expiry. A quota of 0 removes it."""
+    if not (fields := request_fields(options)):
+        raise click.UsageError("nothing to change; give a right, a quota or --expires")
+    if remove and (replace or fields.keys() & {"quotas", "expires"}):
+        raise click.UsageError("--remove cannot be combined with --replace, a quota or --expires")
+    if remove:
+        fields |= dict.fromkeys(fields.keys() & {"admin", "monitor"}, False)
+    if replace:
+        fields |= {right: [] for right, patterns in fields.items() if patterns == ("",)}
+    mode = "replace" if replace else "remove" if remove else "add"
+    _print_users([_call(nodes, "PATCH", _path(name), fields | {"mode": mode})], output)
+
+
+@token.command()
+@click.argument("name", type=clean_value)
+@click.option(
+    "--overlap",
+    type=WholeSeconds(),
+    default="1h",
+    show_default=True,
+    help="How long the old secret stays valid. 0 ends it now.",
+)
+@expires_option
+@secret_options
+@nodes_option
+def rotate(
+    name: str,
+    overlap: int,
+    expires: int | None,
+    scram: bool,
+    password: str | None,
+    nodes: tuple[str, ...],
+) -> None:
+    """Replace a user's token or password, and print the new token. Its rights do not change."""
+    body = request_fields({"expires": expires}) | _secret_fields(name, password, scram=scram)
+    user = _call(nodes, "POST", f"{_path(name)}:rotate", body | {"overlap_s": overlap})
+    out.line(user.get("token") or f"changed the password of {name}")
+    if end := user["previous_secret_expires"]:
+        out.print_stderr(f"The old secret is valid until {end}.")
+    if expires is None and user["status"] != "active":
+        out.print_stderr(
+            f"warning: the user's expiry is still {user['expires']}; see token edit --expires"
+        )
+
+
+@token.command()
+@click.argument("name", type=clean_value)
+@file_or_nodes_option
+def revoke(name: str, path: Path | None, nodes: tuple[str, ...]) -> None:
+    """Delete a user with its ACLs and quotas, and close its connections."""
+    if path is None:
+        is_partial = _call(nodes, "DELETE", _path(name))["unconfirmed_nodes"]
+        out.line(f"revoked {name} on {'the reachable' if is_partial else 'all'} nodes")
+        return
     with _warn_if_readers_lose_access(path):
-        revoke_token(path, clean_value(name))
-    out.line(f"revoked token {name}")
+        revoke_token(path, name)
+    out.line(f"removed {name} from {path}")
+    out.line("It still works on nodes with another copy of the file, or if it was imported.")
+
+
+@token.command("import")
+@click.argument("file", type=clean_path)
+@output_option
+@nodes_option
+def import_(file: str, nodes: tuple[str, ...], output: str) -> None:
+    """Copy the users of an auth file into the cluster. Their secrets stay the same."""
+    lines = [rule.line() for rule in read_rules(Path(file))]
+    results: list[dict[str, Any]] = []
+    for first in range(0, len(lines), _RULES_PER_REQUEST):
+        body = {"rules": "\n".join(lines[first : first + _RULES_PER_REQUEST])}
+        results += _call(nodes, "POST", f"{_PATH}:import", body)["users"]
+    out.rows(results, output, if_empty="the file has no rules")
+    if any(one["result"] == "imported" for one in results):
+        out.print_stderr("Now delete the imported lines from the auth file of every node.")
+    if count := sum(one["result"] == "conflict" for one in results):
+        raise Conflict(
+            f"{count} of {len(results)} rules conflict with existing users", code="user_conflict"
+        )
+
+
+def _call(nodes: tuple[str, ...], method: str, path: str, body: object = None) -> dict[str, Any]:
+    """Send one request, and warn about the nodes that may not have its change yet."""
+    response: dict[str, Any] = {}
+
+    async def work(client: Client) -> None:
+        # The public API has no PATCH, and discards the response to a DELETE.
+        request = client._caller.call_json(method, path, body, dict[str, Any])  # noqa: SLF001
+        response.update(await require_endpoint(request, since="0.5.0"))
+
+    run_with(nodes, work)
+    if unconfirmed := response.get("unconfirmed_nodes"):
+        out.print_stderr(
+            f"warning: no confirmation from {', '.join(unconfirmed)}. A stopped node gets the change "
+            "when it starts. An isolated one may use the old state for -userCacheTtl (default 60s)."
+        )
+    return response
+
+
+def _path(name: str) -> str:
+    return f"{_PATH}/{path_segment(name, 'user name')}"
+
+
+def _secret_fields(name: str, password: str | None, *, scram: bool) -> dict[str, object]:
+    if password is not None:
+        return {"password": password}
+    fields: dict[str, object] = {"scram": True} if scram else {}
+    # Generating the token here makes the request idempotent.
+    return fields if name.startswith(CERTIFICATE_PREFIX) else fields | {"token": generate_token()}
+
+
+def _print_users(users: list[dict[str, Any]], output: str) -> None:
+    def table_row(user: dict[str, Any]) -> dict[str, Any]:
+        options = [*Rule("token", principal_of("", user)).options(), *map(str.lower, user["scram"])]
+        if user["acls_count"]:
+            options.append(f"acls={user['acls_count']}")
+        row = {column: user[column] for column in ("name", "kind", "source", "status")}
+        return row | {"options": " ".join(options)}
+
+    out.rows(list(map(table_row, users)) if output == "table" else users, output)
 
 
 @contextmanager
