@@ -100,7 +100,12 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     ),
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
     "job_failing": ("warning", "The node retries the job. Search the node's log for its name."),
+    "auth_files_differ": ("warning", "Give every node the same auth file and JWT settings."),
     "limit_nearly_reached": ("warning", "{remedy}"),
+    "credential_expiring": (
+        "warning",
+        "Find it with: sprawlctl token list. Renew it with: sprawlctl token rotate NAME --expires 90d",
+    ),
 }
 """The severity and the remedy of each problem code, most urgent first."""
 
@@ -164,6 +169,7 @@ def diagnose(
     problems = [
         *outages.values(),
         *_link_problems(unlinked),
+        *_auth_file_problems(loads),
         *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
         *(
@@ -187,6 +193,26 @@ def diagnose(
 def _problem(code: str, detail: str, node_id: str | None = None, remedy: str = "") -> Problem:
     severity, action = PROBLEMS[code]
     return Problem(code, severity, node_id, detail, action.format(node_id=node_id, remedy=remedy))
+
+
+def expiry_problem(count: int, first_in_s: float, first_user: str | None) -> Problem:
+    """Describe the credentials that expire soon. ``first_user`` is None unless it may be named."""
+    subject = "a credential" if first_user is None else f"the credential of {first_user}"
+    more = f", and {count - 1} more soon after" if count > 1 else ""
+    return _problem(
+        "credential_expiring", f"{subject} expires in {approximate_duration(first_in_s)}{more}"
+    )
+
+
+def _auth_file_problems(loads: Mapping[str, Load]) -> Iterator[Problem]:
+    nodes_by_digest: dict[str, list[str]] = {}
+    for name in sorted(loads):
+        nodes_by_digest.setdefault(loads[name].rules_digest, []).append(name)
+    if len(nodes_by_digest) > 1:
+        groups = " / ".join(", ".join(names) for names in nodes_by_digest.values())
+        yield _problem(
+            "auth_files_differ", f"these groups of nodes have different auth files: {groups}"
+        )
 
 
 def _limit_problem(node_id: str, warning: LimitWarning, *, names_user: bool) -> Problem:

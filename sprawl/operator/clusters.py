@@ -164,7 +164,9 @@ async def _change_member(nodes: NodeApi, state: State, node_id: str, verb: str) 
 
 
 def _health(state: State) -> tuple[Condition, Condition]:
-    problems = ", ".join(sorted(state.problems)) if state.views else "no node responds"
+    # An expiry may be intended, and does not affect the cluster.
+    codes = state.problems - {"credential_expiring"}
+    problems = ", ".join(sorted(codes)) if state.views else "no node responds"
     return (
         Condition("Available", True, "Serving", "every slot has a leader")
         if state.is_available

@@ -1,7 +1,9 @@
 """The cluster's health in the forms that responses and metrics use. Nothing waits for a peer."""
 
+import time
+
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.cluster.diagnosis import Diagnosis, diagnose
+from sprawl.cluster.diagnosis import Diagnosis, diagnose, expiry_problem
 from sprawl.cluster.load import Reports
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -10,19 +12,30 @@ from sprawl.security.principal import Principal
 def health_fields(broker: LocalBroker, principal: Principal | None) -> dict[str, object]:
     """Return the response fields ``problems`` and ``slots``, which need the monitor right."""
     found = _diagnose(broker, names_users=rights.is_admin(principal))
+    if expiring := _expiring_users(broker):
+        at_s, name = expiring[0]
+        shown = name if rights.is_admin(principal) else None
+        found.problems.append(expiry_problem(len(expiring), max(at_s - time.time(), 1), shown))
     return {"problems": [one._asdict() for one in found.problems], "slots": found.slots._asdict()}
 
 
 def health_gauges(broker: LocalBroker) -> dict[str, int]:
     """Return the cluster-wide gauges by metric name."""
-    found = _diagnose(broker)
+    found, rules = _diagnose(broker), broker.authenticator
     return {
         "cluster_members": len(broker.view.cluster.members),
         "cluster_unavailable_members": found.unavailable_count,
         "cluster_has_quorum": int(all(one.code != "no_quorum" for one in found.problems)),
         "under_replicated_slots": found.slots.under_replicated,
         "leaderless_slots": found.slots.leaderless,
+        "auth_files_differ": int(any(one.code == "auth_files_differ" for one in found.problems)),
+        "expiring_credentials": len(_expiring_users(broker)),
+        "users_unavailable": int(rules is not None and not rules.has_current_users),
     }
+
+
+def _expiring_users(broker: LocalBroker) -> list[tuple[int, str]]:
+    return [] if broker.authenticator is None else broker.authenticator.expiring_users()
 
 
 def _diagnose(broker: LocalBroker, *, names_users: bool = False) -> Diagnosis:

@@ -27,7 +27,16 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
 # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
 # ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
-_ADVISORY_CODES: Final = frozenset({"uploads_blocked", "disk_filling", "cloud_tier_pending"})
+# ``auth_files_differ`` fails the separate ``rules`` check, and an expiry may be intended.
+_ADVISORY_CODES: Final = frozenset(
+    {
+        "uploads_blocked",
+        "disk_filling",
+        "cloud_tier_pending",
+        "auth_files_differ",
+        "credential_expiring",
+    }
+)
 
 
 class _Problem(Struct, frozen=True):
