@@ -1647,6 +1647,15 @@ class Engine:
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return a topic's configuration and partitions, or None if it does not exist."""
 
+    def mirror_topic(self, name: str) -> tuple[str, int, int, str, str] | None:
+        """Return a mirror's name, id, partition count, source cluster id and source topic id.
+
+        Returns None for an unknown, ordinary or promoted topic.
+        """
+
+    def mirror_topics(self) -> list[tuple[str, int, int, str, str]]:
+        """Return every ``mirror_topic``, in any order."""
+
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         """Return a topic's id and partition count in constant time, or None if it does not exist."""
     def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
@@ -3153,6 +3162,7 @@ class Grant:
         is_admin: bool,
         publish: Sequence[str],
         read: Sequence[str],
+        manage: Sequence[str],
         requests_per_s: int,
         publish_bytes_per_s: int,
         usage: QuotaUsage,

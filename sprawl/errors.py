@@ -53,6 +53,8 @@ _RECORDS: Final = (
     Record("producer_fenced", 409, False, "Producer fenced"),
     Record("invalid_transaction_state", 409, False, "Invalid transaction state"),
     Record("coordinator_fenced", 409, False, "Transaction coordinator fenced"),
+    Record("mirror_read_only", 409, False, "Topic is a read-only mirror"),
+    Record("not_mirror", 409, False, "Topic is not a mirror"),
     Record("offset_expired", 410, False, "Offset expired"),
     Record("cursor_diverged", 410, False, "Cursor diverged"),
     Record("expectation_failed", 412, False, "Precondition failed"),

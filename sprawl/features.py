@@ -65,6 +65,7 @@ class Feature(IntEnum):
 
     # Version 0.5.0.
     FILTER_RESULTS = 11  # Progress records count filtered messages.
+    MIRRORS = 11  # The topic settings `mirror` and `time_basis`, and imported log entries.
     HELD_RANGES = 11  # Progress records store the keys of held messages.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
     USERS = 11  # User records and their operations.

@@ -20,6 +20,14 @@ BATCH_BYTES_MAX: Final = 16 * MIB
 BODY_BYTES_MAX: Final = 16 * MIB
 # Records of one batch, messages of one JSON batch.
 BATCH_RECORDS_MAX: Final = 10_000
+# Records of one import into a mirror topic.
+IMPORT_RECORDS_MAX: Final = 100_000
+# Offsets that one import covers, including gaps.
+IMPORT_OFFSETS_MAX: Final = 1 << 46
+# Seconds without a report, or without contact with the source, after which a mirror is stalled.
+MIRROR_REPORT_TIMEOUT_S: Final = 60
+# Characters that are kept of the error in a copier's report.
+MIRROR_ERROR_LENGTH_MAX: Final = 1_000
 # Bytes that a compressed batch may inflate to.
 INFLATED_BYTES_MAX: Final = 64 * MIB
 # Compression ratio of a large WebSocket frame, or of a batch while older nodes are in the cluster.
@@ -224,6 +232,8 @@ SHARED: Final = (
     "BATCH_BYTES_MAX",
     "BODY_BYTES_MAX",
     "BATCH_RECORDS_MAX",
+    "IMPORT_RECORDS_MAX",
+    "IMPORT_OFFSETS_MAX",
     "INFLATED_BYTES_MAX",
     "INFLATED_RATIO_MAX",
     "BODY_INFLATED_BYTES_MAX",

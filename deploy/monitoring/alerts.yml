@@ -163,6 +163,25 @@ groups:
           summary: "{{ $labels.subscription }} has had unhandled dead letters for an hour."
           description: Fix the cause and run sprawlctl dlq redrive, or discard them with sprawlctl dlq purge.
 
+      - alert: SprawlMirrorStalled
+        # Only the coordinator reports mirrors. The range bridges a change of coordinator.
+        expr: max by (job, topic) (max_over_time(sprawl_mirror_stalled_partitions[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The copier of {{ $labels.topic }} has stopped or cannot reach its source."
+          description: Run sprawlctl mirror status, and check the copier and the source.
+
+      - alert: SprawlMirrorFailed
+        expr: max by (job, topic) (max_over_time(sprawl_mirror_failed_partitions[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A partition of {{ $labels.topic }} cannot be copied."
+          description: Run sprawlctl mirror status to see its error.
+
       - alert: SprawlMessageLossImminent
         expr: min by (job, subscription) (sprawl_subscription_time_to_loss_seconds) < 600
         for: 1m

@@ -192,6 +192,23 @@ tests:
           - {labels: '{alertname="SprawlDeadLettersUnhandled", subscription="work"}', value: 1}
       - {expr: ALERTS, eval_time: 80m, exp_samples: []}
 
+  - name: stalled and failed mirrors raise alerts, across a change of coordinator
+    interval: 1m
+    input_series:
+      - series: 'sprawl_mirror_stalled_partitions{job="sprawl", instance="a", topic="orders"}'
+        values: 2x3 stale
+      - series: 'sprawl_mirror_stalled_partitions{job="sprawl", instance="b", topic="orders"}'
+        values: _x4 0 2x5 0x10
+      - series: 'sprawl_mirror_failed_partitions{job="sprawl", instance="b", topic="photos"}'
+        values: 1x10 0x10
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="SprawlMirrorStalled", topic="orders"}', value: 1}
+          - {labels: '{alertname="SprawlMirrorFailed", topic="photos"}', value: 1}
+      - {expr: ALERTS, eval_time: 18m, exp_samples: []}
+
   - name: one of two limits is nearly reached
     interval: 1m
     input_series:

@@ -29,11 +29,20 @@ impl Grant {
         is_admin: bool,
         publish: Vec<String>,
         read: Vec<String>,
+        manage: Vec<String>,
         requests_per_s: u64,
         publish_bytes_per_s: u64,
         usage: &QuotaUsage,
     ) -> Self {
         let usage = Arc::clone(&usage.0);
-        Self(Arc::new(access::Grant { is_admin, publish, read, requests_per_s, publish_bytes_per_s, usage }))
+        Self(Arc::new(access::Grant {
+            is_admin,
+            publish,
+            read,
+            manage,
+            requests_per_s,
+            publish_bytes_per_s,
+            usage,
+        }))
     }
 }

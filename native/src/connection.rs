@@ -37,6 +37,7 @@ fn denied_tuple(py: Python<'_>, denied: Denied) -> PyResult<Bound<'_, PyTuple>> 
     let (reason, topic, wait_ns) = match denied.denial {
         Denial::Credential => ("credential", String::new(), 0),
         Denial::Publish(topic) => ("publish", topic, 0),
+        Denial::Import(topic) => ("import", topic, 0),
         Denial::Read(topic) => ("read", topic, 0),
         Denial::RequestRate(wait_ns) => ("request_rate", String::new(), wait_ns),
         Denial::PublishRate(wait_ns) => ("publish_rate", String::new(), wait_ns),

@@ -215,6 +215,15 @@ class Engine(Protocol):
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return the topic, or None if it does not exist."""
 
+    def mirror_topic(self, name: str) -> tuple[str, int, int, str, str] | None:
+        """Return a mirror's name, id, partition count, source cluster id and source topic id.
+
+        Returns None for an unknown, ordinary or promoted topic.
+        """
+
+    def mirror_topics(self) -> list[tuple[str, int, int, str, str]]:
+        """Return every ``mirror_topic``, in any order."""
+
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         """Return a topic's id and partition count in constant time, or None if it does not exist."""
 

@@ -26,6 +26,7 @@ from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.loss_warnings.service import LossWarnings, log_topic_warnings
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
+from sprawl.broker.mirrors.status import MirrorMonitor
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations import requests
 from sprawl.broker.operations.access import Change, OperationAccess
@@ -125,6 +126,7 @@ class LocalBroker:
         self.predictor: Final = predictor
         self.authenticator: Final = authenticator
         self.limits: Final = LimitMonitor()
+        self.mirrors: Final = MirrorMonitor(engine, view.now_ns)
         self.replies: Final = ReplyStore()
         self.disk_waits: Final = DiskWaits(tiers.find_key, tiers.find_checkpointed_key)
         router = OperationRouter(
@@ -226,6 +228,7 @@ class LocalBroker:
             self.engine, self.groups, self.delivery.table.by_name, self.view.now_ns
         )
         self._tasks = [
+            self._spawn("broker.mirrors", self.mirrors.run()),
             self._spawn("broker.activity", self.activity.run()),
             self._spawn("broker.group-lag", self.group_lag.run()),
             self._spawn("broker.group-expiry", group_expiry.run()),

@@ -25,9 +25,10 @@ UNAUDITED: Final = frozenset(
         *("publish", "original_publish", "pull", "ack", "nack", "extend", "term"),
         *("publish_transaction", "put_reply", "receive_reply"),
         *("post_ai_predictions", "post_ai_anomalies", "create_ticket"),
+        *("report_mirrors", "put_mirror_offsets"),
     }
 )
-"""Message traffic, and POST routes that change nothing."""
+"""Message and mirror traffic, and POST routes that change nothing."""
 
 
 def is_audited(endpoint: Endpoint) -> bool:

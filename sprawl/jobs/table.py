@@ -47,6 +47,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),
     "broker.group-expiry": Job(RETRY, "deletes unused consumer groups"),
     "broker.group-lag": Job(RETRY, "measures the lag of consumer groups"),
+    "broker.mirrors": Job(RETRY, "samples the state of mirror topics"),
     "broker.revocations": Job(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
     "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),

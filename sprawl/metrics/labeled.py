@@ -30,6 +30,34 @@ class GroupValues(NamedTuple):
     members: int
 
 
+class MirrorValues(NamedTuple):
+    """The values of one mirror topic's metrics, in the order of their definitions."""
+
+    failed_partitions: int
+    stalled_partitions: int
+    lag: int
+    contact_age_s: float
+
+
+_MIRROR_METRICS: Final = (
+    Metric("sprawl_mirror_failed_partitions", "gauge", "partitions with a copy error, by topic"),
+    Metric(
+        "sprawl_mirror_stalled_partitions",
+        "gauge",
+        "partitions whose copier has stopped or cannot reach the source, by topic",
+    ),
+    Metric(
+        "sprawl_mirror_lag_messages",
+        "gauge",
+        "offsets behind the source at the last report, by topic",
+    ),
+    Metric(
+        "sprawl_mirror_contact_age_seconds",
+        "gauge",
+        "longest time since a reported partition's source responded, by topic",
+        "seconds",
+    ),
+)
 _GROUP_METRICS: Final = (
     Metric(
         "sprawl_group_lag_messages", "gauge", "offsets after the last commit, by consumer group"
@@ -106,6 +134,11 @@ def job_families(supervisor: Supervisor) -> Iterator[Family]:
     }
     # Prometheus uses the label "job" for the scrape target.
     return _families(_JOB_METRICS, "name", rows)
+
+
+def mirror_families(mirrors: Mapping[str, MirrorValues]) -> Iterator[Family]:
+    """Yield the families of the mirror topics."""
+    return _families(_MIRROR_METRICS, "topic", mirrors)
 
 
 def labeled_families(

@@ -43,7 +43,12 @@ def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
     quotas = principal.quotas
     rates = quotas.requests_per_s, quotas.publish_bytes_per_s
     return Grant(
-        principal.admin, principal.publish, principal.read + principal.fetch, *rates, usage
+        principal.admin,
+        principal.publish,
+        principal.read + principal.fetch,
+        principal.manage,
+        *rates,
+        usage,
     )
 
 

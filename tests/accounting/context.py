@@ -20,6 +20,7 @@ from tests.accounting.model import (
     Verb,
     Violation,
 )
+from tests.support.api.imports import IMPORT, import_body
 from tests.support.polling import ConditionTimeout, until
 
 T = TypeVar("T")
@@ -29,6 +30,7 @@ TOPIC_CONFIGS: dict[str, dict[str, Any]] = {
     # The lag keeps background compaction from racing with other operations.
     "state": {"partitions": 2, "cleanup_policy": "compact", "min_compaction_lag_s": 3_600},
 }
+_GAPS = (0, 0, 1, 1, 5, 20_000, 1 << 33)
 VERBS: tuple[Verb, ...] = ("ack", "nack", "term")
 
 
@@ -65,8 +67,8 @@ class Context:
         except ConditionTimeout as timeout:
             raise Violation(str(timeout)) from None
 
-    def create_topic(self, name: str) -> None:
-        config = TOPIC_CONFIGS[name]
+    def create_topic(self, name: str, **settings: object) -> None:
+        config = TOPIC_CONFIGS[name] | settings
         topic_id = self.deployment.call("PUT", f"/v1/topics/{name}", config)["topic_id"]
         self.model.topics.append(Topic(topic_id, name, name, "cleanup_policy" in config))
         self.log(f"{name} is {topic_id}")
@@ -85,9 +87,36 @@ class Context:
             topic.name += f"~restored-{topic.id}"
         self.log(f"{topic.id} is {topic.name}")
 
+    def import_records(self, topic: Topic, partition: int) -> None:
+        """Import a few records into a mirror, with gaps before, between and after them."""
+        assert topic.imported_ends is not None
+        self.model.has_transactions = True
+        expected_end = topic.imported_ends[partition]
+        start = 0 if expected_end else self.random.choice(_GAPS)
+        end, records = max(start, expected_end), []
+        for _ in range(self.random.randint(0, 4)):
+            offset, key = end + self.random.choice(_GAPS), self.random.choice("abcd")
+            payload, end = f"m{len(self.model.messages)}", offset + 1
+            records.append((offset, time.time_ns() // 1_000_000, key, payload, None))
+            message_id = f"{topic.id}-{partition}-{offset}"
+            self.model.publish(Message(message_id, payload, topic, partition, offset, key))
+        topic.imported_ends[partition] = end = end + self.random.choice(_GAPS)
+        self.log(f"{topic.name}/{partition} from {start} to {end}: {records}")
+        path = f"/v1/topics/{topic.name}/messages?partition={partition}"
+        body = import_body(expected_end, records, end, start)
+        self.deployment.call("POST", path, content=body, headers=IMPORT, if_repeated=(412,))
+
+    def make_writable(self, topic: Topic) -> None:
+        """Promote a topic if it is a mirror."""
+        if topic.imported_ends is not None:
+            self.deployment.call("POST", f"/v1/topics/{topic.name}:promote")
+            topic.imported_ends = None
+            self.log(f"{topic.name} is promoted")
+
     def publish(
         self, topic: Topic, delay_s: float = 0, ttl_s: int = 0, reply_to: str | None = None
     ) -> Message:
+        self.make_writable(topic)
         payload = f"m{len(self.model.messages)}"
         key = self.random.choice("abcd" if topic.is_compacted else [*"abcd", None, None])
         options = {"Sprawl-Key": key, "Sprawl-Delay": delay_s, "Sprawl-TTL": ttl_s}
@@ -114,6 +143,8 @@ class Context:
         """Return messages for several topics. With a ``prefix``, they must never be readable."""
         self.model.has_transactions = True
         topics = [self.choose(self.model.live_topics) for _ in range(self.random.randint(2, 6))]
+        for topic in topics:
+            self.make_writable(topic)
         return [
             {
                 "topic": topic.name,

@@ -26,6 +26,8 @@ class Topic:
     is_compacted: bool
     is_deleted: bool = False
     messages: list["Message"] = field(default_factory=list, repr=False)
+    imported_ends: list[int] | None = None
+    """The end offsets of a mirror, until its promotion."""
 
     @property
     def readable(self) -> list["Message"]:

@@ -15,6 +15,7 @@ from tests.accounting.backups import check_backup, check_bucket_restore
 from tests.accounting.context import TOPIC_CONFIGS, VERBS, Context, NotApplicable
 from tests.accounting.deployment import DEADLINE_S
 from tests.accounting.model import DeadLetter, Delivery, Message, Subscription, Topic, Violation
+from tests.support.api.imports import SOURCE
 from tests.support.api.transactions import open_transaction, send, send_together
 from tests.support.cloud.merging import merge_segments
 from tests.support.nodes.variants.merging import STEPS
@@ -67,6 +68,29 @@ def expire(context: Context) -> None:
     if time.monotonic() < began_s + _TTL_S and any(one.removed_by for one in messages):
         raise Violation("a message expired early")
     _await_removal(context, [one for one in messages if one.removable_by])
+
+
+# Mirrors
+
+
+@operation(2)
+def create_mirror(context: Context) -> None:
+    """Replace a topic by a mirror. The next publish to it promotes it."""
+    model = context.model
+    if len(model.topics) >= _TOPICS_MAX:
+        raise NotApplicable
+    old = context.choose([one for one in model.live_topics if one.name in TOPIC_CONFIGS])
+    _delete(context, old)
+    context.create_topic(old.name, mirror=SOURCE)
+    model.topics[-1].imported_ends = [0] * TOPIC_CONFIGS[old.name]["partitions"]
+    import_records(context)
+
+
+@operation(12)
+def import_records(context: Context) -> None:
+    topic = context.choose([one for one in context.model.live_topics if one.imported_ends])
+    for partition in range(TOPIC_CONFIGS[topic.original_name]["partitions"]):
+        context.import_records(topic, partition)
 
 
 # Transactions
@@ -470,14 +494,18 @@ def delete_topic(context: Context) -> None:
     """Delete a topic, and often create another one with its name."""
     model = context.model
     topic = context.choose([one for one in model.live_topics if one.readable])
-    context.deployment.call("DELETE", f"/v1/topics/{topic.name}", if_repeated=(404,))
-    context.log(f"{topic.name} ({topic.id})")
-    topic.is_deleted = True
-    for subscription in model.subscriptions:
-        subscription.lost.deferred = 0
+    _delete(context, topic)
     may_create = topic.name in TOPIC_CONFIGS and len(model.topics) < _TOPICS_MAX
     if may_create and context.random.random() < 0.6:
         context.create_topic(topic.name)
+
+
+def _delete(context: Context, topic: Topic) -> None:
+    context.deployment.call("DELETE", f"/v1/topics/{topic.name}", if_repeated=(404,))
+    context.log(f"{topic.name} ({topic.id})")
+    topic.is_deleted = True
+    for subscription in context.model.subscriptions:
+        subscription.lost.deferred = 0
 
 
 @operation(4)

@@ -69,6 +69,19 @@ def test_merges(nodes, tmp_path, count):
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_mirrors(nodes, tmp_path, count):
+    steps = [
+        *(op.create_mirror, op.create_mirror, op.settle, op.import_records, op.cancel),
+        *(op.fail_over, op.import_records, op.rejoin, op.settle, op.move_to_disk, op.restart),
+        *(op.import_records, op.lower_retention, op.compact, op.seek, op.import_records, op.merge),
+        *(op.commit_transaction, op.settle, op.back_up, op.restore_bucket),
+    ]
+    run(nodes, count, tmp_path / "bucket", 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_restore_from_the_bucket(nodes, tmp_path, count):
     steps = [
         *(op.commit_transaction, op.move_to_cloud, op.purge_topic, op.abort_transaction),

@@ -15,6 +15,7 @@ VERSION = 1
 FLAG_PLAIN = 1
 FLAG_TRANSACTIONAL = 2
 FLAG_CONTROL = 4
+FLAG_IMPORTED = 8
 
 
 @dataclass(frozen=True)
@@ -57,7 +58,7 @@ def check(data: bytes) -> tuple[Envelope, bytes]:
     if xxhash.xxh3_64_intdigest(rest, seed) != checksum:
         raise ValueError("checksum")
     epoch, partition, flags, sequence, topic_id, *times, count, spare = REST.unpack_from(rest)
-    if flags & ~(FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL) or spare:
+    if flags & ~(FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL | FLAG_IMPORTED) or spare:
         raise ValueError("unknown flags or spare bytes")
     append_ns, expiry_ns = times
     fields = (kind, slot, epoch, partition, sequence, topic_id, append_ns, expiry_ns, count)

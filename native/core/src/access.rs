@@ -70,6 +70,8 @@ pub enum Denial {
     Credential,
     /// The caller may not publish to this topic. The name is empty if it may publish to none.
     Publish(String),
+    /// The caller may not import into this topic.
+    Import(String),
     /// The caller may not read this topic or pattern.
     Read(String),
     /// The request quota is exhausted for this many nanoseconds.
@@ -87,6 +89,8 @@ pub struct Grant {
     pub publish: Vec<String>,
     /// Patterns of the topics that it may read.
     pub read: Vec<String>,
+    /// Patterns of the topics that it may configure.
+    pub manage: Vec<String>,
     /// The request quota.
     pub requests_per_s: u64,
     /// The publish quota.
@@ -100,6 +104,12 @@ impl Grant {
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
         self.allows(&self.publish, topic)
+    }
+
+    /// Returns true if the principal may configure `topic`.
+    #[must_use]
+    pub fn may_manage(&self, topic: &str) -> bool {
+        self.allows(&self.manage, topic)
     }
 
     /// Returns true if the principal may read every topic that `pattern` can match.

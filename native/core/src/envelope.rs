@@ -39,8 +39,11 @@ pub const FLAG_PLAIN: u16 = 1;
 pub const FLAG_TRANSACTIONAL: u16 = 2;
 /// Flag: the batch is a commit or abort marker. It also has [`FLAG_TRANSACTIONAL`].
 pub const FLAG_CONTROL: u16 = 4;
+/// Flag: the batch was imported, and its offsets without a record are hidden. With [`FLAG_CONTROL`],
+/// it is a gap entry, all of whose offsets are hidden.
+pub const FLAG_IMPORTED: u16 = 8;
 /// The defined flags. Any other is rejected, so a new one needs a feature level and a log format.
-const FLAGS_KNOWN: u16 = FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL;
+const FLAGS_KNOWN: u16 = FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL | FLAG_IMPORTED;
 const CHECKED_FROM: usize = 16;
 const SECOND_NS: i64 = 1_000_000_000;
 
@@ -162,7 +165,30 @@ impl Envelope {
         self.flags & (FLAG_TRANSACTIONAL | FLAG_CONTROL) != 0
     }
 
-    /// Returns whether the batch is a commit or abort marker.
+    /// Returns whether the envelope has [`FLAG_IMPORTED`].
+    #[inline]
+    #[must_use]
+    pub fn is_imported(&self) -> bool {
+        self.flags & FLAG_IMPORTED != 0
+    }
+
+    /// Returns whether the entry changes its partition's transaction state, which has the hidden offsets.
+    #[inline]
+    #[must_use]
+    pub fn has_transaction_entry(&self) -> bool {
+        self.is_transactional() || self.is_imported()
+    }
+
+    /// Returns the number of records in `batch`, which is the envelope's. It excludes offset gaps.
+    #[inline]
+    #[must_use]
+    pub fn stored_count(&self, batch: &[u8]) -> u32 {
+        // The record count is the last field of the batch header.
+        let count = batch.get(..crate::batch::HEADER_LEN).and_then(<[u8]>::last_chunk);
+        count.map_or(self.records_count, |count| u32::from_be_bytes(*count))
+    }
+
+    /// Returns whether the batch is a commit or abort marker, or a gap entry.
     #[inline]
     #[must_use]
     pub fn is_control(&self) -> bool {
@@ -379,7 +405,8 @@ mod tests {
         };
         let mut good = Vec::new();
         envelope.write_into(b"", &mut good);
-        for (at, value) in [(0, 63), (3, 0xff), (4, 2), (5, 0), (7, 0x10), (22, 8), (23, 1), (60, 1), (63, 1)]
+        for (at, value) in
+            [(0, 63), (3, 0xff), (4, 2), (5, 0), (7, 0x10), (22, 16), (23, 1), (60, 1), (63, 1)]
         {
             let mut bytes = good.clone();
             bytes[at] = value;

@@ -37,6 +37,7 @@ pub mod envelope;
 pub mod hashring;
 pub mod http;
 pub mod ids;
+pub mod import;
 pub mod json;
 mod leb128;
 pub mod limits;

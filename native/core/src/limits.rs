@@ -9,6 +9,10 @@ pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Records in one batch or messages in one JSON batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
+/// Records in one import into a mirror topic.
+pub const IMPORT_RECORDS_MAX: usize = 100_000;
+/// Offsets that one import covers, including gaps.
+pub const IMPORT_OFFSETS_MAX: u64 = 64 * 1024 * 1024 * 1024 * 1024;
 /// Bytes that a compressed batch may inflate to.
 pub const INFLATED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Highest compression ratio of a batch that older nodes and clients can read.

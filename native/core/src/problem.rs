@@ -84,6 +84,10 @@ codes! {
     CoordinatorFenced "coordinator_fenced" 409 false "Transaction coordinator fenced";
     /// A change of a topic that cannot be applied.
     TopicConflict "topic_conflict" 409 false "Topic configuration conflict";
+    /// A publish to a mirror topic that has not been promoted.
+    MirrorReadOnly "mirror_read_only" 409 false "Topic is a read-only mirror";
+    /// An import into a promoted or ordinary topic.
+    NotMirror "not_mirror" 409 false "Topic is not a mirror";
     /// The offset is below the log start offset.
     OffsetExpired "offset_expired" 410 false "Offset expired";
     /// A cursor that points past the recovery point of a restored log.

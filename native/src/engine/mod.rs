@@ -8,6 +8,7 @@ mod kafka_config;
 mod keys;
 mod leadership;
 mod messages;
+mod mirrors;
 mod recovery;
 mod requests;
 mod retention;

@@ -47,7 +47,11 @@ impl Engine {
         if index.is_none() {
             old = log.topic_defaults.config_for(name.as_bytes(), cleanup_policy);
         }
+        let mirror = super::mirrors::from_config(config)?;
+        let uses_record_time = old.uses_record_time || (index.is_none() && mirror.is_some());
         let mut new = Config {
+            uses_record_time: choice(config, "time_basis", &[false, true], time_basis, uses_record_time)?,
+            mirror: mirror.map(Into::into).or_else(|| old.mirror.clone()),
             partitions: member(config, "partitions", old.partitions)?,
             level: if asked_level == kept_level {
                 old.level
@@ -86,13 +90,21 @@ impl Engine {
     }
 }
 
-fn member<'py, T>(config: &Bound<'py, PyDict>, name: &str, current: T) -> PyResult<T>
+pub(super) fn member<'py, T>(config: &Bound<'py, PyDict>, name: &str, current: T) -> PyResult<T>
 where
     T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
 {
     match config.get_item(name)? {
         Some(value) if !value.is_none() => value.extract(),
         _ => Ok(current),
+    }
+}
+
+fn time_basis(uses_record_time: bool) -> &'static str {
+    if uses_record_time {
+        "record"
+    } else {
+        "append"
     }
 }
 
@@ -147,6 +159,12 @@ pub fn to_dict<'py>(py: Python<'py>, config: &Config, log: &Log) -> PyResult<Bou
     members.set_item("min_compaction_lag_s", config.min_compaction_lag_s)?;
     members.set_item("partitioner", config.partitioner.as_str())?;
     members.set_item("max_message_bytes", config.message_bytes_max)?;
+    if config.uses_record_time {
+        members.set_item("time_basis", time_basis(true))?;
+    }
+    if let Some(mirror) = &config.mirror {
+        members.set_item("mirror", super::mirrors::to_dict(py, mirror)?)?;
+    }
     if let Some(kafka) = &config.kafka {
         members.set_item("kafka", super::kafka_config::to_dict(py, kafka)?)?;
     }

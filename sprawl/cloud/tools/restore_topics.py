@@ -24,7 +24,18 @@ _HAS_KAFKA_SETTINGS: Final = 4
 # The number of hints, whose names and values follow these fields.
 _KAFKA_SETTINGS: Final = struct.Struct("<2xB40x")
 _RETENTION_ACKNOWLEDGED: Final = 8
-_KNOWN_FLAGS: Final = _HAS_PURGE | _HAS_KEY_SETTINGS | _HAS_KAFKA_SETTINGS | _RETENTION_ACKNOWLEDGED
+_HAS_MIRROR: Final = 64
+# The lengths of the source's two ids, which follow these fields.
+_MIRROR: Final = struct.Struct("<xBB")
+_USES_RECORD_TIME: Final = 128
+_KNOWN_FLAGS: Final = (
+    _HAS_PURGE
+    | _HAS_KEY_SETTINGS
+    | _HAS_KAFKA_SETTINGS
+    | _RETENTION_ACKNOWLEDGED
+    | _HAS_MIRROR
+    | _USES_RECORD_TIME
+)
 _TRUNCATED_ERROR_TEXT: Final = "a topic record in the bucket is truncated"
 
 
@@ -101,6 +112,9 @@ def _parse_topic_record(record: bytes) -> Topic:
         (hints_count,), rest = _unpack_prefix(_KAFKA_SETTINGS, rest)
         for _ in range(2 * hints_count):
             rest = _skip_list(rest, 1)
+    if flags & _HAS_MIRROR:
+        lengths, rest = _unpack_prefix(_MIRROR, rest)
+        rest = rest[sum(lengths) :]
     if not rest:
         raise ObjectDamaged(_TRUNCATED_ERROR_TEXT)
     purged_below = tuple(offset for (offset,) in _PURGE_ENTRY.iter_unpack(purged))

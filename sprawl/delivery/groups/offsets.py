@@ -67,6 +67,9 @@ _decode_offset: Final = msgspec.json.Decoder(tuple[str, str, int, int, int]).dec
 _decode_metadata: Final = msgspec.json.Decoder(tuple[int, str]).decode
 _metadata_of: Final = attrgetter("metadata")
 
+MIRRORED_EPOCH: Final = -(1 << 31)
+"""The leader epoch that marks an offset as copied from a mirror's source. Clients see -1."""
+
 _T = TypeVar("_T")
 
 Place = tuple[str, str, int]

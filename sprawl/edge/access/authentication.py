@@ -214,6 +214,8 @@ class ConnectionGuard:
             return self.error or NotAllowed(_REVOKED_MESSAGE, code="unauthenticated")
         if reason == "publish":
             return forbidden(principal, f"publish to {topic[:256]!r}" if topic else "publish")
+        if reason == "import":
+            return forbidden(principal, f"import into {topic[:256]!r} without the manage right")
         if reason == "read":
             return forbidden(principal, f"read {topic[:256]!r}")
         quota = f"{principal.quotas.requests_per_s} requests"

@@ -10,6 +10,7 @@ from sprawl.edge.endpoints import (
     dead_letters,
     groups,
     legacy_api,
+    mirrors,
     nodes,
     predictor,
     replies,
@@ -22,6 +23,7 @@ from sprawl.edge.endpoints import (
 from sprawl.edge.endpoints.endpoint import Endpoint
 
 ENDPOINTS: Final[tuple[Endpoint, ...]] = (
+    *mirrors.endpoints(),
     *topics.endpoints(),
     *transactions.endpoints(),
     *replies.endpoints(),

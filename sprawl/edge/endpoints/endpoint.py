@@ -89,6 +89,7 @@ PUBLISH_ERRORS: Final = (
     "invalid_batch",
     "bad_checksum",
     "idempotency_conflict",
+    "mirror_read_only",
     "expectation_failed",
     "too_large",
     "unsupported_media_type",

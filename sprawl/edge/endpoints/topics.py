@@ -115,6 +115,7 @@ _PUBLISH_MEDIA_TYPES: Final = (
     "application/vnd.sprawl.messages+json",
     "application/x-ndjson",
     "application/x-sprawl-batch",
+    "application/vnd.sprawl.import+msgpack",
 )
 
 
@@ -253,19 +254,26 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path=stream,
         name="publish",
-        summary="Publish one message (raw), or a batch (JSON, NDJSON, RecordBatch v2).",
+        summary="Publish one message (raw) or a batch (JSON, NDJSON, RecordBatch v2), or import into a mirror.",
         permission="publish",
         implementation="native",
         parameters=_PUBLISH_PARAMETERS,
         request=Binary,
         request_types=_PUBLISH_MEDIA_TYPES,
         responses={
-            200: responses.ResultsOrReceipt,
+            200: responses.ResultsOrReceipt | responses.ImportReceipt,
             201: responses.Receipt,
             202: responses.ResultsOrReceipt,
         },
         response_types=("application/json", "application/x-ndjson"),
-        errors=(*PUBLISH_ERRORS, "sequence_gap", "sequence_too_old", "producer_fenced"),
+        errors=(
+            *PUBLISH_ERRORS,
+            "sequence_gap",
+            "sequence_too_old",
+            "producer_fenced",
+            "not_mirror",
+            "offset_expired",
+        ),
     )
     yield Endpoint(
         method="GET",

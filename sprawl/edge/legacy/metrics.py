@@ -18,7 +18,7 @@ from sprawl.metrics.exposition import (
     openmetrics,
     prometheus,
 )
-from sprawl.metrics.labeled import OTHER, job_families, labeled_families
+from sprawl.metrics.labeled import OTHER, job_families, labeled_families, mirror_families
 from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
 
@@ -74,6 +74,7 @@ def _metric_families(call: Call) -> Iterator[Family]:
         broker.limits.ratios(),
         {} if broker.peers is None else broker.peers.certificate_expiries_s(),
     )
+    yield from mirror_families(broker.mirrors.metrics(partial(rights.may_describe, call.principal)))
     yield from job_families(jobs.current_supervisor())
 
 

@@ -52,6 +52,14 @@ def convert(value: object, model: type[_T], pointer: str = "") -> _T:
             # msgspec reports the path only as text and omits map keys, so find the invalid child.
             for child in _children(value, _unwrap_type(model), pointer):
                 convert(*child)
+        if isinstance(info, inspect.StructType) and isinstance(value, dict):
+            for name in (one.encode_name for one in info.fields if one.required):
+                if name not in value:
+                    location = _join_json_pointer(pointer, name)
+                    detail = f"{location} is required"
+                    raise InvalidRequest(
+                        detail, code="missing_member", location=location
+                    ) from error
         raise _invalid_value(value, info, pointer) from error
 
 

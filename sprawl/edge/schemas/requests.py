@@ -75,6 +75,14 @@ class KafkaConfig(_Strict):
     hints: dict[str, str | None] | UnsetType = UNSET
 
 
+class Mirror(_Strict):
+    """The source of a new topic that accepts only imports until it is promoted."""
+
+    cluster_id: Annotated[str, Meta(max_length=255)] = ""
+    topic_id: Annotated[str, Meta(max_length=255)] = ""
+    promoted: bool = False
+
+
 class TopicConfig(_Strict):
     """Topic settings. Omitted fields keep their current value. `replicas` is a minimum."""
 
@@ -91,6 +99,8 @@ class TopicConfig(_Strict):
     min_compaction_lag_s: _Ttl | UnsetType = UNSET
     partitioner: Literal["xxh3", "murmur2"] | UnsetType = UNSET
     max_message_bytes: Annotated[int, Meta(ge=1, le=limits.PAYLOAD_BYTES_MAX)] | UnsetType = UNSET
+    time_basis: Literal["append", "record"] | UnsetType = UNSET
+    mirror: Mirror | UnsetType = UNSET
     kafka: KafkaConfig | UnsetType = UNSET
 
 

@@ -156,6 +156,13 @@ class Results(TypedDict):
     results: list[Annotated[Any, Meta(extra_json_schema={"anyOf": [*_RESULT_SCHEMAS, {}]})]]
 
 
+class ImportReceipt(TypedDict):
+    """The end offset of a mirror's partition after an import."""
+
+    partition: Count
+    end_offset: Count
+
+
 ResultsOrReceipt = Results | Receipt
 """The results of a batch, or the receipt of a single duplicate or asynchronous publish."""
 

@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.loss_warnings.service import log_topic_warnings
+from sprawl.broker.mirrors.promotion import promote_topic
 from sprawl.broker.operations.requests import PutMode
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
@@ -120,6 +121,13 @@ async def undelete(call: Call) -> Response:
         rights.require_manage(call.principal, f"{name}~restored-ID")
     found = await call.broker.topics.undelete(name, topic_id, rename=rename)
     return json_response(await _current_details(call, found))
+
+
+async def promote(call: Call) -> Response:
+    """Make a mirror writable and return it."""
+    name = call.path["topic"]
+    await promote_topic(call.engine, call.broker.topics, call.broker.operations, name)
+    return json_response(await _current_details(call, find_topic(call.engine, name)))
 
 
 async def _current_details(call: Call, topic: TopicInfo) -> dict[str, object]:

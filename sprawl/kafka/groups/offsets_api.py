@@ -338,7 +338,7 @@ def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.no
             if unstable and not code and (topic, at) in unstable
             else (at, code, *_NO_OFFSET)
             if (one := offsets.get(at)) is None
-            else (at, code, one.offset, one.leader_epoch, one.metadata)
+            else (at, code, one.offset, max(one.leader_epoch, -1), one.metadata)
             for at in dict.fromkeys(numbers)
         ]
         topics.append({"name": topic, "topic_id": uuid, "partitions": Rows(_OFFSET_FIELDS, rows)})

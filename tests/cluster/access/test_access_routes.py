@@ -60,7 +60,13 @@ def test_only_probes_and_the_console_are_public():
 
 def test_routes_that_can_destroy_messages_need_an_admin_or_the_topics_manager():
     managed = {e.name for e in ENDPOINTS if e.permission == "manage" and "{topic}" in e.path}
-    assert managed == {"put_topic", "delete_topic", "undelete_topic", "purge_topic"}
+    assert managed == {
+        "put_topic",
+        "delete_topic",
+        "undelete_topic",
+        "purge_topic",
+        "promote_topic",
+    }
     names = {"compact_store", "set_store_tier"}
     assert {e.name for e in ENDPOINTS if e.permission == "admin"} >= names
     host_only = [e for e in ENDPOINTS if e.guard == "local" and e.name not in managed]

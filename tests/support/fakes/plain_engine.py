@@ -170,6 +170,15 @@ class PlainEngine:
         held.config = changed
         return "updated"
 
+    def leads_slot(self, slot: int) -> bool:
+        return True
+
+    def mirror_topic(self, name: str) -> None:
+        return None
+
+    def mirror_topics(self) -> list[tuple[str, int, int, str, str]]:
+        return []
+
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         if (topic := self.topic_get(name)) is None:
             return None

@@ -109,8 +109,7 @@ impl Builder {
         HEADER_LEN + self.records.len()
     }
 
-    /// Skips `count` offsets before the next record. Only batches filtered for a reader have such
-    /// gaps.
+    /// Skips `count` offsets before the next record. Imported and filtered batches have such gaps.
     pub fn skip(&mut self, count: u32) {
         self.next_delta += count;
     }

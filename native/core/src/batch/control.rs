@@ -57,6 +57,14 @@ impl ControlRecord {
     }
 }
 
+/// Encodes the batch of a gap entry: a marker without a producer that covers `count` offsets.
+pub fn encode_gap(count: i32) -> Vec<u8> {
+    let marker = ControlRecord { is_commit: false, coordinator_epoch: 0 }.encode(-1, -1, -1);
+    let header = Header::parse(&marker).ok().flatten().expect("it was just encoded");
+    let record = &marker[HEADER_LEN..];
+    [&Header { last_offset_delta: count - 1, ..header }.encode(record)[..], record].concat()
+}
+
 /// Clears the transactional bit of a verified batch, and updates its checksum. The log stores the
 /// bit in the envelope, so that readers can pass the batch on unchanged.
 pub fn clear_transactional_bit(batch: &mut [u8]) {

@@ -26,7 +26,7 @@ mod verify;
 pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
 pub use compact::remove_records;
-pub use control::{clear_transactional_bit, ControlRecord};
+pub use control::{clear_transactional_bit, encode_gap, ControlRecord};
 pub use dead_letters::{is_copy, BROKER_HEADERS_BYTES_MAX};
 pub use dedup_hashes::{content_hash, key_hash, keyed, Keyed};
 pub use erase::erase_records;
@@ -41,4 +41,5 @@ pub use reserved::{
     IDEMPOTENCY_KEY, TTL,
 };
 pub use timestamps::{mark_append_time, with_timestamp};
+pub(crate) use verify::RECORD_BYTES_MAX;
 pub use verify::{verify, verify_extended, verify_records, verify_transactional, verify_with, Verified};

@@ -10,7 +10,7 @@ use crate::problem::Code;
 
 const CODEC_MASK: i16 = 0x07;
 /// Bytes of a decompressed record. Readers re-encode it in a batch of its own, with other deltas.
-const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
+pub(crate) const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
 
 /// Summary of a batch that passed validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

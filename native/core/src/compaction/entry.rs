@@ -34,6 +34,9 @@ pub fn erase_entry(
     expired: &[Range<u64>],
 ) -> Result<Option<Vec<u8>>, Problem> {
     let (envelope, length) = verify_all(entry)?;
+    if envelope.is_control() && envelope.is_imported() {
+        return Ok(None);
+    }
     let batch = batch::erase_records(&entry[ENVELOPE_LEN..length], start_offset, expired)
         .map_err(|error| Problem::new(Code::LogDamaged, error.to_string()))?;
     Ok(batch.map(|batch| {

@@ -1,4 +1,4 @@
-//! Section 8 of a window index: the transactional batches and markers, in log order.
+//! Section 8 of a window index: the transactional batches, markers and imported entries, in log order.
 use super::index_keys::{open_sized, Section, BODY_BYTES_MAX};
 use super::{i64_at, u16_at, u32_at, u64_at, Corruption};
 use crate::batch::{ControlRecord, Header};
@@ -12,8 +12,9 @@ pub(super) const TRANSACTION_ENTRIES_MAX: usize = BODY_BYTES_MAX / TRANSACTION_E
 const KIND_RECORDS: u8 = 0;
 const KIND_ABORT: u8 = 1;
 const KIND_COMMIT: u8 = 2;
+const KIND_IMPORT: u8 = 3;
 
-/// A batch of a transaction, or the marker that ends one.
+/// A batch of a transaction, the marker that ends one, or an imported entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionEntry {
     /// The topic.
@@ -36,16 +37,20 @@ pub struct TransactionEntry {
     pub slot: u16,
     /// The outcome, if the batch is a marker.
     pub marker: Option<ControlRecord>,
+    /// The number of offsets that have a record, if the entry was imported.
+    pub imported_records: Option<u32>,
 }
 
 impl TransactionEntry {
-    /// Describes a log entry that has the transactional flag. `batch` needs only its header, unless
-    /// it is a marker.
+    /// Describes a log entry for which [`Envelope::has_transaction_entry`] holds. `batch` needs only
+    /// its header, unless it is a marker.
     pub fn of(envelope: &Envelope, batch: &[u8]) -> Result<Self, Corruption> {
         let header = Header::parse(batch).ok().flatten();
-        let header = header.filter(|it| it.producer_id >= 0 && it.producer_epoch >= 0 && it.base_offset >= 0);
+        let is_imported = envelope.is_imported();
+        let has_producer = |header: &Header| header.producer_id >= 0 && header.producer_epoch >= 0;
+        let header = header.filter(|it| (is_imported || has_producer(it)) && it.base_offset >= 0);
         let header = header.ok_or_else(|| Corruption::new("a transactional batch has no producer"))?;
-        let marker = envelope.is_control().then(|| {
+        let marker = (envelope.is_control() && !is_imported).then(|| {
             ControlRecord::parse(&header, batch)
                 .ok_or_else(|| Corruption::new("a control batch is not a transaction marker"))
         });
@@ -60,6 +65,13 @@ impl TransactionEntry {
             partition: envelope.partition,
             slot: envelope.slot,
             marker: marker.transpose()?,
+            imported_records: is_imported.then(|| {
+                if envelope.is_control() {
+                    0
+                } else {
+                    envelope.stored_count(batch)
+                }
+            }),
         })
     }
 
@@ -75,11 +87,13 @@ impl TransactionEntry {
         out[24..32].copy_from_slice(&self.append_ns.to_le_bytes());
         out[32..40].copy_from_slice(&self.expiry_ns.to_le_bytes());
         out[40..44].copy_from_slice(&self.records.to_le_bytes());
-        out[44..48].copy_from_slice(&self.marker.map_or(0, |marker| marker.coordinator_epoch).to_le_bytes());
+        let coordinator_epoch = self.marker.map_or(0, |marker| marker.coordinator_epoch);
+        out[44..48].copy_from_slice(&self.imported_records.unwrap_or(coordinator_epoch).to_le_bytes());
         out[48..50].copy_from_slice(&self.producer_epoch.to_le_bytes());
         out[50..52].copy_from_slice(&self.partition.to_le_bytes());
         out[52..54].copy_from_slice(&self.slot.to_le_bytes());
         out[54] = match self.marker {
+            None if self.imported_records.is_some() => KIND_IMPORT,
             None => KIND_RECORDS,
             Some(ControlRecord { is_commit: false, .. }) => KIND_ABORT,
             Some(ControlRecord { is_commit: true, .. }) => KIND_COMMIT,
@@ -98,7 +112,8 @@ impl TransactionEntry {
             producer_epoch: u16_at(bytes, 48) as i16,
             partition: u16_at(bytes, 50),
             slot: u16_at(bytes, 52),
-            marker: (kind != KIND_RECORDS).then(|| ControlRecord {
+            imported_records: (kind == KIND_IMPORT).then(|| u32_at(bytes, 44)),
+            marker: matches!(kind, KIND_ABORT | KIND_COMMIT).then(|| ControlRecord {
                 is_commit: kind == KIND_COMMIT,
                 coordinator_epoch: u32_at(bytes, 44),
             }),

@@ -189,13 +189,13 @@ impl Builder {
                 self.transactions.push(marker);
             }
             KIND_BATCH => {
-                if envelope.is_transactional() {
+                if envelope.has_transaction_entry() {
                     self.transactions.push(TransactionEntry::of(envelope, &bytes[ENVELOPE_LEN..])?);
                 }
                 if envelope.expiry_ns != 0 {
                     ExpiryEntry::push_all(envelope, &bytes[ENVELOPE_LEN..], &mut self.expiries)?;
                 }
-                // Only an index that is rebuilt from disk sees compacted batches, and it reads them whole.
+                // Batches with offset gaps are always read whole.
                 if bytes.len() == length {
                     ExpiryEntry::push_compacted(envelope, &bytes[ENVELOPE_LEN..], &mut self.expiries)?;
                 }

@@ -404,6 +404,7 @@ impl Log {
                 partition: partition.number,
                 slot: partition.slot,
                 marker: None,
+                imported_records: None,
             };
             self.storage.partitions.track_transactional(handle, entry);
         }
@@ -577,9 +578,11 @@ impl Log {
             records_count: count,
         };
         self.storage.memory.note_append(append_ns);
+        let mut records = count;
         let position = self.storage.memory.append_entry(total, |out| {
             write(&mut out[ENVELOPE_LEN..], i32::try_from(epoch).unwrap_or(i32::MAX));
             envelope.seal(out);
+            records = envelope.stored_count(&out[ENVELOPE_LEN..]);
         });
         let partition = &mut self.storage.partitions[handle];
         if flags & FLAG_CONTROL == 0 {
@@ -608,7 +611,7 @@ impl Log {
         }
         self.storage.partitions.schedule_expiry(handle, base, expiry_ns);
         self.storage.partitions.counters.batches += 1;
-        self.activity.slots.add(slot, u64::from(count), total);
+        self.activity.slots.add(slot, u64::from(records), total);
         if !is_hidden {
             self.retention.retire_after_visible(handle, &mut self.storage, &mut self.replication);
         }

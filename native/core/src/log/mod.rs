@@ -30,6 +30,7 @@ mod clock;
 mod commit;
 mod dedup;
 mod disk;
+mod import;
 mod isolation;
 mod maintenance;
 mod memory;
@@ -96,6 +97,7 @@ pub use topics::internal::{
     key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, MANIFESTS_ID, SUBSCRIPTIONS_ID,
 };
 pub use topics::kafka_config::KafkaConfig;
+pub use topics::mirror::Mirror;
 pub use topics::new_record::{Expect, NewRecord, Options};
 pub use topics::record::TopicRecord;
 pub use topics::record_kinds::{LEASES, PROGRESS, PROGRESS_PAGE, RECORD_KINDS, SHARD_PROGRESS};

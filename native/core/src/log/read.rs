@@ -82,7 +82,9 @@ impl Storage {
     pub fn latest(&self, handle: u32, replication: &Replication) -> u64 {
         let partition = &self.partitions[handle];
         // Uncommitted records may be truncated and their offsets reassigned.
-        if replication.is_replicated(partition.slot) {
+        if replication.is_replicated(partition.slot)
+            || self.topics.get(partition.topic).active_mirror().is_some()
+        {
             partition.visible
         } else {
             partition.end

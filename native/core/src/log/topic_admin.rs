@@ -121,6 +121,9 @@ impl Log {
         if config.retention_acknowledged {
             self.replication.features.require(Feature::ACKNOWLEDGED_RETENTION, "acknowledged retention")?;
         }
+        if config.mirror.is_some() || config.uses_record_time {
+            self.replication.features.require(Feature::MIRRORS, "a topic with mirror or time_basis")?;
+        }
         self.storage.dedup.record_dedup_window(config.dedup_window_s);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
         let Some(index) = self.topic(name) else {
@@ -132,6 +135,7 @@ impl Log {
         if old == *config {
             return Ok(PutOutcome::Same);
         }
+        super::Mirror::check_change(old.mirror.as_deref(), config.mirror.as_deref())?;
         if config.partitions < old.partitions {
             let detail =
                 format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);

@@ -1,6 +1,5 @@
 //! Parsers for log entries that are already verified. They panic on malformed input.
 
-use crate::batch::HEADER_LEN;
 use crate::envelope::Envelope;
 
 /// Returns the envelope at the start of `bytes` and its length including the batch.
@@ -12,9 +11,8 @@ pub(super) fn base_offset(batch: &[u8]) -> u64 {
     u64::from_be_bytes(*batch.first_chunk().expect("a batch has a header"))
 }
 
-/// Returns whether compaction has removed records from a stored batch.
+/// Returns whether a stored batch has offset gaps, from compaction or an import.
 #[inline]
 pub(super) fn is_compacted(envelope: &Envelope, batch: &[u8]) -> bool {
-    // The record count is the last field of the batch header.
-    batch[HEADER_LEN - 4..HEADER_LEN] != envelope.records_count.to_be_bytes()
+    envelope.stored_count(batch) != envelope.records_count
 }

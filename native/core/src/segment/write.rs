@@ -445,6 +445,7 @@ impl Files<'_> {
         let start_offset = removal.map_or(0, |removal| removal.start_offset);
         let open = self.file_for(source.file, &envelope, rows)?;
         let mut batch_bytes = bytes.len() as u64;
+        let mut previous_end = None;
         for record in records {
             let record = record.map_err(|error| fault(error.to_string()))?;
             let offset =
@@ -454,6 +455,11 @@ impl Files<'_> {
             }
             let log_bytes = std::mem::take(&mut batch_bytes);
             let expiry_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
+            if let Some(start) =
+                previous_end.replace(offset + 1).filter(|start| *start < offset && envelope.is_imported())
+            {
+                open.take_hidden(&envelope, start..offset, expiry_ns).expect("they follow the last row");
+            }
             open.take(&envelope, offset, log_bytes, expiry_ns).map_err(|last| {
                 fault(format!("offset {offset} of partition {} follows {last}", envelope.partition))
             })?;
@@ -575,10 +581,10 @@ impl Open {
 
     /// Adds hidden offsets to their partition's range. Fails like [`Open::extend_range`].
     fn take_hidden(&mut self, envelope: &Envelope, offsets: Range<u64>, expiry_ns: i64) -> Result<(), u64> {
-        let first = offsets.start;
+        let (first, hidden) = (offsets.start, (offsets.end - offsets.start) as u32);
         self.extend_range(envelope, offsets, expiry_ns)?;
         let over_ns = if expiry_ns == 0 { 0 } else { whole_second(expiry_ns) };
-        let run = Run { first, records: 0, hidden: envelope.records_count, log_bytes: 0, over_ns };
+        let run = Run { first, records: 0, hidden, log_bytes: 0, over_ns };
         expiry_runs::push(self.expiry_runs.last_mut().expect("the partition was added"), run);
         Ok(())
     }

@@ -16,6 +16,7 @@ from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.common.transaction_names import with_transaction_names
+from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
 from sprawl.cli.ctl.monitoring.subscription_warnings import SubscriptionWarnings, fetch_warnings
 from sprawl.client import Client
 from sprawl.errors import Conflict, NotFound, SprawlError
@@ -204,6 +205,16 @@ class _Report:
         else:
             self._add_check_result(url, "subscriptions", *self._subscriptions.summarize())
 
+    async def check_mirrors(self, url: str, client: Client) -> None:
+        # A stopped copier is no broker fault either. Other checks report an old or failed node.
+        with suppress(SprawlError):
+            summary, warnings = await fetch_mirror_warnings(client)
+            if summary:
+                self._add_check_result(url, "mirrors", "warning" if warnings else "ok", summary)
+            for code, detail, action in warnings:
+                problem = _Problem(code, "warning", None, detail, action)
+                self._problems[problem.identity] = problem
+
     def print(self, output: str) -> None:
         problems = self._problems.values()
         if output != "table":
@@ -253,8 +264,9 @@ def doctor(ignored: tuple[str, ...], nodes: tuple[str, ...], output: str) -> Non
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
-    It also warns about subscriptions that are stuck or lose messages, and about certificates that
-    expire within 14 days. These warnings do not change the exit status.
+    It also warns about subscriptions that are stuck or lose messages, mirrors that are not being
+    copied, and certificates that expire within 14 days. These warnings do not change the exit
+    status.
     """
     run(_run_checks(nodes, output, is_thorough=True, ignored=ignored))
 
@@ -272,6 +284,7 @@ async def _run_checks(
                 await report.check_fencing(url, client)
                 await report.check_cluster(url, client)
                 await report.check_subscriptions(url, client)
+                await report.check_mirrors(url, client)
     report.print(output)
     return report.status
 

@@ -11,6 +11,7 @@ import { Anomalies, Forecast } from "./overview-forecast.js";
 import { HealthBadge } from "./overview-health.js";
 import { LeaderMoves } from "./overview-moves.js";
 import { Nodes, Storage } from "./overview-nodes.js";
+import { MirrorWarnings } from "./topic-mirror.js";
 
 const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
 
@@ -75,6 +76,7 @@ export function Overview() {
       ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
     <//>
     <${SubscriptionWarnings} />
+    <${MirrorWarnings} />
     <${Loaded} resource=${cluster}>
       ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} />`}
     <//>`;

@@ -13,6 +13,7 @@ import { link, navigate, queryString } from "../lib/router.js";
 import { record } from "../lib/samples.js";
 import { Consumers } from "./topic-consumers.js";
 import { Messages } from "./topic-messages.js";
+import { MirrorStatus } from "./topic-mirror.js";
 import { Publish } from "./topic-publish.js";
 import { EditTopic, TopicSettings } from "./topic-settings.js";
 import { LiveTail } from "./topic-tail.js";
@@ -72,16 +73,18 @@ export function Topic({ name, tab, query }) {
   const rights = useRights();
   const resource = useResource((signal) => load(name, signal), [name], 3000);
   const { data, error, reload } = resource;
+  const isMirror = data?.config.mirror?.promoted === false;
   const tabs = [
     rights.fetch(name) && ["messages", "Messages", Messages],
     rights.fetch(name) && ["tail", "Live tail", LiveTail],
-    rights.publish(name) && ["publish", "Publish", Publish],
+    isMirror && ["mirror", "Mirror", MirrorStatus],
+    !isMirror && rights.publish(name) && ["publish", "Publish", Publish],
     ["consumers", "Consumers", Consumers],
     ["partitions", "Partitions", Partitions],
     ["settings", "Settings", TopicSettings],
   ];
   return html`
-    <${Header} section="topics" title=${name}>
+    <${Header} section="topics" title=${name} badge=${isMirror && html`<${Badge}>Read-only mirror<//>`}>
       ${rights.manage(name) && data && html`
         <${EditTopic} topic=${data} reload=${reload} />
         <${Actions} topic=${data} reload=${reload} />`}

@@ -421,11 +421,11 @@ impl Scan<'_> {
             if offset < from {
                 continue;
             }
-            if !self.source.progress.has_room(self.policy) {
-                return true;
-            }
-            if leases && self.is_full() {
-                return false;
+            let has_room = self.source.progress.has_room(self.policy);
+            if !has_room || leases && self.is_full() {
+                // Pass any offset gap, or its removal by retention would count as a loss.
+                self.source.progress.pass(offset);
+                return !has_room;
             }
             let due_ns = delay::due_ns(record.headers, batch.append_ns);
             let wall_due_ns = self.wall_due_ns(batch, &record);
@@ -488,7 +488,9 @@ impl Scan<'_> {
             }
         }
         self.scanned_bytes += scratch.len();
-        self.source.progress.pass(end);
+        // Removed rows are hidden too, but count as lost.
+        let page = page.filter(|page| page.removed().after(end).is_empty());
+        self.source.progress.pass(page.map_or(end, |page| page.hidden().skip(end).min(page.end()).max(end)));
         true
     }
 

@@ -2,6 +2,7 @@
 //!
 //! `publish` stores a body and writes the receipt, and `read` serves pages and streams.
 
+mod import;
 mod internal_records;
 mod key_lookups;
 pub(super) mod lookup;

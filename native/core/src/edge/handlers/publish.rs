@@ -7,7 +7,7 @@ use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::{
     check_record, delay_values, level, parse_ttl_header, PublishOptions,
 };
-use crate::edge::request::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
+use crate::edge::request::route::{is_media_type, BATCH, IMPORT, MESSAGES_JSON, NDJSON};
 use crate::edge::request::warnings::Warnings;
 use crate::edge::state::Edge;
 use crate::http::known_headers::{is_cloud_event_attribute, record_header_name};
@@ -65,6 +65,8 @@ impl Edge {
             self.post_json(exchange, topic, body, out)
         } else if is_media_type(content_type, NDJSON) {
             self.post_lines(exchange, topic, body, out)
+        } else if is_media_type(content_type, IMPORT) {
+            self.post_import(exchange, topic, body, out)
         } else {
             self.post_raw(exchange, topic, body, out)
         }

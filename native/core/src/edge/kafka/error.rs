@@ -80,7 +80,8 @@ impl From<Code> for ErrorCode {
             Code::InvalidTransactionState => Self::InvalidTxnState,
             Code::StorageFull => Self::KafkaStorageError,
             Code::UnsupportedMediaType => Self::UnsupportedCompressionType,
-            _ if code.retryable() => Self::NotEnoughReplicas,
+            // Producers can move to a mirror before its promotion.
+            _ if code.retryable() || code == Code::MirrorReadOnly => Self::NotEnoughReplicas,
             _ => Self::InvalidRecord,
         }
     }

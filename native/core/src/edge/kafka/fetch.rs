@@ -132,6 +132,13 @@ impl Partition {
         let range =
             edge.log.resolve(position.handle, Start::Earliest)..=edge.log.partition(position.handle).end;
         let is_in_range = u64::try_from(self.offset).is_ok_and(|offset| range.contains(&offset));
+        if !is_in_range
+            && self.offset >= 0
+            && edge.log.is_imported_gap(position.handle, self.offset as u64..*range.start())
+        {
+            // The start offset can pass a gap in which the source would still serve this consumer.
+            return Ok(ReadPosition { next: *range.start(), ..position });
+        }
         is_in_range.then_some(position).ok_or(self.role.read_error(ErrorCode::OffsetOutOfRange))
     }
 

@@ -140,10 +140,15 @@ impl Page {
             }
             next = base.saturating_add(envelope.records_count.into());
             if header.is_compacted() && header.original_count() == i64::from(envelope.records_count) {
+                let mut run_end = base;
                 for (envelope, base, run) in
                     compacted::expand(&envelope, stored).map_err(|error| error.to_string())?
                 {
-                    if base + u64::from(envelope.records_count) > want.offset {
+                    if envelope.is_imported() {
+                        hidden.push(run_end..base);
+                    }
+                    run_end = base + u64::from(envelope.records_count);
+                    if run_end > want.offset {
                         expanded_bytes += run.len();
                         entries.push(Entry { base, envelope, bytes: run.into() });
                     }

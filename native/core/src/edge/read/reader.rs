@@ -603,7 +603,7 @@ impl Reader {
             return None;
         }
         let (slice, end) = (log.storage.memory.lease(&batch)?, batch.end());
-        let messages = u64::from(batch.envelope.records_count);
+        let messages = u64::from(batch.envelope.stored_count(batch.bytes));
         self.positions[0].next = end;
         divergence::stamp(log, &mut self.positions);
         Some((slice, messages))
@@ -802,7 +802,7 @@ impl Pull<'_, '_> {
         self.scanned += ENVELOPE_LEN + batch.bytes.len();
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.now_ns;
         let filtered = !self.reader.filter.is_empty();
-        let count = u64::from(batch.envelope.records_count);
+        let count = u64::from(batch.envelope.stored_count(batch.bytes));
         let whole = !expires
             && !filtered
             && (batch.base >= next || self.may_start_before(next, batch))
@@ -810,7 +810,7 @@ impl Pull<'_, '_> {
         if whole && self.reader.form == Form::Binary {
             out.extend_from_slice(batch.bytes);
             pulled.messages += count;
-        } else if whole && count == 1 && self.reader.form == Form::WsBinary {
+        } else if whole && batch.envelope.records_count == 1 && self.reader.form == Form::WsBinary {
             self.reader.label_message(self.at, batch.base, out);
             encode::write_frame(out, 2, |out| out.extend_from_slice(batch.bytes));
             pulled.messages += 1;
@@ -862,6 +862,8 @@ impl Pull<'_, '_> {
             }
             let built = builder.as_ref().filter(|b| !b.is_empty()).map_or(0, Builder::encoded_len);
             if pulled.messages >= self.messages_max || out.len() + built >= self.bytes_end {
+                // A cursor that stopped in an offset gap would expire before this record does.
+                self.advance(offset);
                 finished = false;
                 break;
             }

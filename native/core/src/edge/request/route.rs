@@ -85,6 +85,8 @@ pub(crate) fn check_origin(head: &Head<'_>, allowed: &Origins) -> Result<(), Pro
 
 /// Media type of a JSON batch.
 pub const MESSAGES_JSON: &str = "application/vnd.sprawl.messages+json";
+/// Media type of an import into a mirror topic.
+pub const IMPORT: &str = "application/vnd.sprawl.import+msgpack";
 /// Media type of a stream of JSON lines.
 pub const NDJSON: &str = "application/x-ndjson";
 /// Media type of RecordBatch v2 bytes.

@@ -67,6 +67,7 @@ impl Edge {
             {
                 None
             }
+            _ if without_verb(list) == "mirrors" => return Some(COORDINATOR_SLOT),
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
         };

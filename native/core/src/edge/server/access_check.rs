@@ -7,7 +7,7 @@
 use crate::access::{Denial, Grant};
 use crate::edge::auth_state::{Credential, Denied, Session, Verdict};
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
-use crate::edge::request::route::{is_pull, is_transaction, FastRoute};
+use crate::edge::request::route::{is_media_type, is_pull, is_transaction, FastRoute, IMPORT};
 use crate::edge::request::slow_path::Request;
 use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
@@ -110,6 +110,11 @@ fn admit(
     let publishes = match fast_route {
         Some(FastRoute::Publish(topic)) if !grant.may_publish(topic) => {
             return Err(Denial::Publish(topic.to_string()))
+        }
+        Some(FastRoute::Publish(topic))
+            if is_media_type(head.get(Known::ContentType), IMPORT) && !grant.may_manage(topic) =>
+        {
+            return Err(Denial::Import(topic.to_string()))
         }
         Some(FastRoute::Fetch(topic)) if !grant.may_read(topic) => {
             return Err(Denial::Read(topic.to_string()))

@@ -141,7 +141,8 @@ impl Storage {
                     break 'all;
                 }
                 if envelope.kind == KIND_BATCH {
-                    *found.entry(envelope.topic_id).or_default() += u64::from(envelope.records_count);
+                    *found.entry(envelope.topic_id).or_default() +=
+                        u64::from(envelope.stored_count(&rest[crate::envelope::ENVELOPE_LEN..]));
                 }
                 (seen, seen_bytes) = (seen + 1, seen_bytes + length as u64);
                 rest = &rest[length..];

@@ -73,6 +73,12 @@ impl RecoveredOffsets {
             && self.skipped_from.get(handle as usize).is_some_and(|first| *first <= from)
     }
 
+    /// Returns the first offset that recovery skipped, if the partition has had no append since.
+    pub(crate) fn skipped_from(&self, handle: u32, end: u64) -> Option<u64> {
+        let first = *self.skipped_from.get(handle as usize)?;
+        (first < end && self.is_restored(handle, end)).then_some(first)
+    }
+
     /// Returns whether `from` is between a partition's indexed data and its persisted start offset,
     /// with nothing appended since recovery.
     pub(crate) fn is_below_start_offset(&self, handle: u32, from: u64, end: u64) -> bool {

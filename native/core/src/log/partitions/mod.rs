@@ -300,12 +300,12 @@ impl Partitions {
         }
     }
 
-    /// Gives offset `base` to a marker. Like an expired batch, it is not in the index or the totals.
-    pub(super) fn count_marker(&mut self, handle: u32, base: u64, append_ns: i64) {
+    /// Gives `offsets` to a marker or gap entry. Like an expired batch, it is not in the index or the totals.
+    pub(super) fn count_control(&mut self, handle: u32, offsets: std::ops::Range<u64>, append_ns: i64) {
         let partition = &mut self[handle];
-        partition.end = base + 1;
+        partition.end = offsets.end;
         partition.newest_ns = partition.newest_ns.max(append_ns);
-        self.expiry.add_unreadable(handle, 1);
+        self.expiry.add_unreadable(handle, offsets.end - offsets.start);
     }
 
     /// Adds a replicated or replayed batch to its partition's index and totals.
@@ -318,12 +318,12 @@ impl Partitions {
         topics: &Topics,
         memory: &mut MemoryTier,
     ) {
-        if envelope.is_control() {
-            return self.count_marker(handle, entry.base, envelope.append_ns);
-        }
         let (span, count) =
             (u64::from(envelope.records_count), u64::from(header.records_count.unsigned_abs()));
-        // A snapshot can contain compacted batches.
+        if envelope.is_control() {
+            return self.count_control(handle, entry.base..entry.base + span, envelope.append_ns);
+        }
+        // Imported batches, and the compacted batches of a snapshot, have offset gaps.
         self.expiry.add_unreadable(handle, span.saturating_sub(count));
         let partition = &mut self.entries[handle as usize];
         partition.index.push(entry);

@@ -114,7 +114,7 @@ impl Log {
         let keys = if envelope.is_plain() { Vec::new() } else { batch::keyed(batch, &mut Vec::new())? };
         let header = Header::parse(batch)?.expect("it was verified");
         let transactional =
-            envelope.is_transactional().then(|| TransactionEntry::of(envelope, batch)).transpose()?;
+            envelope.has_transaction_entry().then(|| TransactionEntry::of(envelope, batch)).transpose()?;
         if base < before && !is_in_cloud {
             self.storage.rewind_partition(handle, base);
         }
@@ -138,7 +138,7 @@ impl Log {
             );
             self.storage.partitions.expiry.add_unreadable(handle, base.saturating_sub(before));
         }
-        self.activity.slots.add(envelope.slot, u64::from(envelope.records_count), bytes.len());
+        self.activity.slots.add(envelope.slot, u64::from(envelope.stored_count(batch)), bytes.len());
         let topic = self.storage.partitions[handle].topic;
         // Sealing reads only these batches in full, and must index the gaps of a compacted one.
         if !keys.is_empty() || header.is_compacted() {
@@ -367,7 +367,7 @@ impl Log {
 impl Storage {
     /// Rewinds a partition's end to `to`, to accept offsets that recovery skipped or that are below
     /// the start offset.
-    fn rewind_partition(&mut self, handle: u32, to: u64) {
+    pub(crate) fn rewind_partition(&mut self, handle: u32, to: u64) {
         let partition = &mut self.partitions[handle];
         let skipped = partition.end - partition.retained_start.max(to);
         let is_below_start_offset = to < partition.retained_start;

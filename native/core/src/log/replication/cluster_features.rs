@@ -17,6 +17,7 @@ impl Feature {
     pub const RELEASED_KEYS: Self = Self(10);
     pub const FILTER_RESULTS: Self = Self(11);
     pub const HELD_RANGES: Self = Self(11);
+    pub const MIRRORS: Self = Self(11);
     pub const STREAM_POSITIONS: Self = Self(11);
 }
 

@@ -187,7 +187,12 @@ impl Storage {
             return None;
         }
         self.recovered.skip_offsets(handle, end);
-        (partition.end, partition.visible) = (offset, offset);
+        partition.end = offset;
+        // Imports will fill the offsets that a mirror has skipped. Its hidden offsets are final.
+        if self.topics.get(partition.topic).active_mirror().is_none() || partition.may_be_hidden(end..offset)
+        {
+            partition.visible = offset;
+        }
         self.partitions.expiry.add_unreadable(handle, offset - end);
         Some(slot)
     }

@@ -254,7 +254,7 @@ impl Retention {
     }
 
     /// Makes a partition's records below `offset` unreadable, and starts to remove them.
-    fn commit_start(
+    pub(super) fn commit_start(
         &mut self,
         handle: u32,
         offset: u64,

@@ -54,6 +54,7 @@ impl Storage {
         options: &Options,
         replication: &Replication,
     ) -> Result<(), Problem> {
+        self.topics.get(topic).check_writable()?;
         let partition = &self.partitions[handle];
         let last = partition.end.checked_sub(1);
         let holds = match options.expect {
@@ -71,12 +72,26 @@ impl Storage {
                 format!("the partition's last offset is {last}"),
             ));
         }
+        self.admit_bytes(topic, handle, size, value_bytes, options.uses_reserve, replication)
+    }
+
+    /// Checks that there is space for `size` bytes, and that the topic allows the largest value.
+    #[inline(always)]
+    pub(crate) fn admit_bytes(
+        &mut self,
+        topic: u32,
+        handle: u32,
+        size: usize,
+        value_bytes: u64,
+        uses_reserve: bool,
+        replication: &Replication,
+    ) -> Result<(), Problem> {
         let memory_max = self.memory.bytes_max();
         if size > memory_max / 4 {
             let detail = format!("{size} bytes exceed a quarter of the memory tier of {memory_max} bytes");
             return Err(Problem::new(Code::TooLarge, detail));
         }
-        self.admit_to_disk(topic, handle, size, options.uses_reserve, replication)?;
+        self.admit_to_disk(topic, handle, size, uses_reserve, replication)?;
         let Some(config) = self.topics.get(topic).config.as_deref() else { return Ok(()) };
         if value_bytes > config.message_bytes_max {
             return Err(message_too_large(value_bytes, config.message_bytes_max));
@@ -211,6 +226,7 @@ impl Storage {
         record: &NewRecord<'_>,
         now_ns: i64,
     ) -> Result<(), Problem> {
+        self.topics.get(topic).check_writable()?;
         self.check_delay(topic, record, Code::InvalidMember, now_ns)?;
         if self.topics.compacts(topic) {
             check_compactable(record.key, record.ttl_s, Code::InvalidMember)?;

@@ -126,7 +126,10 @@ impl Storage {
     /// a loss does not qualify if the log has had such a loss.
     pub(crate) fn is_compaction_gap(&self, handle: u32, width: u64, replication: &Replication) -> bool {
         let topic = self.partitions[handle].topic;
-        let has_jumped = || self.recovered.may_have_lost(0, self.level_of(topic, replication));
+        let has_jumped = || {
+            self.topics.get(topic).active_mirror().is_none()
+                && self.recovered.may_have_lost(0, self.level_of(topic, replication))
+        };
         self.topics.may_have_compacted(topic) && (width <= LOST_TAIL_OFFSETS / 2 || !has_jumped())
     }
 }

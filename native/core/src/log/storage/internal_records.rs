@@ -7,6 +7,7 @@ use crate::envelope::{
 };
 use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT};
 use crate::log::clock::millis;
+use crate::log::partitions::partition::Partition;
 use crate::log::replication::leadership::SlotLeader;
 use crate::log::replication::replicas::Undo;
 use crate::log::replication::start_offsets::StartOffset;
@@ -207,18 +208,23 @@ impl Storage {
         while let Some(((topic_id, partition), offset)) = replication.start_offsets.pop_proposed() {
             let Some(handle) = self.topics.find_partition(topic_id, partition) else { continue };
             // The offsets of uncommitted records could be assigned again.
-            let offset = offset.min(self.partitions[handle].visible);
-            if offset > replication.recorded_start(handle, &self.topics, &self.partitions)
-                && replication.decides_start(handle, &self.partitions)
-            {
-                let slot = self.partitions[handle].slot;
-                replication.start_offsets.track(
-                    slot,
-                    replication.ends.next(slot),
-                    StartOffset { topic_id, partition, offset },
-                );
-                self.append_start_record(handle, Some(&offset.to_le_bytes()), replication);
-            }
+            self.append_start(handle, offset.min(self.partitions[handle].visible), replication);
+        }
+    }
+
+    /// Appends a partition's start offset, if it is new and this node decides it.
+    pub(crate) fn append_start(&mut self, handle: u32, offset: u64, replication: &mut Replication) {
+        if offset > replication.recorded_start(handle, &self.topics, &self.partitions)
+            && replication.decides_start(handle, &self.partitions)
+        {
+            let Partition { slot, topic, number: partition, .. } = self.partitions[handle];
+            let topic_id = self.topics.get(topic).id;
+            replication.start_offsets.track(
+                slot,
+                replication.ends.next(slot),
+                StartOffset { topic_id, partition, offset },
+            );
+            self.append_start_record(handle, Some(&offset.to_le_bytes()), replication);
         }
     }
 

@@ -71,7 +71,16 @@ impl Storage {
         }
         let levels: Vec<_> =
             self.partitions.iter().map(|partition| self.level_of(partition.topic, replication)).collect();
-        self.recovered.jump_lost_offsets(unclean, corrupt_lsns, &levels, &mut self.partitions)
+        let without_record =
+            self.recovered.jump_lost_offsets(unclean, corrupt_lsns, &levels, &mut self.partitions);
+        // Imports will fill a mirror's skipped offsets, so readers must not pass them.
+        let mirrors = self.topics.mirrors().filter(|topic| topic.active_mirror().is_some());
+        for &handle in mirrors.flat_map(|topic| topic.handles.as_slice()) {
+            let partition = &mut self.partitions[handle];
+            partition.visible =
+                self.recovered.skipped_from(handle, partition.end).unwrap_or(partition.visible);
+        }
+        without_record
     }
 
     /// Reapplies the persisted start offsets after replay, capped at each partition's end.

@@ -1,6 +1,7 @@
 //! A topic's settings, their validation, and the rules that they impose on records.
 
 use super::kafka_config::KafkaConfig;
+use super::mirror::Mirror;
 use crate::limits::PARTITIONS_MAX;
 use crate::log::disk::durability_level::Level;
 use crate::partitioner::Partitioner;
@@ -96,6 +97,10 @@ pub struct Config {
     pub tombstone_retention_s: u64,
     /// Minimum age in seconds at which a record takes part in compaction.
     pub min_compaction_lag_s: u64,
+    /// Whether retention by age and start times use record timestamps instead of append times.
+    pub uses_record_time: bool,
+    /// The source, if the topic was created as a mirror.
+    pub mirror: Option<Arc<Mirror>>,
     /// The settings that follow Kafka's topic configuration, or `None` if they are the default.
     pub kafka: Option<Arc<KafkaConfig>>,
 }
@@ -120,6 +125,8 @@ impl Default for Config {
             was_compacted: false,
             tombstone_retention_s: 86_400,
             min_compaction_lag_s: 0,
+            uses_record_time: false,
+            mirror: None,
             kafka: None,
         }
     }
@@ -211,5 +218,6 @@ pub fn check_config(config: &Config) -> Result<(), Problem> {
             return bad(format!("{value} seconds exceed ttl_s_max {seconds}"), at);
         }
     }
+    config.mirror.as_deref().map_or(Ok(()), Mirror::check)?;
     config.kafka.as_deref().map_or(Ok(()), KafkaConfig::check)
 }

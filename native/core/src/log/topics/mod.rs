@@ -7,6 +7,7 @@
 pub(super) mod config;
 pub(super) mod internal;
 pub(super) mod kafka_config;
+pub(super) mod mirror;
 pub(super) mod new_record;
 pub(super) mod record;
 pub(super) mod record_kinds;
@@ -99,6 +100,8 @@ pub struct Topics {
     /// The slot of each topic's record, and its index.
     by_slot: BTreeSet<(u16, u32)>,
     restored: BTreeSet<u32>,
+    /// The topics that were created as mirrors.
+    mirrors: BTreeSet<u32>,
     live: usize,
     /// The deleted topics that are not yet purged.
     deleted: Vec<u32>,
@@ -201,6 +204,9 @@ impl Topics {
         if topic.has_restored_name() {
             self.restored.insert(at);
         }
+        if topic.config.as_deref().is_some_and(|config| config.mirror.is_some()) {
+            self.mirrors.insert(at);
+        }
         if self.free.pop().is_some() {
             self.entries[at as usize] = topic;
         } else {
@@ -265,6 +271,7 @@ impl Topics {
             self.by_creation.remove(&(created_ns, id));
             self.restored.remove(&index);
             self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
+            self.mirrors.remove(&index);
             self.free.push(index);
         }
         let topic = &mut self.entries[index as usize];

@@ -2,6 +2,7 @@
 
 use super::config::{check_config, CleanupPolicy, Config};
 use super::kafka_config::KafkaConfig;
+use super::mirror::Mirror;
 use crate::limits::{TTL_HISTORY_MAX, TTL_S_MAX};
 use crate::log::disk::durability_level::Level;
 use crate::partitioner::Partitioner;
@@ -23,6 +24,19 @@ const HAS_KAFKA_SETTINGS: u8 = 4;
 
 /// Flag: the topic has acknowledged retention.
 const RETENTION_ACKNOWLEDGED: u8 = 8;
+
+/// Flag: the mirror setting directly precedes the name.
+const HAS_MIRROR: u8 = 64;
+
+/// Flag: the topic's time basis is the record timestamp.
+const USES_RECORD_TIME: u8 = 128;
+
+const KNOWN_FLAGS: u8 = HAS_PURGE
+    | HAS_KEY_SETTINGS
+    | HAS_KAFKA_SETTINGS
+    | RETENTION_ACKNOWLEDGED
+    | HAS_MIRROR
+    | USES_RECORD_TIME;
 
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
@@ -102,6 +116,13 @@ impl TopicRecord {
         if config.retention_acknowledged {
             out[3] |= RETENTION_ACKNOWLEDGED;
         }
+        if config.uses_record_time {
+            out[3] |= USES_RECORD_TIME;
+        }
+        if let Some(mirror) = &config.mirror {
+            out[3] |= HAS_MIRROR;
+            mirror.encode(&mut out);
+        }
         out.extend_from_slice(&self.name);
         out
     }
@@ -118,10 +139,7 @@ impl TopicRecord {
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
         let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[0] != VERSION
-            || bytes[2] > 2
-            || bytes[3] > (HAS_PURGE | HAS_KEY_SETTINGS | HAS_KAFKA_SETTINGS | RETENTION_ACKNOWLEDGED)
-        {
+        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] & !KNOWN_FLAGS != 0 {
             return None;
         }
         let (count, rest) = rest.split_first_chunk()?;
@@ -135,10 +153,15 @@ impl TopicRecord {
         } else {
             split_key_settings(rest)?
         };
-        let (kafka, name) = if bytes[3] & HAS_KAFKA_SETTINGS == 0 {
+        let (kafka, rest) = if bytes[3] & HAS_KAFKA_SETTINGS == 0 {
             (None, rest)
         } else {
-            KafkaConfig::split(rest).map(|(kafka, name)| (Some(kafka.into()), name))?
+            KafkaConfig::split(rest).map(|(kafka, rest)| (Some(kafka.into()), rest))?
+        };
+        let (mirror, name) = if bytes[3] & HAS_MIRROR == 0 {
+            (None, rest)
+        } else {
+            Mirror::split(rest).map(|(mirror, name)| (Some(mirror.into()), name))?
         };
         crate::ids::valid_topic(name).ok()?;
         let level = match bytes[1] {
@@ -164,6 +187,8 @@ impl TopicRecord {
             dedup_window_s: long(4),
             message_bytes_max: long(5),
             purged_below,
+            uses_record_time: bytes[3] & USES_RECORD_TIME != 0,
+            mirror,
             kafka,
             ..key_settings
         };
@@ -233,6 +258,10 @@ mod tests {
             partitioner: Partitioner::Murmur2,
             cleanup_policy: CleanupPolicy::CompactDelete,
             min_compaction_lag_s: 4,
+            uses_record_time: true,
+            mirror: Some(
+                Mirror { cluster_id: "east".into(), topic_id: "é".into(), is_promoted: true }.into(),
+            ),
             kafka: Some(std::sync::Arc::new(KafkaConfig {
                 uses_append_time: true,
                 timestamp_after_max_ms: Some(0),

@@ -77,6 +77,10 @@ impl Log {
         self.partition(handle).transactions.as_ref()?.producer(id)
     }
 
+    fn is_mirror(&self, handle: u32) -> bool {
+        self.topics().get(self.partition(handle).topic).active_mirror().is_some()
+    }
+
     fn current_guard(&self, handle: u32) -> VerificationGuard {
         let partition = self.partition(handle);
         VerificationGuard {
@@ -87,12 +91,12 @@ impl Log {
     }
 
     /// Returns the guard to take before asking the coordinator, or `None` if the producer's
-    /// transaction is already open in the partition.
+    /// transaction is already open in the partition. A mirror rejects the batch without asking.
     #[must_use]
     pub fn verification_guard(&self, handle: u32, producer_id: i64, epoch: i16) -> Option<VerificationGuard> {
         let known = self.transactional_producer(handle, producer_id);
         let is_open = known.is_some_and(|known| known.epoch == epoch && known.open_offset.is_some());
-        (!is_open).then(|| self.current_guard(handle))
+        (!is_open && !self.is_mirror(handle)).then(|| self.current_guard(handle))
     }
 
     /// Returns whether the partition has had neither a marker of the producer nor a new leader since
@@ -135,6 +139,7 @@ impl Log {
         let handle =
             self.leadership().choose_partition(topic, &NewRecord::default(), &options, topics, partitions)?;
         self.leadership().check_partition_leader(handle, topics, partitions)?;
+        topics.get(topic).check_writable()?;
         self.check_transactional_batch(handle, producer, guard)?;
         let options = Options { partition: Some(partitions[handle].number.into()), ..options };
         self.append_batch::<true>(topic, bytes, verified, &options, now_ns)
@@ -186,6 +191,10 @@ impl Log {
         let now_ns = self.storage.clock.advance(now_ns);
         self.leadership().check_partition_leader(handle, &self.storage.topics, &self.storage.partitions)?;
         self.check_marker(handle, marker)?;
+        if self.is_mirror(handle) && self.transactional_producer(handle, marker.producer_id).is_none() {
+            // The transaction's batches were rejected, and the next offset belongs to the source.
+            return Ok(self.partition(handle).end.saturating_sub(1));
+        }
         let control =
             ControlRecord { is_commit: marker.is_commit, coordinator_epoch: marker.coordinator_epoch };
         let bytes = control.encode(marker.producer_id, marker.producer_epoch, millis(now_ns));
@@ -204,9 +213,10 @@ impl Log {
             partition: partition.number,
             slot: partition.slot,
             marker: Some(control),
+            imported_records: None,
         };
         self.storage.partitions.track_transactional(handle, entry);
-        self.storage.partitions.count_marker(handle, base, now_ns);
+        self.storage.partitions.count_control(handle, base..base + 1, now_ns);
         self.store(
             handle,
             base,

@@ -8,7 +8,13 @@ use std::ops::Range;
 /// When a partition has more spans, the older half is merged in pairs.
 pub(super) const SPANS_MAX: usize = 1024;
 
-/// A range that starts and ends with hidden offsets, and has `count` of them.
+/// Exact spans of at least this width are not merged, because that would distort the estimates for
+/// the records next to them. A mirror can start with billions of hidden offsets.
+const WIDE_SPAN_OFFSETS: u64 = 1 << 16;
+/// The number of wide spans that are kept. The widest have priority.
+const WIDE_SPANS_MAX: usize = 64;
+
+/// A range that has `count` hidden offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub start: u64,
@@ -31,7 +37,7 @@ impl Span {
     }
 }
 
-/// The markers and aborted records of a partition, as ascending, disjoint spans.
+/// The markers, aborted records and imported gaps of a partition, as ascending, disjoint spans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HiddenOffsets {
     pub spans: Vec<Span>,
@@ -50,11 +56,36 @@ impl HiddenOffsets {
             span = merge(span, *other);
         }
         self.spans.splice(first..first + count, [span]);
-        if self.spans.len() > SPANS_MAX {
-            let merged: Vec<_> =
-                self.spans[..SPANS_MAX / 2].chunks_exact(2).map(|pair| merge(pair[0], pair[1])).collect();
-            self.spans.splice(..SPANS_MAX / 2, merged);
+        self.merge_if_full();
+    }
+
+    /// Adds the gaps of an imported entry that follows all spans and has `records` records.
+    pub fn push_imported(&mut self, offsets: Range<u64>, records: u64) {
+        if records == 0 {
+            return self.insert(offsets);
         }
+        // The span omits the last record, so that no estimate hides it. It must never be exact, even
+        // if compaction has removed the first record.
+        let count = (offsets.end - offsets.start).saturating_sub(records.max(2));
+        if count > 0 {
+            self.spans.push(Span { start: offsets.start, end: offsets.end - 1, count });
+            self.merge_if_full();
+        }
+    }
+
+    fn merge_if_full(&mut self) {
+        if self.spans.len() <= SPANS_MAX {
+            return;
+        }
+        let older = &self.spans[..SPANS_MAX / 2];
+        let mut wide: Vec<_> =
+            older.iter().filter(|it| it.is_exact() && it.count >= WIDE_SPAN_OFFSETS).collect();
+        wide.sort_by_key(|span| std::cmp::Reverse(span.count));
+        wide.truncate(WIDE_SPANS_MAX);
+        let groups = older.chunk_by(|one, next| !wide.contains(&one) && !wide.contains(&next));
+        let pairs = groups.flat_map(|group| group.chunks(2));
+        let merged: Vec<_> = pairs.filter_map(|pair| pair.iter().copied().reduce(merge)).collect();
+        self.spans.splice(..SPANS_MAX / 2, merged);
     }
 
     fn overlapping(&self, offsets: &Range<u64>) -> &[Span] {

@@ -90,6 +90,9 @@ impl PartitionTransactions {
 
     pub(super) fn push(&mut self, entry: TransactionEntry) {
         if entry.base >= self.committed.end {
+            if entry.imported_records.is_some() {
+                return self.pending.push_back((entry, None));
+            }
             let state = ProducerState::after(self.producer(entry.producer_id), &entry);
             let replaced = self.latest.insert(entry.producer_id, PendingProducer { base: entry.base, state });
             self.pending.push_back((entry, replaced));
@@ -120,11 +123,19 @@ impl PartitionTransactions {
 }
 
 impl Partition {
-    /// Returns whether the partition has ever had a transaction.
+    /// Returns whether the partition has ever had a transaction or an import.
     #[inline]
     #[must_use]
     pub fn has_transactions(&self) -> bool {
         self.transactions.is_some()
+    }
+
+    /// Returns whether the log shows that a mirror's partition has accepted publishes.
+    pub(crate) fn has_publishes_after_imports(&self) -> bool {
+        self.transactions.as_ref().is_some_and(|it| {
+            let tracked_end = it.pending.back().map_or(it.committed.end, |(entry, _)| entry.end());
+            tracked_end < self.end || !(it.latest.is_empty() && it.committed.producers.is_empty())
+        })
     }
 
     /// Applies the transactional entries that have become visible.

@@ -99,6 +99,10 @@ impl TransactionState {
             return Vec::new();
         }
         self.end = entry.end();
+        if let Some(records) = entry.imported_records {
+            self.hidden.push_imported(entry.base..entry.end(), records.into());
+            return Vec::new();
+        }
         let before = self.producers.get(&entry.producer_id).copied();
         self.producers.insert(entry.producer_id, ProducerState::after(before, entry));
         let open_offset = before.and_then(|before| before.open_offset);

@@ -1,0 +1,107 @@
+//! Converts the body of an import request to log entries. See `docs/design/mirror.md`.
+
+mod entries;
+mod msgpack;
+
+pub use entries::ImportEntry;
+
+use crate::batch::{Codec, Record};
+use crate::limits::{IMPORT_OFFSETS_MAX, IMPORT_RECORDS_MAX};
+use crate::problem::{Code, Problem};
+use entries::EntryWriter;
+use msgpack::Reader;
+
+/// The highest end offset. It leaves room for the publishes that follow a promotion.
+const END_OFFSET_MAX: u64 = 1 << 60;
+
+/// A validated import request for one partition.
+pub struct Import {
+    /// The end offset that the partition must have.
+    pub expected_end: u64,
+    /// The source's log start offset.
+    pub start_offset: u64,
+    /// The partition's end offset afterwards.
+    pub end_offset: u64,
+    /// The entries, which cover every offset from `expected_end` to `end_offset`.
+    pub entries: Vec<ImportEntry>,
+}
+
+fn invalid(detail: String) -> Problem {
+    Problem::new(Code::InvalidBatch, detail)
+}
+
+impl Import {
+    /// Parses a request body. With `uses_append_time`, the records of each batch share a timestamp.
+    ///
+    /// # Errors
+    /// `invalid_batch`, `too_large`, or `unsupported_media_type` for an unknown codec.
+    pub fn parse(body: &[u8], uses_append_time: bool) -> Result<Self, Problem> {
+        let mut reader = Reader::new(body);
+        reader.tuple(5, "the request")?;
+        let mut import = Self {
+            expected_end: reader.integer("expected_end")?,
+            start_offset: reader.integer("start_offset")?,
+            end_offset: reader.integer("end_offset")?,
+            entries: Vec::new(),
+        };
+        import.check_offsets()?;
+        let codec = Codec::from_number(reader.integer("compression")?)?;
+        let count = reader.array("records")?;
+        if count > IMPORT_RECORDS_MAX {
+            let detail = format!("{count} records exceed import_records_max {IMPORT_RECORDS_MAX}");
+            return Err(Problem::new(Code::TooLarge, detail));
+        }
+        let mut writer = EntryWriter::new(import.expected_end, codec, uses_append_time);
+        for _ in 0..count {
+            reader.tuple(5, "a record")?;
+            let offset = reader.integer("offset")?;
+            let (next, end) = (writer.next_offset(), import.end_offset);
+            if !(next..end).contains(&offset) {
+                return Err(invalid(format!("offset {offset} must be at least {next} and below {end}")));
+            }
+            copy_record(&mut reader, offset, &mut writer)
+                .map_err(|it| Problem::new(it.code, format!("record at offset {offset}: {}", it.detail)))?;
+        }
+        reader.finish()?;
+        import.entries = writer.finish(import.end_offset)?;
+        Ok(import)
+    }
+
+    fn check_offsets(&self) -> Result<(), Problem> {
+        let Self { expected_end, start_offset, end_offset, .. } = *self;
+        if !(expected_end.max(start_offset)..=END_OFFSET_MAX).contains(&end_offset) {
+            return Err(invalid(format!(
+                "end_offset {end_offset} must be at least expected_end {expected_end} and start_offset \
+                 {start_offset}, and at most {END_OFFSET_MAX}"
+            )));
+        }
+        let count = end_offset - expected_end;
+        if count > IMPORT_OFFSETS_MAX {
+            let detail = format!("{count} offsets exceed import_offsets_max {IMPORT_OFFSETS_MAX}");
+            return Err(Problem::new(Code::TooLarge, detail));
+        }
+        Ok(())
+    }
+}
+
+/// Reads the fields after a record's offset, and adds the record to `writer`.
+fn copy_record(reader: &mut Reader<'_>, offset: u64, writer: &mut EntryWriter) -> Result<(), Problem> {
+    let record = Record {
+        timestamp_ms: reader.integer("timestamp")?,
+        key: reader.nullable_bytes("key")?,
+        value: reader.nullable_bytes("value")?,
+        ..Record::default()
+    };
+    let count = if reader.skip_nil() { 0 } else { reader.array("headers")? };
+    let mut validated = reader.clone();
+    for _ in 0..count {
+        read_header(reader)?;
+    }
+    let headers = (0..count).map_while(move |_| read_header(&mut validated).ok());
+    writer.push(offset, &record, headers).map_err(|error| Problem::new(error.code, error.reason))
+}
+
+fn read_header<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Option<&'a [u8]>), Problem> {
+    reader.tuple(2, "a header")?;
+    Ok((reader.bytes("a header name")?, reader.nullable_bytes("a header value")?))
+}

@@ -1,0 +1,1 @@
+"""The status, promotion and group offsets of mirror topics. See docs/design/mirror.md."""

@@ -1,0 +1,65 @@
+"""The ``/v1`` endpoints for mirror topics. An import is a media type of the publish endpoint."""
+
+from collections.abc import Iterator
+
+from sprawl.edge.endpoints.endpoint import PAGE, Endpoint, Parameter
+from sprawl.edge.schemas import mirrors as schemas
+from sprawl.edge.schemas import responses
+from sprawl.edge.v1 import mirrors, topics
+
+
+def endpoints() -> Iterator[Endpoint]:
+    """Yield this module's rows of the endpoint table."""
+    yield Endpoint(
+        method="GET",
+        path="/v1/mirrors",
+        name="list_mirrors",
+        summary="List mirror topics, with each partition's lag against the source.",
+        permission="authenticated",
+        handler=mirrors.page,
+        parameters=(*PAGE, Parameter("prefix", str, "List only names that start with this text.")),
+        responses={200: schemas.MirrorPage},
+        errors=("invalid_parameter",),
+        since="0.5.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/mirrors:report",
+        name="report_mirrors",
+        summary="Report a copier's progress. Needs `manage` on each topic.",
+        permission="authenticated",
+        handler=mirrors.report,
+        request=schemas.MirrorReport,
+        responses={200: schemas.MirrorReportResult},
+        errors=("bad_json", "invalid_member", "missing_member"),
+        since="0.5.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/topics/{topic}:promote",
+        name="promote_topic",
+        summary="Make a mirror topic writable, and reject further imports.",
+        permission="manage",
+        handler=topics.promote,
+        responses={200: responses.Topic},
+        errors=("invalid_topic", "topic_not_found", "not_mirror", "unavailable"),
+        since="0.5.0",
+    )
+    yield Endpoint(
+        method="PUT",
+        path="/v1/consumer-groups/{group}/mirror-offsets",
+        name="put_mirror_offsets",
+        summary="Copy a group's offsets from a mirror's source. Needs `manage` on each topic.",
+        permission="consume",
+        handler=mirrors.put_offsets,
+        request=schemas.MirrorOffsets,
+        responses={200: schemas.MirrorOffsetResults},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "missing_member",
+            "invalid_parameter",
+            "group_not_empty",
+        ),
+        since="0.5.0",
+    )

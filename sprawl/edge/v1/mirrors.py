@@ -1,0 +1,64 @@
+"""Handlers for the status and the group offsets of mirror topics."""
+
+from typing import Final
+
+from starlette.responses import Response
+
+from sprawl.broker.groups.access import require_group
+from sprawl.broker.mirrors.group_offsets import store_mirrored_offsets
+from sprawl.broker.pacing import paced
+from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response
+from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.query import integer
+from sprawl.edge.schemas.mirrors import MirrorOffsets, MirrorPage, MirrorReport
+from sprawl.limits import TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
+from sprawl.security import rights
+
+# A page ends with the topic that reaches this many partitions.
+_PAGE_PARTITIONS: Final = 4096
+
+
+async def page(call: Call) -> Response:
+    """Return one page of the mirrors that the caller may see. Runs on the coordinator."""
+    limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
+    prefix, after = call.query.get("prefix", ""), call.query.get("page_token", "")
+    names = (one[0] for one in call.engine.mirror_topics())
+    document: MirrorPage = {"mirrors": [], "next_page_token": None}
+    listed, partitions_count = document["mirrors"], 0
+    async for name in paced(sorted(one for one in names if one > after and one.startswith(prefix))):
+        if not rights.may_describe(call.principal, name):
+            continue
+        if len(listed) == limit or partitions_count >= _PAGE_PARTITIONS:
+            document["next_page_token"] = listed[-1]["topic"]
+            break
+        if (status := call.broker.mirrors.describe(name)) is not None:
+            listed.append(status)
+            partitions_count += len(status["partitions"])
+    return json_response(document)
+
+
+def report(call: Call) -> Response:
+    """Store a copier's report. Runs on the coordinator."""
+    topics, monitor = decode(call.body, MirrorReport).topics, call.broker.mirrors
+    for one in topics:
+        rights.require_manage(call.principal, one.topic)
+    ignored = [one.topic for one in topics if not monitor.record(one.topic, one.partitions)]
+    return json_response({"ignored": ignored})
+
+
+async def put_offsets(call: Call) -> Response:
+    """Store a group's offsets from the source. Runs on the group's coordinator."""
+    group, broker = call.path["group"], call.broker
+    offsets = decode(call.body, MirrorOffsets).offsets
+    topics = {one.topic for one in offsets}
+    for topic in topics:
+        rights.require_manage(call.principal, topic)
+    broker.delivery.require_local_slot(group_subscription_name(group))
+    require_group(call.principal, broker.authenticator, broker.groups, group, topics)
+    results = await store_mirrored_offsets(
+        call.engine, broker.delivery, broker.groups, group, offsets
+    )
+    await broker.wait_durable()
+    return json_response({"offsets": results})

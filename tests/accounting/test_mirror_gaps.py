@@ -1,0 +1,285 @@
+"""No reader reports a loss at a mirror's offset gaps, wherever the records are stored."""
+
+import random
+import shutil
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+
+from sprawl._native import decode_batches
+from tests.accounting.deployment import DEADLINE_S, Deployment
+from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
+from tests.support.api.imports import IMPORT, SOURCE, import_body, record
+from tests.support.api.topic_reads import BATCH
+from tests.support.cloud.merging import merge_segments
+from tests.support.nodes.sprawlctl import run_ctl
+from tests.support.polling import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+TOPIC = "/v1/topics/copy"
+# Each partition's start offset, its records per import, and the gaps that can precede a record.
+SHAPES = [
+    (0, 200, [1]),  # a marker after every record
+    (5 << 32, 30, [0, 0, 3]),  # trimmed
+    (0, 20, [0, 7, 20_000, 1 << 24, 3 << 32]),  # compacted
+    (1 << 33, 0, []),  # empty
+    (0, 0, []),  # only aborted records
+]
+
+
+class Mirror:
+    """A mirror topic with one partition of each shape, and the offsets that it must have."""
+
+    def __init__(self, deployment, **config):
+        self.deployment, self.call = deployment, deployment.call
+        self.offsets, self.ends = [[] for _ in SHAPES], [0] * len(SHAPES)
+        self._random, self._checks_count = random.Random(1), 0
+        self.call("PUT", TOPIC, {"partitions": len(SHAPES), "mirror": SOURCE, **config})
+        self.call("PUT", "/v1/subscriptions/first", {"topics": ["copy"], "ack": "auto"})
+
+    def store(self, partition, records, end):
+        codec = self._random.choice([0, 3, 4])
+        body = import_body(self.ends[partition], records, end, SHAPES[partition][0], codec)
+        path = f"{TOPIC}/messages?partition={partition}"
+        self.call("POST", path, content=body, headers=IMPORT, if_repeated=(412,))
+        self.offsets[partition] += [one[0] for one in records]
+        self.ends[partition] = end
+
+    def extend(self):
+        for partition, (start, count, gaps) in enumerate(SHAPES):
+            end, records = max(start, self.ends[partition]), []
+            for _ in range(count):
+                end += self._random.choice(gaps) + 1
+                records.append(record(end - 1))
+            self.store(partition, records, end + [1, 0, 1 << 32, 0, 9][partition])
+
+    def move(self, tier):
+        def is_moved():
+            self.call("POST", "/store/tiers", {"topic": "copy", "tier": tier})
+            partitions = self.call("GET", TOPIC)["partitions"]
+            return sum(one["tiers"][tier]["messages"] for one in partitions) == self.count
+
+        until(is_moved, interval_s=1)
+
+    @property
+    def count(self):
+        return sum(map(len, self.offsets))
+
+    def check(self):
+        topic = self.call("GET", TOPIC)
+        assert [one["high_offset"] for one in topic["partitions"]] == self.ends
+        assert topic["messages"] == self.count
+        for one, (start, *_) in zip(topic["partitions"], SHAPES, strict=True):
+            assert one["low_offset"] >= start
+        self._compare(self.deployment.read_all(f"{TOPIC}/messages"))
+        self._check_batches()
+        self._check_kafka()
+        self._checks_count += 1
+        name = f"check-{self._checks_count}"
+        config = {"topics": ["copy"], "from": "earliest", "ack": "auto"}
+        self.call("PUT", f"/v1/subscriptions/{name}", config)
+        self.check_subscription(name)
+
+    def check_subscription(self, name):
+        path, messages = f"/v1/subscriptions/{name}", []
+
+        def is_drained():
+            page = self.call("POST", f"{path}:pull", {"max": 333})
+            assert not page.get("gaps")
+            messages.extend(page["messages"])
+            stats = self.call("GET", path)
+            assert stats["lost"] == 0
+            return len(messages) >= self.count and stats["backlog"] == 0
+
+        until(is_drained)
+        self._compare(messages)
+        self.call("DELETE", path, if_repeated=(404,))
+
+    def _compare(self, messages):
+        assert sorted((one["partition"], one["offset"], one["payload"]) for one in messages) == [
+            (partition, offset, str(offset))
+            for partition, offsets in enumerate(self.offsets)
+            for offset in offsets
+        ]
+
+    def _check_batches(self):
+        path = f"{TOPIC}/messages?partition=0&from=earliest&limit=150"
+        response = self.deployment.request("GET", path, headers={"Accept": BATCH})
+        assert "sprawl-gap" not in response.headers
+        assert [one[0] for one in decode_batches(response.content)] == self.offsets[0][:150]
+
+    def kafka_config(self):
+        ports = (node.settings["SPRAWL_KAFKA_PORT"] for node in self.deployment.running)
+        return {"bootstrap.servers": ",".join(f"127.0.0.1:{port}" for port in ports)}
+
+    def _check_kafka(self):
+        config = {"group.id": "g", "auto.offset.reset": "error", "enable.partition.eof": True}
+        config |= {"enable.auto.commit": False, "check.crcs": True, "fetch.wait.max.ms": 20}
+        found, ends = [[] for _ in SHAPES], {}
+        with closing(Consumer(self.kafka_config() | config)) as consumer:
+            consumer.assign([TopicPartition("copy", at, one[0]) for at, one in enumerate(SHAPES)])
+            while len(ends) < len(SHAPES):
+                one = consumer.poll(DEADLINE_S)
+                assert one is not None, f"only {ends} have ended"
+                if one.error():
+                    assert one.error().code() == KafkaError._PARTITION_EOF, one.error()
+                    ends[one.partition()] = one.offset()
+                else:
+                    fields = one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers()
+                    found[one.partition()].append(fields)
+        assert found == [list(map(record, offsets)) for offsets in self.offsets]
+        assert ends == dict(enumerate(self.ends))
+
+    def stop_all(self):
+        for node in self.deployment.running:
+            self.deployment.stop(node, is_graceful=False)
+
+    def restart(self):
+        self.stop_all()
+        self.deployment.start_stopped()
+
+    def continue_on(self, node):
+        """Check a restored node, on which the copy must also resume."""
+        self.deployment.nodes, self.deployment.stopped = [node], []
+        self.deployment.is_cluster = False
+        self.check()
+        self.extend()
+        self.restart()
+        self.check()
+
+    def erase(self):
+        path = f"/v1/compactions/{self.call('POST', '/v1/compactions')['id']}"
+        until(lambda: self.call("GET", path)["state"] != "running", interval_s=0.5)
+
+
+@pytest.fixture(params=[1, 4], ids=["one_node", "four_nodes"])
+def size(request):
+    return request.param
+
+
+def test_gaps_on_disk_and_in_a_backup(nodes, tmp_path, size):
+    with closing(Deployment(nodes, size, None, 2)) as deployment:
+        mirror = Mirror(deployment)
+        mirror.extend()
+        mirror.check()
+        mirror.move("disk")
+        mirror.extend()
+        mirror.restart()
+        mirror.check()
+        mirror.erase()
+        if size > 1:
+            leader = deployment.call("GET", TOPIC)["partitions"][2]["leader"]
+            victim = next(node for node in deployment.nodes if node.name == leader)
+            deployment.stop(victim, is_graceful=False)
+            mirror.extend()
+            mirror.check()
+            shutil.rmtree(victim.directory)
+            deployment.start_stopped()
+            assert "snapshot" in victim.log.read_text()
+        else:
+            mirror.restart()
+        mirror.check()
+        mirror.extend()
+        create_backup(deployment.nodes[0], tmp_path / "backup")
+        mirror.stop_all()
+        restored = deployment.make_separate_node("restored")
+        mirror.continue_on(restore_and_start(restored, tmp_path / "backup"))
+        mirror.check_subscription("first")
+
+
+def test_gaps_in_the_bucket(nodes, tmp_path, size):
+    with closing(Deployment(nodes, size, tmp_path / "bucket", 1)) as deployment:
+        mirror = Mirror(deployment)
+        for _ in range(2):
+            mirror.extend()
+            mirror.move("cloud")
+        mirror.check()
+        merge_segments(deployment.running)
+        mirror.erase()
+        mirror.restart()
+        mirror.check()
+        mirror.stop_all()
+        node = deployment.make_separate_node("restored")
+        target = "--path", node.directory, "--bindPort", node.bind_port
+        sprawlctl("tier", "verify", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"])
+        sprawlctl("tier", "restore", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"], *target)
+        node.start()
+        mirror.continue_on(node)
+        mirror.check_subscription("first")
+
+
+@pytest.mark.parametrize("tier", ["disk", "cloud"])
+def test_gaps_after_key_compaction(nodes, tmp_path, tier):
+    bucket = tmp_path / "bucket" if tier == "cloud" else None
+    with closing(Deployment(nodes, 1, bucket, 1)) as deployment:
+        mirror = Mirror(deployment, cleanup_policy="compact")
+        # The second and fourth record of each batch replace the one before them.
+        for partition, base in (0, 3), (2, 1 << 33):
+            records = [(base + at, *record(base + (at | 2))[1:]) for at in (0, 2, 4, 6)]
+            mirror.store(partition, records, base + 9)
+            del mirror.offsets[partition][::2]
+        mirror.extend()
+        mirror.erase()
+        mirror.check()
+        mirror.restart()
+        mirror.check()
+        mirror.extend()
+        mirror.check_subscription("first")
+
+
+def test_more_gaps_than_a_partition_lists_exactly(nodes):
+    with closing(Deployment(nodes, 1, None, 1)) as deployment:
+        mirror = Mirror(deployment)
+        mirror.extend()
+        offsets = range(mirror.ends[1] + 1, mirror.ends[1] + 30_000_000, 10_001)
+        mirror.store(1, list(map(record, offsets)), offsets.stop)
+        assert deployment.call("GET", "/v1/subscriptions/first")["backlog"] == mirror.count
+        mirror.check()
+        mirror.erase()
+        mirror.restart()
+        mirror.check()
+
+
+def test_kafka_producers_wait_for_the_promotion(nodes, size):
+    with closing(Deployment(nodes, size, None, 1)) as deployment:
+        mirror, offsets = Mirror(deployment), {}
+        mirror.extend()
+        aborting = Producer(mirror.kafka_config() | {"transactional.id": "early"})
+        aborting.init_transactions(DEADLINE_S)
+        aborting.begin_transaction()
+        aborting.produce("copy", b"aborted", partition=0)
+        assert aborting.flush(2) == 1
+        until(lambda: deployment.request("POST", "/v1/transactions/early:abort").is_success)
+        aborting.purge()
+
+        def on_delivery(error, message):
+            offsets[message.partition()] = error or message.offset()
+
+        producer = Producer(mirror.kafka_config() | {"enable.idempotence": True})
+        for partition in range(len(SHAPES)):
+            producer.produce("copy", b"new", partition=partition, on_delivery=on_delivery)
+        assert producer.flush(2) == len(SHAPES)
+        mirror.extend()
+        copied = {"topic": "copy", "partition": 1, "offset": mirror.ends[1], "metadata": "m"}
+        deployment.call("PUT", "/v1/consumer-groups/a%2Fb/mirror-offsets", {"offsets": [copied]})
+        report = {"topic": "copy", "partitions": [{"partition": 3, "error": "too large"}]}
+        deployment.call("POST", "/v1/mirrors:report", {"topics": [report]})
+        for node in deployment.nodes:
+            assert (
+                deployment.call("GET", "/v1/mirrors", node=node)["mirrors"][0]["state"] == "failed"
+            )
+        printed = run_ctl("doctor", "-n", deployment.nodes[-1].url).stdout
+        assert "partition 3 of topic copy cannot be copied: too large" in printed
+
+        deployment.call("POST", f"{TOPIC}:promote")
+        for partition, end in enumerate(mirror.ends):
+            path, body = f"{TOPIC}/messages?partition={partition}", import_body(end, [record(end)])
+            response = deployment.request("POST", path, content=body, headers=IMPORT)
+            assert response.json()["code"] == "not_mirror"
+        assert producer.flush(DEADLINE_S) == 0
+        assert offsets == dict(enumerate(mirror.ends))
+        with closing(Consumer(mirror.kafka_config() | {"group.id": "a/b"})) as consumer:
+            (found,) = consumer.committed([TopicPartition("copy", 1)], DEADLINE_S)
+        assert (found.offset, found.metadata, found.leader_epoch) == (mirror.ends[1], "m", None)
