@@ -173,6 +173,16 @@ impl Reader {
         inner.take_out(py)
     }
 
+    fn cursor_heartbeat<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
+        let edge = &mut self.engine.lock().edge;
+        let mut out = Vec::new();
+        if edge.no_quorum.is_none() {
+            self.lock().waiting.reader.write_heartbeat(&edge.log, &mut out);
+        }
+        edge.stats.bytes_out += out.len() as u64;
+        (!out.is_empty()).then(|| PyBytes::new(py, &out))
+    }
+
     fn label(&self) {
         let inner = self.engine.lock();
         self.lock().waiting.reader.label(&inner.edge.log);

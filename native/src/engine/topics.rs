@@ -24,6 +24,47 @@ fn topic_entry(topic: &Topic) -> TopicEntry {
     (topic.name_str().to_owned(), id_text(topic.id), topic.created_ns, topic.handles.as_slice().len())
 }
 
+/// The most topics that one page of a list examines, so that it does not block the event loop.
+const SCANNED_TOPICS_MAX: usize = 20_000;
+
+/// One name prefix or several alternatives, as in Python's `str.startswith`.
+#[derive(FromPyObject)]
+enum Prefixes {
+    One(String),
+    Many(Vec<String>),
+}
+
+impl Prefixes {
+    fn into_vec(self) -> Vec<String> {
+        match self {
+            Self::One(prefix) => vec![prefix],
+            Self::Many(prefixes) => prefixes,
+        }
+    }
+}
+
+/// Returns the topics after `after` that may have one of the prefixes, in creation order. Uses the
+/// name index unless that yields too many topics to sort.
+fn list_candidates<'a>(
+    log: &'a Log,
+    prefixes: &[String],
+    after: Option<Creation>,
+) -> Box<dyn Iterator<Item = &'a Topic> + 'a> {
+    let topics = log.topics();
+    if !prefixes.iter().any(String::is_empty) {
+        let indexes = prefixes.iter().flat_map(|prefix| topics.known_with_prefix(prefix.as_bytes()));
+        let mut found: Vec<&Topic> =
+            indexes.take(SCANNED_TOPICS_MAX).map(|index| topics.get(index)).collect();
+        if found.len() < SCANNED_TOPICS_MAX {
+            found.retain(|topic| Some((topic.created_ns, topic.id)) > after);
+            found.sort_unstable_by_key(|topic| (topic.created_ns, topic.id));
+            found.dedup_by_key(|topic| topic.id);
+            return Box::new(found.into_iter());
+        }
+    }
+    Box::new(topics.created_after(after))
+}
+
 #[pymethods]
 impl Engine {
     fn topic_entry(&self, name: &str) -> Option<TopicEntry> {
@@ -63,28 +104,26 @@ impl Engine {
     fn topics_page<'py>(
         &self,
         py: Python<'py>,
-        prefix: &str,
+        prefix: Prefixes,
         after: Option<Creation>,
         limit: usize,
         deleted: bool,
         search: &str,
     ) -> PyResult<(Bound<'py, PyList>, Option<Creation>)> {
-        // Limit the scan, so that a rare prefix among a million topics does not block the event
-        // loop.
-        const LOOKED_AT_MAX: usize = 20_000;
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
         log.expire(log.now_ns());
         let listed = PyList::empty(py);
         let mut last = after;
-        for (looked_at, topic) in log.topics().created_after(after).enumerate() {
-            if listed.len() >= limit || looked_at >= LOOKED_AT_MAX {
+        let prefixes = prefix.into_vec();
+        for (scanned, topic) in list_candidates(log, &prefixes, after).enumerate() {
+            if listed.len() >= limit || scanned >= SCANNED_TOPICS_MAX {
                 return Ok((listed, last));
             }
             last = Some((topic.created_ns, topic.id));
             if (topic.deleted_ns != 0) != deleted
                 || topic.is_purged()
-                || !topic.name.starts_with(prefix.as_bytes())
+                || !prefixes.iter().any(|prefix| topic.name.starts_with(prefix.as_bytes()))
             {
                 continue;
             }

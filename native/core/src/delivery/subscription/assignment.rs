@@ -107,18 +107,15 @@ impl Subscription {
     /// restored.
     pub fn adopt_all(&mut self, log: &Log) {
         self.apply_features(log);
+        let topics = log.topics();
+        let matching = self.awaited().flat_map(|pattern| topics.known_matching(pattern.as_bytes()));
+        // A renamed topic matches by its original name, which is not indexed.
+        let mut found: Vec<u32> = matching.chain(topics.restored().copied()).collect();
         if has_pattern(&self.patterns) {
-            let count = u32::try_from(log.topics().len()).expect("topics_max is below 2^32");
-            for topic in 0..count {
-                self.add_topic(log, topic);
-            }
-            return;
+            found.sort_unstable();
+            found.dedup();
         }
-        // Startup does this for every subscription, so look names up instead of scanning all
-        // topics.
-        let find = |name: &String| log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
-        let named: Vec<u32> = self.awaited().filter_map(find).collect();
-        for &topic in named.iter().chain(log.topics().deleted()).chain(log.topics().restored()) {
+        for topic in found {
             self.add_topic(log, topic);
         }
     }

@@ -13,7 +13,7 @@ use crate::log::name_hash;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
 use crate::time_format::{parse_duration, parse_rfc3339};
-use crate::trie::{pattern_matches, valid_pattern};
+use crate::trie::valid_pattern;
 
 /// The default `limit` of a page.
 const LIMIT_DEFAULT: u64 = 1000;
@@ -432,17 +432,12 @@ pub(crate) fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
         );
         return Err(Problem::new(Code::InvalidTopic, detail));
     }
-    let count = u32::try_from(log.topics().len()).expect("topics_max is below 2^32");
-    let mut found = Vec::new();
-    for index in 0..count {
-        let topic = log.topics().get(index);
-        if topic.deleted_ns == 0 && pattern_matches(pattern.as_bytes(), &topic.name) {
-            found.push(index);
-            if found.len() > READ_PARTITIONS_MAX {
-                cursor::check_size(found.iter().map(|index| log.topics().get(*index).id))?;
-            }
-        }
+    let mut found: Vec<u32> =
+        log.topics().matching(pattern.as_bytes()).take(READ_PARTITIONS_MAX + 1).collect();
+    if found.len() > READ_PARTITIONS_MAX {
+        cursor::check_size(found.iter().map(|index| log.topics().get(*index).id))?;
     }
+    found.sort_unstable();
     Ok(found)
 }
 

@@ -609,6 +609,16 @@ impl Reader {
         Some((slice, messages))
     }
 
+    /// Repeats the cursor of a stream that reports cursors, unless a partition's end is unknown.
+    pub fn write_heartbeat(&mut self, log: &Log, out: &mut Vec<u8>) {
+        if self.checkpoints == Checkpoints::On
+            && self.positions.iter().all(|position| position.check == Check::Valid)
+            && self.live_partitions(log).all(|handle| log.knows_end(handle))
+        {
+            self.write_checkpoint(out);
+        }
+    }
+
     fn write_checkpoint(&mut self, out: &mut Vec<u8>) {
         self.checkpoints = Checkpoints::On;
         let object = format!("{{\"cursor\":\"{}\"}}", self.cursor());

@@ -87,15 +87,23 @@ impl Edge {
     /// Routes a pattern read, list or search to the coordinator, or with `None` to this node.
     ///
     /// In a sharded cluster the coordinator has no more data than others, except for the subscriber
-    /// counts of the legacy API.
+    /// counts of the legacy API. In any cluster, every node that leads a slot serves pattern reads,
+    /// because there can be one for each end user.
     fn slot_of_wide_read(&self, head: &Head<'_>) -> Option<u16> {
         let log = &self.log;
         let is_sharded = || !(0..).take(SLOTS_COUNT).all(|slot| log.leadership().is_assigned(slot));
+        let is_leader =
+            || (0..).take(SLOTS_COUNT).any(|slot| log.leadership().leader_of(slot) == SlotLeader::Here);
+        let is_pattern_read = head.path.starts_with("/v1/topics/") && head.path.ends_with("/messages");
         let is_local = log.remote.is_enabled(log.leadership())
             && self.no_quorum.is_none()
             && match log.leadership().leader_of(COORDINATOR_SLOT) {
                 SlotLeader::NoLeader => log.leadership().is_storage_node(),
-                _ => head.path.starts_with("/v1/") && is_sharded() && log.replication.knows_topics(),
+                _ => {
+                    head.path.starts_with("/v1/")
+                        && ((is_pattern_read && is_leader()) || is_sharded())
+                        && log.replication.knows_topics()
+                }
             };
         (!is_local).then_some(COORDINATOR_SLOT)
     }

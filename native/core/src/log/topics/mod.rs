@@ -8,6 +8,7 @@ pub(super) mod config;
 pub(super) mod internal;
 pub(super) mod kafka_config;
 pub(super) mod mirror;
+mod name_index;
 pub(super) mod new_record;
 pub(super) mod record;
 pub(super) mod record_kinds;
@@ -18,6 +19,7 @@ use crate::problem::{Code, Problem};
 use config::Config;
 use hashbrown::HashTable;
 use internal::StateRecord;
+use name_index::NameIndex;
 use new_record::{NewRecord, Options};
 use record::TopicRecord;
 use std::collections::BTreeSet;
@@ -95,6 +97,7 @@ pub struct Topics {
     entries: Vec<Topic>,
     free: Vec<u32>,
     by_name: HashTable<u32>,
+    names: NameIndex,
     by_id: HashTable<u32>,
     by_creation: BTreeSet<Creation>,
     /// The slot of each topic's record, and its index.
@@ -214,6 +217,7 @@ impl Topics {
         }
         let entries = &self.entries;
         self.by_name.insert_unique(hash, at, |&i| name_hash(&entries[i as usize].name));
+        self.names.insert(entries, at);
         self.by_id.insert_unique(id, at, |&i| entries[i as usize].id);
         self.live += 1;
         at
@@ -237,7 +241,9 @@ impl Topics {
         }
         let is_live = self.get(index).deleted_ns == 0;
         self.mark_deleted(index, 1);
+        self.names.remove(&self.entries, index);
         self.get_mut(index).name = name.into();
+        self.names.insert(&self.entries, index);
         if self.get(index).has_restored_name() {
             self.restored.insert(index);
         } else {
@@ -268,6 +274,7 @@ impl Topics {
         let Topic { id, created_ns, .. } = self.entries[index as usize];
         if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
             slot.remove();
+            self.names.remove(&self.entries, index);
             self.by_creation.remove(&(created_ns, id));
             self.restored.remove(&index);
             self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
