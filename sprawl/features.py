@@ -67,6 +67,7 @@ class Feature(IntEnum):
     FILTER_RESULTS = 11  # Progress records count filtered messages.
     MIRRORS = 11  # The topic settings `mirror` and `time_basis`, and imported log entries.
     HELD_RANGES = 11  # Progress records store the keys of held messages.
+    WATCH_LEASES = 11  # A request to watch partitions states the length of its lease.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
     USERS = 11  # User records and their operations.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.

@@ -34,6 +34,7 @@ class Calls:
         self._host: Final = host
         self._loop: Final = loop
         self._spawn: Final = spawn
+        self.established_count = 0
         self._numbers: Final = count()
         self._pending: Final[dict[int, tuple[str, asyncio.Future[bytes]]]] = {}
         self._handler: Callable[[str, bytes], Awaitable[bytes]]
@@ -79,6 +80,7 @@ class Calls:
 
     def lose(self, peer: str) -> None:
         """Fail all pending calls to a disconnected peer."""
+        self.established_count += 1
         for number in [number for number, (asked, _) in self._pending.items() if asked == peer]:
             self._end(number, ConnectionFailed("the link has ended", code="connection_lost"))
 

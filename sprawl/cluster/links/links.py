@@ -127,6 +127,8 @@ class Links:
         self._request_handlers: dict[int, RequestHandler] = {}
         self._servers: list[asyncio.Server] = []
         self._peers: dict[str, _Peer] = {}
+        self.established_count = 0
+        """The number of links that have been established since startup."""
         self._links: dict[str, Connection] = {}
         self._pending_connections: dict[Connection, None] = {}
         # Incoming handshakes in progress, by node. We do not dial a node that has one.
@@ -441,6 +443,7 @@ class Links:
             return
         assert connection.peer is not None, "a connection that is up knows its peer"
         node_id = connection.peer.node_id
+        self.established_count += 1
         self._untrack(connection)
         if older := self._links.get(node_id):
             older.close(ConnectionFailed("the peer reconnected", code="connection_lost"))

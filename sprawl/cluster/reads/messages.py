@@ -17,6 +17,9 @@ TARGETS_MAX: Final = 4_096
 WATCH_LEASE_S: Final = 4.0
 """How long a leader reports changes after the last request to watch a partition."""
 
+WATCH_LEASE_S_MAX: Final = 60.0
+"""The longest lease that a node with many watches may request instead."""
+
 STALE: Final = "is_stale"
 """The key that marks the counts of a replica which is not known to be current."""
 
@@ -59,6 +62,7 @@ class Read(Struct, frozen=True, array_like=True, tag=1):
 
     targets: _Targets
     watch: bool = False
+    lease_s: Annotated[float, Meta(ge=0, le=WATCH_LEASE_S_MAX)] = WATCH_LEASE_S
 
 
 class Describe(Struct, frozen=True, array_like=True, tag=2):

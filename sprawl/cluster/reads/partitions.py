@@ -61,6 +61,7 @@ class Partitions:
         self.native: Final = RemoteReads(engine)
         self.local: Final = LocalPartitions(self.native, read_page)
         self.node_id: Final = node_id
+        self.supports: Final = engine.supports
         self.search_local: Callable[[Search], Awaitable[bytes]] | None = None
         """Serves a search. The broker sets it and defines the response."""
         self._call: Call | None = None
@@ -180,15 +181,18 @@ class Partitions:
         return routes
 
     async def read(
-        self, node_id: str | None, targets: list[Target], *, watch: bool = False
+        self, node_id: str | None, targets: list[Target], *, watch_s: float = 0
     ) -> list[Result | None]:
-        """Read routed targets from a node. The result is None for each one that failed."""
+        """Read routed targets from a node. The result is None for each one that failed.
+
+        The node then reports their changes for ``watch_s`` seconds.
+        """
         if node_id == self.node_id:
             return await self.local.read(targets)
         needs_storage = any(target.records or target.at_ns for target in targets)
         timeout_s = _STORAGE_TIMEOUT_S if needs_storage else _OFFSETS_TIMEOUT_S
         return await self._request(
-            node_id, targets, lambda some: Read(some, watch), RESULTS, timeout_s
+            node_id, targets, lambda some: Read(some, watch_s > 0, watch_s), RESULTS, timeout_s
         )
 
     async def _request(

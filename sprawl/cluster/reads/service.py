@@ -34,6 +34,7 @@ class ReadService:
         now_ns: int,
     ) -> None:
         self._partitions: Final = partitions
+        self._links: Final = links
         self._tasks: Final[set[asyncio.Task[None]]] = set()
         self._idle_timer: Final = IdleTimer()
         self._watermarks: Final = Watermarks(
@@ -71,7 +72,9 @@ class ReadService:
                     return
             changes, renew_s = routing_changes(), loop.time() + RENEW_INTERVAL_S
             self._notifier.expire()
-            self._watermarks.renew()
+            self._notifier.resend()
+            # A link that was replaced may have lost notifications.
+            self._watermarks.renew((changes, self._links.established_count, *self._links.node_ids))
 
         try:
             await jobs.repeat("cluster.reads", renew_when_due)
@@ -88,7 +91,7 @@ class ReadService:
         if isinstance(request, CountCommitted):
             return encode(partitions.local.count_committed(request.targets))
         if request.watch:
-            self._notifier.watch(node_id, request.targets)
+            self._notifier.watch(node_id, request.targets, request.lease_s)
         return encode(await partitions.local.read(request.targets))
 
     def _start_task(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":

@@ -10,12 +10,14 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Final
 
 from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import (
     CHANGES,
     WATCH_LEASE_S,
+    WATCH_LEASE_S_MAX,
     Key,
     Offsets,
     Target,
@@ -23,8 +25,12 @@ from sprawl.cluster.reads.messages import (
     encode,
 )
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.features import Feature
 
-RENEW_INTERVAL_S: Final = WATCH_LEASE_S / 4
+_RENEWALS_PER_LEASE: Final = 4
+RENEW_INTERVAL_S: Final = WATCH_LEASE_S / _RENEWALS_PER_LEASE
+# A node with more watches than this takes longer leases, so that idle readers stay cheap.
+_WATCHES_PER_INTERVAL: Final = 32
 
 Start = Callable[[Coroutine[None, None, None]], "asyncio.Task[None]"]
 """Runs a coroutine in the background."""
@@ -54,6 +60,10 @@ class Watermarks:
         # The node that was asked to watch each partition since the last renewal.
         self._node_by_watched_partition: dict[Key, str | None] = {}
         self._failed: set[Key] = set()
+        self._lease_s = WATCH_LEASE_S
+        self._topology: object = None
+        self._stable_from_s = 0.0
+        self._renew_at_s = 0.0
 
     @property
     def has_watches(self) -> bool:
@@ -71,14 +81,40 @@ class Watermarks:
             self._start(self._request(node_id, targets, round_number))
         self._watch(key for key in watched if key not in self._node_by_watched_partition)
 
-    def renew(self) -> None:
-        """Renew all watches at the current leaders."""
+    def renew(self, topology: object) -> None:
+        """Update the set of watches, and renew them if they are due.
+
+        ``topology`` is any value that changes with the leaders or the links. Leases are short for
+        a while after such a change.
+        """
+        now_s, keys = asyncio.get_running_loop().time(), self._native.renew_watches()
+        if topology != self._topology:
+            self._topology, self._stable_from_s = topology, now_s + WATCH_LEASE_S
+        is_stable = now_s >= self._stable_from_s and self._partitions.supports(Feature.WATCH_LEASES)
+        if is_stable and now_s < self._renew_at_s:
+            self._update_watches(set(keys))
+            return
+        factor = max(len(keys) // _WATCHES_PER_INTERVAL, 1) if is_stable else 1
+        self._lease_s = min(factor * WATCH_LEASE_S, WATCH_LEASE_S_MAX)
+        self._renew_at_s = now_s + self._lease_s / _RENEWALS_PER_LEASE - RENEW_INTERVAL_S / 2
+        self._renew_all(keys)
+
+    def _update_watches(self, keys: set[Key]) -> None:
+        watched = self._node_by_watched_partition
+        for key in sorted(watched.keys() - keys):
+            # The local replica may have caught up.
+            del watched[key]
+            self._native.wake(key)
+            self._listener.schedule_tick()
+        self._watch(keys.difference(watched))
+
+    def _renew_all(self, keys: list[Key]) -> None:
         before, self._node_by_watched_partition, self._failed = (
             self._node_by_watched_partition,
             {},
             set(),
         )
-        self._watch(self._native.renew_watches())
+        self._watch(keys)
         for key, node_id in before.items():
             # The partition has moved, possibly to this node.
             if (
@@ -122,7 +158,8 @@ class Watermarks:
         if needs_leadership_check and not await self._confirm_leadership(time.monotonic()):
             # This node may have been deposed, so the partitions fail as if they had no leader.
             node_id = None
-        results = await self._partitions.read(node_id, targets, watch=not round_number)
+        watch_s = 0 if round_number else self._lease_s
+        results = await self._partitions.read(node_id, targets, watch_s=watch_s)
         for target, result in zip(targets, results, strict=True):
             if result is None:
                 self.fail(target.key, round_number)
@@ -148,10 +185,10 @@ class _Watch:
 
 
 class Notifier:
-    """Sends each peer at most one message per loop iteration. A lost one is not resent."""
+    """Sends each peer at most one message per loop iteration."""
 
     def __init__(
-        self, partitions: Partitions, listener: Listener, send: Callable[[str, bytes], object]
+        self, partitions: Partitions, listener: Listener, send: Callable[[str, bytes], bool]
     ) -> None:
         self._partitions: Final = partitions
         self._listener: Final = listener
@@ -160,10 +197,13 @@ class Notifier:
         self._watches: Final[dict[Key, _Watch]] = {}
         # Ordered, so that the simulation is deterministic.
         self._changed: Final[dict[_Watch, None]] = {}
+        self._unsent: dict[Key, None] = {}
+        self._next_expiry_s = inf
 
-    def watch(self, node_id: str, targets: Iterable[Target]) -> None:
+    def watch(self, node_id: str, targets: Iterable[Target], lease_s: float) -> None:
         """Start or renew a peer's watches."""
-        expiry_s = self._loop.time() + WATCH_LEASE_S
+        expiry_s = self._loop.time() + lease_s
+        self._next_expiry_s = min(self._next_expiry_s, expiry_s)
         for target in targets:
             if (handle := self._partitions.native.handle(target.key)) is None:
                 continue
@@ -175,12 +215,22 @@ class Notifier:
     def expire(self) -> None:
         """Remove the watches that have not been renewed."""
         now_s = self._loop.time()
+        if now_s < self._next_expiry_s:
+            return
         for key, watch in list(self._watches.items()):
             watch.expiry_by_peer = {
                 peer: s for peer, s in watch.expiry_by_peer.items() if s > now_s
             }
             if not watch.expiry_by_peer:
                 self._listener.unwatch(self._watches.pop(key))
+        expiries = (s for watch in self._watches.values() for s in watch.expiry_by_peer.values())
+        self._next_expiry_s = max(min(expiries, default=inf), now_s + WATCH_LEASE_S)
+
+    def resend(self) -> None:
+        """Retry the notifications that could not be sent."""
+        unsent, self._unsent = self._unsent, {}
+        for watch in filter(None, map(self._watches.get, unsent)):
+            self._on_change(watch)
 
     def _on_change(self, watch: _Watch) -> None:
         if not self._changed:
@@ -193,6 +243,9 @@ class Notifier:
             if (offsets := self._partitions.local.offsets(watch.target)) is not None:
                 for node_id in watch.expiry_by_peer:
                     changes[node_id].append((watch.target.key, offsets))
+            else:
+                self._unsent[watch.target.key] = None
         self._changed.clear()
         for node_id, changed in changes.items():
-            self._send(node_id, encode(changed))
+            if not self._send(node_id, encode(changed)):
+                self._unsent.update((key, None) for key, _ in changed)
