@@ -4,10 +4,10 @@ Queries exclude the slots in ``excluded_slots``, for which the caller has more r
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Container, Iterable, Iterator
-from itertools import islice
+from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
+from sprawl._native import TopicTrie, valid_pattern
 from sprawl.delivery.groups.offsets import Group, slot_of_group
 from sprawl.delivery.state.config import SubscriptionConfig
 
@@ -22,10 +22,16 @@ class SubscriptionInfo(NamedTuple):
     """Nonzero if the subscription is sharded."""
 
 
+def trie_entries(number: int, config: SubscriptionConfig) -> list[tuple[str, int]]:
+    """Return the entries of a subscription in a ``TopicTrie`` of subscription ids."""
+    return [(pattern, number) for pattern in config.topics if valid_pattern(pattern)]
+
+
 class Registry:
     """All committed subscriptions and groups. Empty on a node whose log is not replicated."""
 
     def __init__(self) -> None:
+        self.ids_by_topic: Final = TopicTrie()
         self._by_number: Final[dict[int, SubscriptionInfo]] = {}
         self._by_name: Final[dict[str, SubscriptionInfo]] = {}
         self._names: Final[list[str]] = []
@@ -45,10 +51,6 @@ class Registry:
         """Return the subscription with this id, or None."""
         return self._by_number.get(number)
 
-    def items(self) -> Iterable[tuple[int, SubscriptionInfo]]:
-        """Return all subscriptions with their ids, in arbitrary order."""
-        return self._by_number.items()
-
     def put(self, number: int, listed: SubscriptionInfo | None) -> None:
         """Store the subscription with id ``number``, or remove it if ``listed`` is None.
 
@@ -59,6 +61,7 @@ class Registry:
             if self._by_name.get(known.name) is known:
                 del self._by_name[known.name]
                 del self._names[bisect_left(self._names, known.name)]
+            self.ids_by_topic.remove(trie_entries(number, known.config))
             for topic in known.config.topics:
                 del self._owner_slots_by_topic[topic][number]
                 if not self._owner_slots_by_topic[topic]:
@@ -67,6 +70,7 @@ class Registry:
             if listed.name not in self._by_name:
                 insort(self._names, listed.name)
             self._by_number[number] = self._by_name[listed.name] = listed
+            self.ids_by_topic.insert(trie_entries(number, listed.config))
             for topic in listed.config.topics:
                 self._owner_slots_by_topic.setdefault(topic, {})[number] = listed.slot
 
@@ -79,7 +83,7 @@ class Registry:
 
     def listed(self, first: str, excluded_slots: Container[int]) -> Iterator[SubscriptionInfo]:
         """Yield subscriptions in name order from ``first``, skipping slots in ``excluded_slots``."""
-        names = islice(self._names, bisect_left(self._names, first), None)
+        names = (self._names[at] for at in range(bisect_left(self._names, first), len(self._names)))
         return (one for name in names if (one := self._by_name[name]).slot not in excluded_slots)
 
     def count(self, topic: str, excluded_slots: Container[int]) -> int:

@@ -97,9 +97,8 @@ class GroupListing:
         self, principal: Principal | None, prefix: str, page_token: str, limit: int
     ) -> GroupList:
         groups, after = self._groups, _decode_token(page_token)
-        names = sorted(name for name in groups.names() if name > after and name.startswith(prefix))
         reports: list[GroupReport] = []
-        async for name in paced(names):
+        async for name in paced(groups.sorted_names(prefix, after)):
             if groups.exists(name) and may_describe_group(principal, groups, name):
                 reports.append(report_group(groups, name))
                 if len(reports) > limit:

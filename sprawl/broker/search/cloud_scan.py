@@ -16,7 +16,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import Position, TopicFilter
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.subscribers import SubscriberIndex
+from sprawl.broker.topics.subscribers import subscriber_ids
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
@@ -77,11 +77,10 @@ class CloudKeyScan(Struct, frozen=True):
     async def _unsettled_ranges(
         self, until_ns: int, is_wanted: TopicFilter
     ) -> AsyncIterator[tuple[Partition, int, int]]:
-        index = None
         async for topic, partition, start, end in paced(self.engine.uploaded_ranges(until_ns)):
             if is_wanted(topic):
-                index = index or SubscriberIndex(self.delivery)
-                floors = (self._floor(number, partition) for number in index.find(topic))
+                numbers = subscriber_ids(self.delivery, topic)
+                floors = (self._floor(number, partition) for number in numbers)
                 yield partition, max(start, min(floors, default=end)), end
 
     def _floor(self, number: int, partition: Partition) -> int:

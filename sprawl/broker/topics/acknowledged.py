@@ -13,7 +13,7 @@ from sprawl import jobs
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.subscribers import SubscriberIndex
+from sprawl.broker.topics.subscribers import subscriber_ids
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -65,9 +65,8 @@ class AcknowledgedRetention:
         """Yield the partitions that have messages to remove."""
         if not (topics := self._engine.acknowledged_partitions()):
             return
-        index = SubscriberIndex(self._delivery)
         async for topic_id, name, starts in paced(topics):
-            numbers = index.find(name)
+            numbers = subscriber_ids(self._delivery, name)
             async for partition, start in paced(starts if numbers else ()):
                 if prefix := self._settled_prefix((topic_id, partition), start, numbers):
                     yield prefix

@@ -7,6 +7,7 @@ import xxhash
 from msgspec import Struct, json
 
 from sprawl.decoding import prepared
+from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
@@ -51,12 +52,12 @@ class GroupConfigs:
 
     def __init__(self, write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None]) -> None:
         self._write: Final = write
-        self._configs: Final[dict[str, GroupConfig]] = {}
+        self._configs: Final[NameMap[GroupConfig]] = NameMap()
 
     @property
-    def names(self) -> Collection[str]:
+    def names(self) -> NameMap[GroupConfig]:
         """The names of the groups whose config is not the default."""
-        return self._configs.keys()
+        return self._configs
 
     def get(self, name: str) -> GroupConfig:
         """Return a group's config."""
@@ -82,12 +83,13 @@ class GroupConfigs:
             decode_or_log("group config", key, found[key], read_group_config) for key in keys
         )
         loaded = dict(filter(None, decoded))
-        self._configs.update(loaded)
+        for name, config in loaded.items():
+            self._configs[name] = config
         return loaded.keys()
 
     def unload(self, name: str) -> None:
         """Drop a group's config from memory."""
-        self._configs.pop(name, None)
+        self._configs.discard(name)
 
 
 def is_group_config(key: bytes) -> bool:

@@ -13,6 +13,7 @@ import xxhash
 from msgspec import DecodeError, Struct, field, msgpack, structs
 
 from sprawl.decoding import prepared
+from sprawl.delivery.groups.name_map import NameMap
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code
 
@@ -153,14 +154,14 @@ class Memberships:
         self._slot_of: Final = slot_of
         self._write: Final = write
         self._now_ns: Final = now_ns
-        self._stored_by_group: Final[dict[str, Membership]] = {}
+        self._stored_by_group: Final[NameMap[Membership]] = NameMap()
         self._chunk_counts: Final[dict[str, int]] = {}
         self._coordinator: Coordinator | None = None
 
     @property
-    def names(self) -> Collection[str]:
+    def names(self) -> NameMap[Membership]:
         """The names of the groups that have a snapshot."""
-        return self._stored_by_group.keys()
+        return self._stored_by_group
 
     def attach(self, coordinator: Coordinator) -> None:
         """Pass all current and future groups to ``coordinator``."""
@@ -210,7 +211,7 @@ class Memberships:
 
     def unload(self, name: str) -> None:
         """Drop a group from memory."""
-        self._stored_by_group.pop(name, None)
+        self._stored_by_group.discard(name)
         self._chunk_counts.pop(name, None)
         if self._coordinator is not None:
             self._coordinator.unload(name)

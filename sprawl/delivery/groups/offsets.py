@@ -30,6 +30,7 @@ from sprawl.delivery.groups.configs import (
     GroupConfigs,
 )
 from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_of_membership
+from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.pending_offsets import PendingOffset, PendingOffsets
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records, slot_of_subscription
@@ -185,13 +186,13 @@ class Groups:
         self._records = records
         self._topic_lookup = topics
         self._now_ns = now_ns
-        self._groups: dict[str, Group] = {}
+        self._groups: NameMap[Group] = NameMap()
         # Partition counts of each group's topics as of its current generation.
         self._partition_counts: dict[str, tuple[int, ...]] = {}
         # A plain dict would scan its deleted entries whenever the cleanup takes the first ones.
         self._offsets: OrderedDict[Place, Committed] = OrderedDict()
         # The partitions that have an offset, by group and topic.
-        self._committed_partitions: dict[str, dict[str, set[int]]] = {}
+        self._committed_partitions: NameMap[dict[str, set[int]]] = NameMap()
         self._metadata_bytes = 0
         # A commit needs no membership, so it has no credential and counts against its topic.
         self._group_shares: Final = FairShare(GROUPS_MAX, "consumer groups")
@@ -202,6 +203,13 @@ class Groups:
         self.memberships: Final = Memberships(slot_of_group, self._write, now_ns)
         self.configs: Final = GroupConfigs(self._write)
         self.pending: Final = PendingOffsets(self._write)
+        self._name_maps: Final = (
+            self._groups,
+            self._committed_partitions,
+            self.memberships.names,
+            self.configs.names,
+            self.pending.names,
+        )
         # Slots that have contained a group or an offset.
         self._slots_with_groups: set[int] = set()
         self._loaded_at_ns_by_slot: Final[dict[int, int]] = {}
@@ -242,7 +250,7 @@ class Groups:
         self._slots_with_groups.difference_update(slots)
         for name in self.names():
             if slot_of_group(name) in slots:
-                self._groups.pop(name, None)
+                self._groups.discard(name)
                 self._partition_counts.pop(name, None)
                 self.memberships.unload(name)
                 self.configs.unload(name)
@@ -260,24 +268,22 @@ class Groups:
 
     def names(self) -> set[str]:
         """Return the names that have a legacy definition, an offset, a membership or a config."""
-        return {
-            *self._groups,
-            *self._committed_partitions,
-            *self.memberships.names,
-            *self.configs.names,
-            *self.pending.names,
-        }
+        return set[str]().union(*self._name_maps)
+
+    def sorted_names(self, prefix: str = "", after: str = "") -> Iterator[str]:
+        """Yield the ``names`` with ``prefix`` above ``after``. Groups may change meanwhile."""
+        start = max(prefix, f"{after}\0")
+        while True:
+            firsts = (names.first_name_from(start) for names in self._name_maps)
+            name = min(filter(None, firsts), default=None)
+            if name is None or not name.startswith(prefix):
+                return
+            yield name
+            start = f"{name}\0"
 
     def exists(self, name: str) -> bool:
         """Return True if ``name`` is among ``names``."""
-        stores = (
-            self._groups,
-            self._committed_partitions,
-            self.memberships.names,
-            self.configs.names,
-            self.pending.names,
-        )
-        return any(name in names for names in stores)
+        return any(name in names for names in self._name_maps)
 
     def definition(self, name: str) -> Group | None:
         """Return a group as the legacy API defined it, or None."""
@@ -428,7 +434,7 @@ class Groups:
         self.memberships.delete(name)
         self.configs.put(name, DEFAULT_CONFIG)
         # Delete the group last, so that a retry after a crash still finds it.
-        if self._groups.pop(name, None) is not None:
+        if self._groups.discard(name) is not None:
             key = _group_key(name)
             self._partition_counts.pop(name, None)
             self._write(name, [(_COUNTS_KEY_PREFIX + key[1:], None), (key, None)])
@@ -451,7 +457,8 @@ class Groups:
             size = len(committed.metadata.encode())
             self._count_metadata(topic, size - self._metadata_size(place))
         if previous is None:
-            by_topic = self._committed_partitions.setdefault(name, {})
+            if (by_topic := self._committed_partitions.get(name)) is None:
+                by_topic = self._committed_partitions[name] = {}
             self._offset_shares.add(Owner("topic", topic))
             if topic not in by_topic:
                 self._group_shares.add(Owner("topic", topic))

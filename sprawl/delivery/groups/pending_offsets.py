@@ -6,6 +6,7 @@ from typing import Final
 import xxhash
 from msgspec import Struct, msgpack
 
+from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.errors import RateLimited
 from sprawl.limits import TRANSACTION_PENDING_OFFSETS_MAX, TRANSACTIONS_STATE_BYTES_MAX
@@ -39,14 +40,14 @@ class PendingOffsets:
     def __init__(self, write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None]) -> None:
         self._write: Final = write
         # By group, producer id and record key.
-        self._offsets: Final[dict[str, dict[int, dict[bytes, PendingOffset]]]] = {}
+        self._offsets: Final[NameMap[dict[int, dict[bytes, PendingOffset]]]] = NameMap()
         self._count = 0
         self._metadata_bytes = 0
 
     @property
-    def names(self) -> Collection[str]:
+    def names(self) -> NameMap[dict[int, dict[bytes, PendingOffset]]]:
         """The names of the groups that have pending offsets."""
-        return self._offsets.keys()
+        return self._offsets
 
     def load(self, found: Mapping[bytes, bytes]) -> set[str]:
         """Load the pending offsets among the records of new slots, and return their groups."""
@@ -104,7 +105,9 @@ class PendingOffsets:
             self.delete(group, producer_id)
 
     def _cache(self, pending: PendingOffset) -> None:
-        offsets = self._offsets.setdefault(pending.group, {}).setdefault(pending.producer_id, {})
+        if pending.group not in self._offsets:
+            self._offsets[pending.group] = {}
+        offsets = self._offsets[pending.group].setdefault(pending.producer_id, {})
         key = _key_of(pending)
         replaced = [offsets[key]] if key in offsets else []
         self._count += 1 - len(replaced)

@@ -205,8 +205,8 @@ class Subscriptions:
         ``is_listed`` selects the subscriptions to include.
         """
         first = max(prefix, f"{token}\0")
-        at = bisect_left(self.table.names, first)
-        own = (self.table.by_name[name] for name in islice(self.table.names, at, None))
+        names = self.table.names
+        own = (self.table.by_name[names[at]] for at in range(bisect_left(names, first), len(names)))
         both = merge(
             (SubscriptionInfo(live.name, live.config, live.slot) for live in own),
             self.registry.listed(first, self.table.slots),

@@ -5,6 +5,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from sprawl._native import TopicTrie
+from sprawl.delivery.registry import trie_entries
 from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
@@ -45,6 +47,8 @@ class SubscriptionTable:
         """The subscriptions that this node owns."""
         self.names: Final[list[str]] = []
         """Their names in sorted order."""
+        self.ids_by_topic: Final = TopicTrie()
+        """Their ids by topic or pattern."""
         self.topic_counts: Final[Counter[str]] = Counter()
         """The number of owned subscriptions that list each topic or pattern."""
         self.shares: Final = FairShare(SUBSCRIPTIONS_MAX, "subscriptions")
@@ -128,6 +132,7 @@ class SubscriptionTable:
         """Register an added subscription under its name, making this node its owner."""
         self.by_name[live.name] = live
         insort(self.names, live.name)
+        self.ids_by_topic.insert(trie_entries(live.number, live.config))
         self.topic_counts.update(live.config.topics)
         self.shares.add(owner_of(live.creator, live.config.topics[0]))
         if live.config.idle_expiry_s:
@@ -157,6 +162,7 @@ class SubscriptionTable:
             del self.by_name[live.name]
             del self.names[bisect_left(self.names, live.name)]
             self.shares.add(owner_of(live.creator, live.config.topics[0]), -1)
+            self.ids_by_topic.remove(trie_entries(live.number, live.config))
             for topic in live.config.topics:
                 self.topic_counts[topic] -= 1
                 if not self.topic_counts[topic]:

@@ -77,3 +77,20 @@ def test_leader_epochs_and_negative_offsets_survive_a_restart():
         assert any(key.startswith(b"o") for key in log.records) == has_position
     groups.delete("g")
     assert not log.records
+
+
+def test_names_are_paged_in_order_while_groups_change(monkeypatch):
+    groups = Log().open()
+    for name in ("h", "g3", "g", "f", "g1"):
+        groups.store_offsets(name, {"t": {0: Commit(5, "")}})
+    groups.memberships.save(membership(10))
+    with monkeypatch.context() as patch:
+        patch.delattr(type(groups), "names")
+        names = groups.sorted_names("g")
+        assert next(names) == "g"
+    groups.delete("g1")
+    groups.store_offsets("g2", {"t": {0: Commit(5, "")}})
+    assert list(names) == ["g2", "g3"]
+    assert list(groups.sorted_names(after="g2")) == ["g3", "h"]
+    groups.give_up({slot_of_group("g")})
+    assert list(groups.sorted_names()) == sorted(groups.names()) == ["f", "g2", "g3", "h"]
