@@ -1668,7 +1668,7 @@ class Engine:
 
     def topics_page(
         self,
-        prefix: str,
+        prefix: str | tuple[str, ...],
         after: tuple[int, int] | None,
         limit: int,
         *,
@@ -2178,6 +2178,9 @@ class Reader:
 
     def live_size(self) -> tuple[int, int]:
         """Return the number of topics and of partitions that it reads, without deleted ones."""
+
+    def cursor_heartbeat(self) -> bytes | None:
+        """Encode the cursor again. Return None without ``cursors=true``, or if the node may be stale."""
 
     def label(self) -> None:
         """Add the labels with which a proxy tracks the position of a forwarded stream."""

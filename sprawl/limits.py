@@ -386,6 +386,8 @@ WRITE_PROGRESS_BYTES_MIN: Final = 64 * KIB
 READ_WAIT_S_MAX: Final = FETCH_WAIT_S_MAX
 # Seconds that a stream may be silent before a heartbeat is written.
 HEARTBEAT_S: Final = 15
+# Seconds after which a WebSocket with `cursors=true` repeats its cursor.
+CURSOR_HEARTBEAT_S: Final = 12
 # Messages that one read may ask for.
 READ_LIMIT_MAX: Final = FETCH_MESSAGES_MAX
 # Message bytes in one response; a single larger message is returned alone.

@@ -141,6 +141,9 @@ class Reader(Protocol):
         cannot block the reader.
         """
 
+    def cursor_heartbeat(self) -> bytes | None:
+        """Encode the cursor again. Return None without ``cursors=true``, or if the node may be stale."""
+
     def label(self) -> None:
         """Add the labels with which a proxy tracks the position of a forwarded stream."""
 
@@ -237,7 +240,7 @@ class Engine(Protocol):
 
     def topics_page(
         self,
-        prefix: str,
+        prefix: str | tuple[str, ...],
         after: tuple[int, int] | None,
         limit: int,
         *,

@@ -14,6 +14,7 @@ from urllib.parse import parse_qs, unquote
 from starlette.responses import Response
 
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
+from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions.access import require_consume
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
@@ -69,7 +70,7 @@ class Dispatcher:
         self._date_header_cache = DateCache()
         self._request_ids = request_ids(broker.view.node_id)
         self._watcher: Watcher | None = None
-        self._websockets: set[WebSocket] = set()
+        self._websockets: dict[WebSocket, WebSocketApplication] = {}
         self._input_budget = InputBudget()
         self._is_draining = False
         self._fast_path = PullFastPath(
@@ -139,10 +140,22 @@ class Dispatcher:
             else:
                 self._reject(protocol, request.path, error)
 
-    def keep_alive(self) -> None:
+    async def keep_alive(self) -> None:
         """Ping idle WebSocket clients and disconnect unresponsive ones."""
-        for socket in list(self._websockets):
-            socket.keep_alive()
+        async for socket in paced(list(self._websockets)):
+            if socket in self._websockets:
+                socket.keep_alive()
+
+    async def repeat_cursors(self) -> None:
+        """Send the cursor of each WebSocket read as a heartbeat, because browsers hide pings.
+
+        The JavaScript client checks a socket with an HTTP read after 15 s of silence. A node that
+        may be missing messages therefore stays silent.
+        """
+        if self._websockets and self._engine.has_all_metadata:
+            async for handler in paced(list(self._websockets.values())):
+                if isinstance(handler, TopicSocket):
+                    handler.repeat_cursor()
 
     def drain(self) -> None:
         """Close all WebSockets and reject new ones."""
@@ -165,7 +178,7 @@ class Dispatcher:
             protocol,
             handler,
             subprotocols=SUBPROTOCOLS,
-            on_closed=self._websockets.discard,
+            on_closed=lambda closed: self._websockets.pop(closed, None),
             budget=self._input_budget,
         )
         response = socket.handshake(request)
@@ -176,7 +189,7 @@ class Dispatcher:
             response.headers["Sprawl-Cursor"] = handler.cursor
         if warnings := _handshake_warnings(request, handler):
             response.headers[WARNING_HEADER] = encode_warnings(warnings)
-        self._websockets.add(socket)
+        self._websockets[socket] = handler
         socket.open(response)
 
     def _new_topic_socket(

@@ -32,6 +32,7 @@ from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.edge.transport.tls_handshakes import TlsAcceptor
 from sprawl.idle_timer import IdleTimer
 from sprawl.limits import (
+    CURSOR_HEARTBEAT_S,
     HEALTH_CONNECTIONS_MAX,
     HEARTBEAT_S,
     LINK_HEARTBEAT_S,
@@ -113,6 +114,12 @@ class EdgeServer:
         self._periodic_tasks = [
             self._spawn("edge.tick", jobs.repeat("edge.tick", self._tick_and_wait)),
             self._spawn("edge.keep-alive", self._keep_alive()),
+            self._spawn(
+                "edge.cursors",
+                jobs.every(
+                    "edge.cursors", CURSOR_HEARTBEAT_S, self._ports[0].dispatcher.repeat_cursors
+                ),
+            ),
         ]
         if self._guard_factory.sessions is not None:
             self._periodic_tasks.append(
@@ -241,9 +248,9 @@ class EdgeServer:
         return self._broker.delivery.is_empty
 
     async def _keep_alive(self) -> None:
-        def send() -> None:
+        async def send() -> None:
             for port in self._ports:
-                port.dispatcher.keep_alive()
+                await port.dispatcher.keep_alive()
 
         await jobs.repeat("edge.keep-alive", send, wait=lambda: asyncio.sleep(HEARTBEAT_S))
 

@@ -84,6 +84,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "delivery.ownership": Job(FATAL, "loads the subscriptions of newly led slots"),
     "delivery.redrive": Job(RETRY, "returns dead letters to their subscription"),
     "edge.certificate": _reload("the TLS certificate", "keeping the previous TLS certificate"),
+    "edge.cursors": Job(RETRY, "repeats the cursors of WebSocket reads"),
     "edge.keep-alive": Job(RETRY, "sends heartbeats on idle streams"),
     "edge.sessions": Job(FATAL, "closes the sessions of revoked credentials"),
     "edge.tick": Job(FATAL, "runs the timers of connections and subscriptions"),

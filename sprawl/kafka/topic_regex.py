@@ -88,7 +88,10 @@ class TopicRegex:
         # Each state has a character class, an assertion or "", and its successors. State 0 accepts.
         self._states: Final[list[tuple[frozenset[str] | str, list[int]]]] = [("", [])]
         self._compiled_count = 0
-        self._start: Final = frozenset([self._compile(_Parser(text).parse(), 0)])
+        parsed = _Parser(text).parse()
+        self._start: Final = frozenset([self._compile(parsed, 0)])
+        self.prefix: Final = _literal_prefix(parsed)
+        """A prefix of every matching name."""
         self._transitions: Final[dict[tuple[frozenset[int], str, str], frozenset[int]]] = {}
         # Equal sets are one object, so that a cached transition compares them in constant time.
         self._state_sets: Final[dict[frozenset[int], frozenset[int]]] = {}
@@ -169,6 +172,19 @@ class TopicRegex:
             raise InvalidRegex(_TOO_COMPLEX)
         self._states.append((condition, successors))
         return len(self._states) - 1
+
+
+def _literal_prefix(node: _Node) -> str:
+    prefix, pending = "", [node]
+    while pending:
+        node = pending.pop()
+        if isinstance(node, list):
+            pending += reversed(node)
+        elif isinstance(node, frozenset) and len(node) == 1 and node <= _ASCII:
+            prefix += "".join(node)
+        elif not isinstance(node, str):
+            break
+    return prefix
 
 
 class _Parser:

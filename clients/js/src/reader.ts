@@ -179,7 +179,7 @@ export class Reader implements AsyncIterable<Message> {
   async #receivePage(socket: TopicSocket): Promise<Page> {
     const received = await socket.nextPage(WAIT_S * 1000);
     if (received && received.messages.length <= this.#remaining) return { ...received, up_to_date: true };
-    // A browser hides pings, so only a request can tell an idle socket from a broken one.
+    // A healthy node repeats the cursor within WAIT_S, unless it is older than version 0.5.0.
     const page = await this.#requestPage(0);
     if (received || socket.isClosed || page.messages.length || page.gaps?.length) this.#closeSocket();
     return page;

@@ -5,13 +5,12 @@ topic starts at ``earliest``. Any other starts at ``latest``.
 """
 
 from collections.abc import Iterable, Iterator
-from os.path import commonprefix
 
 from sprawl._native import pattern_matches
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.lookup import all_topics
-from sprawl.broker.topics.names import is_pattern
+from sprawl.broker.topics.names import is_pattern, literal_prefix
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -47,9 +46,8 @@ async def default_start_of_put(
 
 def _candidate_names(engine: Engine, topics: list[str]) -> Iterator[str]:
     yield from (one for one in topics if not is_pattern(one))
-    if prefixes := [one.partition("*")[0].rstrip(">") for one in topics if is_pattern(one)]:
-        prefix = commonprefix(prefixes)  # noqa: RUF071 - these are not paths
-        yield from (one["name"] for one in all_topics(engine, prefix))
+    if prefixes := tuple({literal_prefix(one) for one in topics if is_pattern(one)}):
+        yield from (one["name"] for one in all_topics(engine, prefixes))
 
 
 def _is_acknowledged(engine: Engine, name: str) -> bool:

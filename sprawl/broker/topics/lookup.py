@@ -20,7 +20,7 @@ from sprawl.broker.operations.requests import (
     TopicEntry,
     TopicList,
 )
-from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.names import check_topic_name, literal_prefix
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.errors import InvalidRequest, NotFound
@@ -74,10 +74,18 @@ def topics_page(
     *,
     deleted: bool = False,
     search: str = "",
+    principal: Principal | None = None,
 ) -> tuple[list[TopicSummary], str | None]:
-    """Return up to ``limit`` topics after ``page_token`` (empty at first), and the next token."""
+    """Return up to ``limit`` topics after ``page_token`` (empty at first), and the next token.
+
+    ``principal`` only narrows the scan. The caller must still check its rights.
+    """
     page, after = engine.topics_page(
-        prefix, _decode_token(page_token), limit, deleted=deleted, search=search
+        visible_prefixes(principal, prefix),
+        _decode_token(page_token),
+        limit,
+        deleted=deleted,
+        search=search,
     )
     if not prefix.startswith("~"):
         page = [topic for topic in page if not is_redrive_topic(topic["name"])]
@@ -103,7 +111,13 @@ def visible_topics_page(
     found: list[TopicSummary] = []
     for _ in range(_PAGES_SCANNED_MAX):
         page, token = topics_page(
-            engine, prefix, TOPICS_PAGE_MAX, page_token, deleted=deleted, search=search
+            engine,
+            prefix,
+            TOPICS_PAGE_MAX,
+            page_token,
+            deleted=deleted,
+            search=search,
+            principal=principal,
         )
         found += (topic for topic in page if rights.may_describe(principal, topic["name"]))
         if len(found) > limit:
@@ -117,7 +131,17 @@ def visible_topics_page(
     return found, token
 
 
-def all_topics(engine: Engine, prefix: str = "") -> Iterator[TopicSummary]:
+def visible_prefixes(principal: Principal | None, prefix: str) -> tuple[str, ...]:
+    """Narrow ``prefix`` to the prefixes under which the caller's rights may cover a topic."""
+    if principal is None or principal.admin or any(one.bindings for one in principal.acls):
+        return (prefix,)
+    granted = set(map(literal_prefix, principal.topic_patterns))
+    if prefix.startswith(tuple(granted)):
+        return (prefix,)
+    return tuple(one for one in granted if one.startswith(prefix))
+
+
+def all_topics(engine: Engine, prefix: str | tuple[str, ...] = "") -> Iterator[TopicSummary]:
     """Yield every topic whose name starts with ``prefix``, fetching one page at a time."""
     after: tuple[int, int] | None = None
     while True:

@@ -44,6 +44,11 @@ def is_pattern(name: str) -> bool:
     )
 
 
+def literal_prefix(pattern: str) -> str:
+    """Return the part of a pattern before its first wildcard."""
+    return pattern.partition("*")[0].removesuffix(">")
+
+
 def subscribed_names(topic: str) -> set[str]:
     """Return the names under which subscriptions read a topic that an undelete may have renamed."""
     return {topic, _RESTORED_SUFFIX.sub("", topic)}

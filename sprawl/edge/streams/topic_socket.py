@@ -129,6 +129,12 @@ class TopicSocket:
         """Resume delivery after the write buffer has drained."""
         self._deliver_batch()
 
+    def repeat_cursor(self) -> None:
+        """Send the cursor as a heartbeat, if the client requested cursors. It costs no credit."""
+        socket = self.socket
+        if not socket.is_paused and (frame := self._reader.cursor_heartbeat()):
+            socket.send_frames(frame)
+
     def ended(self) -> None:
         """Stop watching the topic and discard queued messages and responses."""
         self._watcher.unwatch(self._reader)

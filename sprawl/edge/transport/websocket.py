@@ -96,7 +96,7 @@ class WebSocket:
         application: WebSocketApplication,
         *,
         subprotocols: Sequence[str] = (),
-        on_closed: Callable[["WebSocket"], None] | None = None,
+        on_closed: Callable[["WebSocket"], object] | None = None,
         budget: InputBudget | None = None,
     ) -> None:
         self._input_budget = budget or InputBudget()

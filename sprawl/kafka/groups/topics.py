@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.lookup import all_topics
+from sprawl.broker.topics.lookup import all_topics, visible_prefixes
 from sprawl.delivery.groups.memberships import TopicMetadata
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.kafka.errors import ErrorCode
@@ -91,7 +91,7 @@ class RegexResolver:
     def _scan(self, regex: TopicRegex, principal: Principal | None) -> Iterator[str | None]:
         """Yield the matches, up to one more than the limit, and None after each unit of work."""
         count = 0
-        for topic in all_topics(self._engine):
+        for topic in all_topics(self._engine, visible_prefixes(principal, regex.prefix)):
             name = topic["name"]
             is_visible = not is_redrive_topic(name) and rights.may_read(principal, name)
             is_match = is_visible and (yield from regex.match(name))

@@ -228,7 +228,7 @@ class PlainEngine:
 
     def topics_page(
         self,
-        prefix: str,
+        prefix: str | tuple[str, ...],
         after: tuple[int, int] | None,
         limit: int,
         *,

@@ -1,0 +1,97 @@
+"""Lookups by pattern or prefix equal a full scan, but examine few names."""
+
+import json
+import random
+from itertools import product
+
+import pytest
+
+from sprawl._native import Engine, pattern_matches
+from sprawl.broker.topics.lookup import topics_page, visible_topics_page
+from sprawl.kafka.groups.topics import RegexResolver
+from sprawl.kafka.topic_regex import TopicRegex
+from sprawl.security.principal import Principal
+
+NOW = 1_700_000_000 * 10**9
+
+
+def engine_with(names):
+    engine = Engine(memory_bytes_max=1 << 24, chunk_bytes=1 << 16, dedup_keys_max=1000, topics_max=100_000, seed=1, node_id="n", delete_grace_s=1)
+    publish(engine, names)
+    return engine
+
+
+def publish(engine, names):
+    for name in names:
+        engine.publish_json(name, b'{"payload":"m"}', NOW)
+    engine.end_tick(NOW)
+
+
+def read(engine, pattern):
+    lines = engine.reader(pattern, b"", "ndjson", None, NOW).pull(1 << 20, 1_000, NOW) or b""
+    return sorted(json.loads(line)["topic"] for line in lines.splitlines())
+
+
+def scanned(engine):
+    return engine.stats()["counters"]["topic_names_scanned"]
+
+
+@pytest.fixture(scope="module")
+def users():
+    return engine_with(f"users.{user}.{kind}" for kind in ("mail", "feed") for user in range(2_000))
+
+
+def test_patterns_equal_a_full_scan_after_deletions_renames_and_purges():
+    # "-" sorts before the separator, and the other characters after it.
+    rng, tokens = random.Random(1), ["a", "a-", "a-b", "a0", "ab", "b"]
+    names = [".".join(one) for length in range(1, 5) for one in product(tokens, repeat=length)]
+    rng.shuffle(names)
+    engine = engine_with(names)
+    deleted = sorted(names)[300:900]
+    for name in deleted:
+        engine.topic_delete(name, NOW)
+    publish(engine, deleted[::7])
+    renamed = [engine.topic_undelete(name, rename=True) for name in deleted[::70]]
+    for second in range(5):
+        engine.sweep(NOW + second * 10**9)
+    publish(engine, deleted[1::7])
+    engine.topic_delete(deleted[0], NOW)
+    live = sorted({*names} - {*deleted} | {*deleted[7::7], *deleted[1::7], *renamed})
+    assert engine.known_topics_count() == len(live) + 1
+    for _ in range(150):
+        parts = ["*", *rng.choices([*tokens, "*"], k=rng.randrange(4))]
+        pattern = ".".join(rng.sample(parts, len(parts))) + rng.choice(["", ".>"])
+        if len(expected := [one for one in live if pattern_matches(pattern, one)]) <= 256:
+            assert read(engine, pattern) == expected, pattern
+
+
+@pytest.mark.parametrize(("pattern", "count"), [("users.7.>", 2), ("*.7.*", 2), ("*.dlq", 0), ("users.new.>", 0), ("*", 0)])
+def test_a_pattern_read_skips_the_other_users(users, pattern, count):
+    before = scanned(users)
+    assert len(read(users, pattern)) == count
+    assert count <= scanned(users) - before < 50
+
+
+def test_a_prefix_is_listed_in_creation_order(users):
+    before = scanned(users)
+    (first,), token = topics_page(users, "users.7.", 1, "")
+    (second,), token = topics_page(users, "users.7.", 1, token)
+    assert (first["name"], second["name"], token) == ("users.7.mail", "users.7.feed", None)
+    assert scanned(users) - before == 6
+
+
+@pytest.mark.parametrize(("prefix", "count"), [("", 3), ("users.7.f", 1), ("users.9", 0)])
+def test_a_list_examines_only_the_topics_of_the_callers_rights(users, prefix, count):
+    caller = Principal("ada", fetch=("users.7.>", "users.7.feed"), publish=("users.8.mail",))
+    before = scanned(users)
+    page, token = visible_topics_page(users, caller, prefix, 10, "")
+    assert (len(page), token) == (count, None)
+    assert count <= scanned(users) - before < 10
+
+
+async def test_a_kafka_regex_examines_only_its_literal_prefix(users):
+    before = scanned(users)
+    assert await RegexResolver(users).resolve(r"(^users\.7\..e+d)", None) == {"users.7.feed"}
+    assert scanned(users) - before == 3
+    prefixes = {"ab?": "a", "ab|ac": "", "(?i)ab": "", "a(b|c)d": "a", "(ab)*": "", "a[b]c+": "ab"}
+    assert {text: TopicRegex(text).prefix for text in prefixes} == prefixes
