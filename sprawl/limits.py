@@ -419,6 +419,8 @@ SESSION_CHECK_S: Final = 0.5
 REVOCATION_GRACE_S: Final = 0.5
 # Time for which the quota usage of a credential without connections is kept.
 QUOTA_IDLE_S: Final = 600
+# Interval between scans of all connections for the credentials that expire soon.
+SESSION_SCAN_S: Final = 30
 
 # --- Background jobs. ---
 

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from sprawl.broker.operations.requests import DescribeTopic, ListTopics, TopicEntry
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.lookup import list_topics
+from sprawl.broker.topics.lookup import list_granted_topics, list_topics
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call
@@ -42,6 +42,8 @@ Lookup = TopicEntry | FailedLookup
 async def find_all(call: Call) -> list[TopicEntry]:
     """Return the topics that the caller may see."""
     node, principal, token = call.node, call.principal, ""
+    if _knows_topics(call) and (granted := list_granted_topics(node.engine, principal)) is not None:
+        return [one for one in granted if rights.may_describe(principal, one.name)]
     topics: list[TopicEntry] = []
     while True:
         if _knows_topics(call):

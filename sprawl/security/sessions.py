@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, Protocol
 from sprawl import jobs
 from sprawl._native import Grant, QuotaUsage
 from sprawl.errors import RateLimited
-from sprawl.limits import QUOTA_IDLE_S, SESSION_CHECK_S
+from sprawl.limits import QUOTA_IDLE_S, SESSION_CHECK_S, SESSION_SCAN_S
 from sprawl.security.logins import Credential, Logins, has_expired
 from sprawl.security.principal import Authenticator, Principal
 
@@ -60,6 +60,9 @@ class Sessions:
         self._sessions: Final[dict[Revocable, _Session]] = {}
         self._accounts: Final[dict[str, _Account]] = {}
         self._has_changed = False
+        # The connections whose credentials expire before the next scan, at a wall-clock time.
+        self._expiring: set[Revocable] = set()
+        self._next_scan_s = 0.0
         authenticator.on_change(self._on_change)
 
     def open(self, connection: Revocable, credential: Credential, principal: Principal) -> Grant:
@@ -71,12 +74,15 @@ class Sessions:
                 f"{principal.quotas.connections} connections to this node",
                 retry_after_s=1,
             )
+        if self._expires_soon(principal):
+            self._expiring.add(connection)
         account.connections_count += 1
         self._sessions[connection] = _Session(credential, principal)
         return grant_for(principal, account.usage)
 
     def close(self, connection: Revocable) -> None:
         """Unregister a connection, if it is registered."""
+        self._expiring.discard(connection)
         if (session := self._sessions.pop(connection, None)) is not None:
             account = self._accounts[session.principal.name]
             account.connections_count -= 1
@@ -88,8 +94,15 @@ class Sessions:
 
     async def _maintain(self) -> None:
         self.logins.forget_rejections()
-        self._drop_idle_accounts()
+        if not 0 < self._next_scan_s - time.time() <= SESSION_SCAN_S:
+            self._next_scan_s = time.time() + SESSION_SCAN_S
+            sessions = self._sessions.items()
+            self._expiring = {key for key, one in sessions if self._expires_soon(one.principal)}
+            self._drop_idle_accounts()
         await self._recheck()
+
+    def _expires_soon(self, principal: Principal) -> bool:
+        return principal.expires_at_s is not None and principal.expires_at_s <= self._next_scan_s
 
     def _on_change(self) -> None:
         self.logins.forget_results()
@@ -97,10 +110,13 @@ class Sessions:
 
     async def _recheck(self) -> None:
         has_changed, self._has_changed = self._has_changed, False
+        if has_changed:
+            # A changed credential may expire earlier.
+            self._next_scan_s = 0
         due = [
             connection
-            for connection, session in self._sessions.items()
-            if has_changed or has_expired(session.principal)
+            for connection in (self._sessions if has_changed else self._expiring)
+            if has_changed or has_expired(self._sessions[connection].principal)
         ]
         for number, connection in enumerate(due, 1):
             session = self._sessions.get(connection)

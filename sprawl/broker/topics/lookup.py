@@ -66,6 +66,19 @@ def list_topics(engine: Engine, page_token: str) -> TopicList:
     return TopicList(list(starmap(TopicEntry, entries)), token)
 
 
+def list_granted_topics(engine: Engine, principal: Principal | None) -> list[TopicEntry] | None:
+    """Return the topics under the caller's ``visible_prefixes``, or None if they may be many."""
+    if "" in (prefixes := visible_prefixes(principal, "")):
+        return None
+    page, after = engine.topics_page(prefixes, None, TOPICS_PAGE_MAX)
+    if after is not None:
+        return None
+    return [
+        TopicEntry(one["name"], one["topic_id"], one["created_ns"], one["partitions"])
+        for one in page
+    ]
+
+
 def topics_page(
     engine: Engine,
     prefix: str,

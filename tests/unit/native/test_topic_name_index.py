@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from sprawl._native import Engine, pattern_matches
-from sprawl.broker.topics.lookup import topics_page, visible_topics_page
+from sprawl.broker.topics.lookup import list_granted_topics, list_topics, topics_page, visible_topics_page
 from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.topic_regex import TopicRegex
 from sprawl.security.principal import Principal
@@ -87,6 +87,13 @@ def test_a_list_examines_only_the_topics_of_the_callers_rights(users, prefix, co
     page, token = visible_topics_page(users, caller, prefix, 10, "")
     assert (len(page), token) == (count, None)
     assert count <= scanned(users) - before < 10
+
+
+def test_kafka_metadata_examines_only_the_topics_of_the_callers_rights(users):
+    before = scanned(users)
+    granted = list_granted_topics(users, Principal("ada", read=("users.0.m*",)))
+    assert (granted, scanned(users) - before) == (list_topics(users, "").topics[:1], 2)
+    assert list_granted_topics(users, Principal("backend", read=("users.>",))) is None
 
 
 async def test_a_kafka_regex_examines_only_its_literal_prefix(users):
