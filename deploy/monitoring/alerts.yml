@@ -191,6 +191,24 @@ groups:
           summary: "Unacknowledged messages of {{ $labels.subscription }} will expire within 10 minutes."
           description: Add consumers or extend retention.
 
+      - alert: SprawlAuthFilesDiffer
+        expr: max by (job) (sprawl_auth_files_differ) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Nodes have different auth files, so some may accept a revoked token.
+          description: Find them with sprawlctl doctor, and give every node the same file.
+
+      - alert: SprawlCredentialExpiring
+        expr: max by (job) (sprawl_expiring_credentials) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} credentials expire within 7 days."
+          description: Find them with sprawlctl token list, and renew them with token rotate --expires.
+
       - alert: SprawlCertificateExpiring
         # Lower the threshold if short-lived certificates are renewed automatically.
         expr: min by (job, instance) (sprawl_certificate_expiry_timestamp_seconds) - time() < 14 * 86400

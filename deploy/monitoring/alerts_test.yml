@@ -249,3 +249,16 @@ tests:
         exp_samples:
           - {labels: '{alertname="SprawlCertificateExpiring", instance="a"}', value: 1}
       - {expr: ALERTS, eval_time: 30m, exp_samples: []}
+
+  - name: auth files differ and a credential expires soon
+    interval: 1m
+    input_series:
+      - {series: 'sprawl_auth_files_differ{job="sprawl", instance="a"}', values: 1x20 0x5}
+      - {series: 'sprawl_expiring_credentials{job="sprawl", instance="a"}', values: 2x20 0x5}
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="SprawlAuthFilesDiffer"}', value: 1}
+          - {labels: '{alertname="SprawlCredentialExpiring"}', value: 1}
+      - {expr: ALERTS, eval_time: 25m, exp_samples: []}

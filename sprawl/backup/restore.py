@@ -14,6 +14,7 @@ import msgspec
 from sprawl.backup import archive
 from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, OBJECTS_PREFIX, Manifest
 from sprawl.backup.log_archive import load_log
+from sprawl.backup.users import restored_users_warning
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import History
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
@@ -75,6 +76,8 @@ def restore_log(
                     "a node or sprawlctl of version 0.3.0 took part in this backup, so transactions "
                     "that committed while it began may be partially restored"
                 )
+            if warning := restored_users_warning(store):
+                warn(warning)
     owner = History(1, cluster_id, new_history().hex())
     _assign_identity(folder, manifest, owner, boot_number, clock)
     if bucket is not None:

@@ -12,6 +12,7 @@ from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.features import Feature
 from sprawl.jobs.table import JOBS
 from sprawl.limits import (
     REPLICAS_WANTED_COUNT,
@@ -169,7 +170,8 @@ def diagnose(
     problems = [
         *outages.values(),
         *_link_problems(unlinked),
-        *_auth_file_problems(loads),
+        # Older nodes do not gossip a changed digest.
+        *(_auth_file_problems(loads) if cluster.supports(Feature.USERS) else ()),
         *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
         *(

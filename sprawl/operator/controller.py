@@ -30,6 +30,7 @@ _RECONCILERS: Final = {
     "SprawlCluster": clusters.reconcile,
     "SprawlTopic": entities.reconcile,
     "SprawlSubscription": entities.reconcile,
+    "SprawlUser": entities.reconcile,
 }
 _CONCURRENCY_MAX: Final = 8
 _PROGRESS_POLL_S: Final = 2.0

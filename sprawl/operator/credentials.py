@@ -22,7 +22,7 @@ from sprawl.operator.kafka_listeners import listeners
 from sprawl.operator.model import MANAGER, Cluster, ReconcileError
 from sprawl.pem import PemError, parse_pem, read_pem
 from sprawl.security.authority import KeyPair, create_authority, issue, renew_authority
-from sprawl.security.rules import TOKEN_PREFIX, hash_token, parse_rules
+from sprawl.security.rules import generate_token, hash_token, parse_rules
 from sprawl.text import clean_secret, decode_file
 from sprawl.tls import client_context
 
@@ -101,7 +101,7 @@ def dns_names(certificate: x509.Certificate) -> list[str]:
 
 
 def _existing_or_new_token(data: Mapping[str, str]) -> str:
-    return clean_secret(data.get("token", "")) or TOKEN_PREFIX + secrets.token_urlsafe(32)
+    return clean_secret(data.get("token", "")) or generate_token()
 
 
 def _require_secret_value(found: Secrets, name: str, key: str) -> str:

@@ -1,7 +1,8 @@
-"""Reconcile ``SprawlTopic`` and ``SprawlSubscription`` resources through the HTTP API."""
+"""Reconcile the resources for topics, subscriptions and users through the HTTP API."""
 
 import re
 from dataclasses import fields
+from functools import partial
 from typing import Final
 from urllib.parse import quote
 
@@ -14,16 +15,19 @@ from sprawl.operator.model import GROUP, Cluster, Json, ReconcileError, is_delet
 from sprawl.operator.node_api import NodeApi, NodeError
 from sprawl.operator.observer import by_ordinal, is_ready
 from sprawl.operator.status import Condition, emit_event, report
+from sprawl.operator.users import apply_user
 
 _FINALIZER: Final = f"{GROUP}/delete"
 _OPERATOR_FIELDS: Final = ("cluster", "name", "deletionPolicy")
 # A node omits these settings of a subscription while they have their defaults.
 _OPTIONAL_FIELDS: Final = ("push", "max_rate", "fair", "max_in_flight_per_key")
-_NOT_FOUND: Final = ("topic_not_found", "subscription_not_found")
+_NOT_FOUND: Final = ("topic_not_found", "subscription_not_found", "user_not_found")
+# The user cannot have been created: authentication is off, or the name is in the auth file.
+_USER_NOT_STORED: Final = ("not_available", "user_conflict")
 
 
 async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> bool:
-    """Create, update or delete the topic or subscription. Return True, as one pass suffices."""
+    """Create, update or delete what the resource describes. Return True, as one pass suffices."""
     spec = resource["spec"]
     owner = await kube.get("SprawlCluster", spec["cluster"])
     cluster = Cluster.from_resource(owner) if owner and not is_deleted(owner) else None
@@ -36,21 +40,35 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
     await _set_finalizer(kube, resource, is_wanted=deletes_data)
     if cluster is None:
         raise ReconcileError("ClusterNotFound", f"SprawlCluster {spec['cluster']} does not exist")
-    live = await _request(kube, http, cluster, "GET", _path(resource))
-    if live is None or not _matches(resource, live["config"]):
-        oldest = min([resource, *await _duplicates(kube, resource)], key=_creation_order)
-        if oldest is not resource:
-            detail = (
-                f"{_name(resource)} is managed by {resource['kind']} {oldest['metadata']['name']}"
-            )
-            raise ReconcileError("NameConflict", detail)
-        await _apply(kube, http, cluster, resource, exists=live is not None)
-        await emit_event(kube, resource, "Updated" if live else "Created", "applied the spec")
+    if resource["kind"] == "SprawlUser":
+        request = partial(_request, kube, http, cluster)
+        await apply_user(
+            kube,
+            cluster,
+            resource,
+            _name(resource),
+            request,
+            partial(_require_oldest, kube, resource),
+        )
+    else:
+        live = await _request(kube, http, cluster, "GET", _path(resource))
+        if live is None or not _matches(resource, live["config"]):
+            await _require_oldest(kube, resource)
+            await _apply(kube, http, cluster, resource, exists=live is not None)
+            await emit_event(kube, resource, "Updated" if live else "Created", "applied the spec")
     ready = Condition(
         "Ready", holds=True, reason="Reconciled", message="the configuration matches the spec"
     )
     await report(kube, resource, ready)
     return True
+
+
+async def _require_oldest(kube: Kube, resource: Json) -> None:
+    """Raise ReconcileError if an older resource has the same name. This lists all resources."""
+    oldest = min([resource, *await _duplicates(kube, resource)], key=_creation_order)
+    if oldest is not resource:
+        detail = f"{_name(resource)} is managed by {resource['kind']} {oldest['metadata']['name']}"
+        raise ReconcileError("NameConflict", detail)
 
 
 async def _apply(
@@ -124,7 +142,7 @@ def _name(resource: Json) -> str:
 
 
 def _path(resource: Json) -> str:
-    collection = "topics" if _is_topic(resource) else "subscriptions"
+    collection = resource["kind"].removeprefix("Sprawl").lower() + "s"
     return f"/v1/{collection}/{quote(_name(resource), safe='')}"
 
 
@@ -133,7 +151,7 @@ def _creation_order(resource: Json) -> tuple[str, str]:
 
 
 async def _duplicates(kube: Kube, resource: Json) -> list[Json]:
-    """Return the other resources that name the same topic or subscription."""
+    """Return the other resources that name the same topic, subscription or user."""
     return [
         other
         for other in await kube.select(resource["kind"])
@@ -169,5 +187,7 @@ async def _request(
         return await nodes.request(pod["status"]["podIP"], method, path, body)
     except NodeError as error:
         if error.code in _NOT_FOUND and method in {"GET", "DELETE"}:
+            return None
+        if error.code in _USER_NOT_STORED and method == "DELETE" and path.startswith("/v1/users/"):
             return None
         raise

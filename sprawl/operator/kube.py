@@ -22,7 +22,7 @@ _KINDS: Final[dict[str, Any]] = {
     "StatefulSet": apps_v1.StatefulSet,
 } | {
     kind: create_namespaced_resource(GROUP, VERSION, kind, f"{kind.lower()}s")
-    for kind in ("SprawlCluster", "SprawlTopic", "SprawlSubscription")
+    for kind in ("SprawlCluster", "SprawlTopic", "SprawlSubscription", "SprawlUser")
 }
 
 

@@ -31,7 +31,7 @@ def main(
     health_address: str | None,
     health_port: int,
 ) -> None:
-    """Manage SprawlCluster, SprawlTopic and SprawlSubscription resources."""
+    """Manage SprawlCluster, SprawlTopic, SprawlSubscription and SprawlUser resources."""
     try:
         from lightkube import ConfigError
 

@@ -18,7 +18,7 @@ from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights,
 from sprawl.security.logins import users_unavailable
 from sprawl.security.principal import ClaimValues, Principal, with_acls
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
-from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest
+from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest, token_id
 from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 from sprawl.security.user_index import UserIndex
@@ -224,7 +224,7 @@ class RuleAuthenticator:
 
     def _identify(self, token: str) -> Identity | None:
         if name := self.find_token_owner(sha256 := hash_token(token)):
-            return Identity("token", name, _fingerprint(sha256))
+            return Identity("token", name, token_id(sha256))
         if self._jwts is None or token.count(".") != 2 or not (jwt := self._jwts.verify(token)):
             return None
         conditions = tuple(each for each in self._jwt_rules if matches(each, jwt.claims))
@@ -245,7 +245,7 @@ class RuleAuthenticator:
         if record is None:
             return None
         for secret in self._valid_secrets(record):
-            if is_certificate or identity.fingerprint == _fingerprint(secret.sha256):
+            if is_certificate or identity.fingerprint == token_id(secret.sha256):
                 return self._principal(record, secret)
         return None
 
@@ -292,11 +292,6 @@ class RuleAuthenticator:
 
     def _has_passed(self, time_s: float | None) -> bool:
         return time_s is not None and self._clock.now_ns() / SECOND_NS >= time_s
-
-
-def _fingerprint(sha256: str) -> str:
-    """Distinguish a token from a later one with the same name."""
-    return hash_token(sha256)[:16]
 
 
 def _may_issue(issuer: Principal, ticket: Ticket) -> bool:

@@ -105,6 +105,11 @@ def hash_token(token: str) -> str:
     return hashlib.sha256(token.encode("utf-8", "replace")).hexdigest()
 
 
+def token_id(sha256: str) -> str:
+    """Return a public id that distinguishes a token from a later one with the same name."""
+    return hash_token(sha256)[:16]
+
+
 def rules_digest(rules: Iterable[Rule], *settings: str) -> str:
     """Return a short digest that ignores comments, spacing and the order of rules."""
     return hash_token("\n".join([*sorted(rule.line() for rule in rules), *settings]))[:16]

@@ -31,7 +31,7 @@ def kubelet(tmp_path_factory):
 @pytest.fixture
 def plane(kubelet):
     yield kubelet.plane
-    for plural in ("sprawltopics", "sprawlsubscriptions", "sprawlclusters"):
+    for plural in ("sprawltopics", "sprawlsubscriptions", "sprawlusers", "sprawlclusters"):
         kubelet.plane.request("DELETE", f"{CUSTOM}/{plural}")
     wait_for(lambda: len(kubelet.pods) == 1)
 

@@ -1,9 +1,11 @@
-"""Declarative topics and subscriptions."""
+"""Declarative topics, subscriptions and users."""
+
+import base64
 
 import pytest
 
 from tests.kubernetes.control_plane import wait_for
-from tests.kubernetes.resources import Resource
+from tests.kubernetes.resources import CORE, Resource
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("kubernetes"), pytest.mark.timeout(900)]
 
@@ -91,3 +93,35 @@ def test_host_only_requests_without_authentication(plane, create_cluster, has_tl
     assert cluster.request("DELETE", "/v1/topics/orders", port="admin").status_code == 401
     topic.delete()
     assert cluster.request("GET", "/v1/topics/orders").status_code == 404
+
+
+def test_a_user_follows_its_spec_and_secret(plane, create_cluster):
+    def read_token():
+        found = wait_for(lambda: plane.request("GET", f"{CORE}/secrets/shop-token"))
+        return base64.b64decode(found["data"]["token"]).decode()
+
+    def whoami(token):
+        return cluster.request("GET", "/v1/whoami", token=token).json()
+
+    cluster = create_cluster("users", replicas=1).wait()
+    spec = {"cluster": "users", "publish": ["b", "a.>"], "quotas": {"requestRate": 100}}
+    user = Resource(plane, "SprawlUser", "shop", **spec).wait()
+    user.wait_passes(2)
+    assert not {"Updated", "Rotated"} & set(user.events())
+    first = read_token()
+    assert whoami(first)["quotas"]["requests_per_s"] == 100
+
+    user.change(publish=None, read=["a.>"])
+    user.wait()
+    assert (whoami(first)["publish"], whoami(first)["read"]) == ([], ["a.>"])
+    Resource(plane, "SprawlUser", "twin", cluster="users", name="shop").wait(
+        "NameConflict"
+    ).delete()
+    Resource(plane, "SprawlUser", "sprawl-admin", cluster="users").wait("auth file").delete()
+
+    plane.request("DELETE", f"{CORE}/secrets/shop-token")
+    wait_for(lambda: "Rotated" in user.events())
+    tokens = {first, read_token()}
+    assert [whoami(token)["name"] for token in tokens] == ["shop", "shop"]
+    user.delete()
+    assert {whoami(token)["code"] for token in tokens} == {"unauthenticated"}

@@ -73,7 +73,7 @@ def test_examples_in_the_manual_are_valid(plane):
         r"```yaml\n(.*?)```", (ROOT / "docs/reference/kubernetes.md").read_text(), re.DOTALL
     )
     output = plane.run("kubectl", "apply", "--dry-run=server", "-f-", stdin="---\n".join(examples))
-    assert output.count("created") == 3
+    assert output.count("created") == 4
 
 
 def test_operator_rights_are_limited_to_the_watched_namespaces(plane):

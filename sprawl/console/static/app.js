@@ -18,6 +18,7 @@ import { Subscriptions } from "./views/subscriptions.js";
 import { Topic } from "./views/topic.js";
 import { DeletedTopics } from "./views/topics-deleted.js";
 import { Topics } from "./views/topics.js";
+import { UserPage, Users } from "./views/users.js";
 
 function NotFound() {
   return html`<${Empty} title="Page not found"><a href="#/">Go to the overview</a><//>`;
@@ -29,6 +30,7 @@ function viewFor({ section, name, query }) {
   if (section === "subscriptions") return name ? Subscription : Subscriptions;
   if (section === "schedules") return name ? SchedulePage : Schedules;
   if (section === "groups") return name ? Group : Groups;
+  if (section === "users") return name ? UserPage : Users;
   if (section === "capacity") return Capacity;
   return section === "messages" ? Explain : NotFound;
 }

@@ -92,6 +92,7 @@ class UserSummary(TypedDict):
     manage: list[str]
     subscriptions: list[str]
     quotas: Quotas
+    token_id: str | None
     scram: list[str]
     acls_count: Count
     expires: Time | None

@@ -22,7 +22,7 @@ from sprawl.limits import CREDENTIAL_EXPIRY_WARN_S, TOPICS_PAGE_MAX
 from sprawl.security import audit
 from sprawl.security.acls import ALL_USERS
 from sprawl.security.claims import JWT_PREFIX
-from sprawl.security.rules import parse_rules
+from sprawl.security.rules import parse_rules, token_id
 from sprawl.security.users import (
     CERTIFICATE_PREFIX,
     Edit,
@@ -225,6 +225,7 @@ def _summary(users: UserDirectory, record: UserRecord) -> dict[str, object]:
         "status": status,
         **structs.asdict(record.rights),
         "quotas": asdict(record.quotas),
+        "token_id": token_id(record.sha256) if record.sha256 else None,
         "scram": [one.mechanism for one in record.verifiers],
         "acls_count": len(record.acls),
         "expires": _format_time(record.expires_at_s),

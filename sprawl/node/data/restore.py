@@ -6,12 +6,13 @@ before the complete log is renamed into place, so a node will not start from a k
 
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from sprawl.backup.producer_fencing import fence_producers
+from sprawl.backup.users import restored_users_warning
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.listing import (
@@ -43,6 +44,7 @@ def restore_directory(
     fault: Fault,
     keeps_partial_transactions: bool = False,
     progress: Progress = NO_PROGRESS,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> RestoreSummary:
     """Create a data directory at ``path`` from a bucket's contents, and return a summary.
 
@@ -70,6 +72,8 @@ def restore_directory(
             progress=progress,
         )
         fence_producers(store)
+        if warning := restored_users_warning(store):
+            warn(warning)
         return summary
 
 

@@ -1,6 +1,7 @@
 """``/v1/users``, ``sprawlctl token`` and SASL logins on one node."""
 
 import json
+import shlex
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -18,6 +19,7 @@ from tests.support.kafka.scram import ScramClient
 from tests.support.kafka.wire import batch
 from tests.support.nodes.cluster import Nodes, close_and_report
 from tests.support.polling import until
+from tests.support.programs.child_process import ROOT
 from tests.support.security.users import Admin, login_status, send
 
 AUTHENTICATION_FAILED = 58
@@ -223,3 +225,21 @@ def test_health_and_metrics_show_expiring_credentials(node, admin, token_command
     assert "\nsprawl_expiring_credentials 1\n" in metrics
     token_command("edit", "intern", "--expires", "never")
     assert not problems(admin.token)
+
+
+def test_the_guides_team_token_lists_and_redrives_its_dead_letters(node, admin, token_command):
+    def call(method, suffix, **body):
+        response = send(node, token, method, f"/v1/subscriptions/billing-eu{suffix}", body or None)
+        assert response.is_success, response.text
+        return response
+
+    options = (ROOT / "docs/security.md").read_text().split("token create billing")[1]
+    token = token_command("create", "billing", *shlex.split(options.split(" > ")[0]))
+    admin.call(node, "PUT", "/v1/topics/orders.eu")
+    call("PUT", "", topics=["orders.eu"])
+    admin.call(node, "POST", "/v1/topics/orders.eu/messages", state="unpaid")
+    (message,) = call("POST", ":pull", wait_s=30).json()["messages"]
+    call("POST", ":term", ack_ids=[message["ack_id"]])
+    until(lambda: "unpaid" in call("GET", "/dead-letters").text)
+    call("POST", ":redrive")
+    assert "unpaid" in call("POST", ":pull", wait_s=30).text

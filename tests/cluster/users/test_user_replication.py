@@ -80,3 +80,18 @@ def test_an_isolated_node_stops_trusting_its_copy(nodes, admin):
         node.signal(signal.SIGCONT)
     for node in nodes.all:
         until(lambda node=node: login_status(node, token) == 200)
+
+
+@pytest.mark.no_failover
+def test_health_reports_differing_auth_files_until_they_match(nodes, admin):
+    def differs():
+        problems = admin.call(first, "GET", "/health?detailed=true")["problems"]
+        return any(one["code"] == "auth_files_differ" for one in problems)
+
+    copy = admin.file.with_name("copy")
+    copy.write_text(f"{admin.file.read_text()}certificate extra admin\n")
+    first = nodes.start("one", **admin.settings())
+    nodes.start("two", first, **admin.settings(SPRAWL_AUTH_FILE=str(copy)))
+    until(differs)
+    copy.write_text(admin.file.read_text())
+    until(lambda: not differs())

@@ -12,10 +12,10 @@ metadata:
   name: {{ $role }}
 rules:
   - apiGroups: [sprawl.io]
-    resources: [sprawlclusters, sprawltopics, sprawlsubscriptions]
+    resources: [sprawlclusters, sprawltopics, sprawlsubscriptions, sprawlusers]
     verbs: [get, list, watch, patch]
   - apiGroups: [sprawl.io]
-    resources: [sprawlclusters/status, sprawltopics/status, sprawlsubscriptions/status]
+    resources: [sprawlclusters/status, sprawltopics/status, sprawlsubscriptions/status, sprawlusers/status]
     verbs: [patch]
   - apiGroups: [""]
     resources: [configmaps, secrets]

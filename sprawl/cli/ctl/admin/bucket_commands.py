@@ -144,6 +144,7 @@ def show_restored(
             fault=fault,
             progress=source.new_progress(),
             keeps_partial_transactions=keeps_partial_transactions,
+            warn=lambda text: out.print_stderr(f"warning: {text}"),
         )
     if found.hidden_records:
         out.print_stderr(

@@ -104,4 +104,4 @@ def print_start_command(path: str, bind_port: int) -> None:
     flags = shlex.join([f"-bindPort={bind_port}", f"-diskStoragePath={path}"])
     print_stderr(f"start the node with: sprawl {flags} (and your other settings)")
     print_stderr("start it before the other nodes, and without the seeds of a running cluster")
-    print_stderr("TLS and authentication are not restored: set them up with sprawlctl secure init")
+    print_stderr("TLS and the auth file are not restored: set them up with sprawlctl secure init")

@@ -149,9 +149,7 @@ def init(
     print(f"  . {path('admin.env')}")
     print("  sprawlctl cluster")
     print("\nCreate a token for an application:")
-    print(
-        f"  sprawlctl token create app --file {path('auth.conf')} --publish 'app.>' --read 'app.>'"
-    )
+    print("  sprawlctl token create app --publish 'app.>' --read 'app.>'")
     print(f"\nRenew the certificates within {days} days:")
     print(f"  sprawlctl secure renew {path('')}")
 

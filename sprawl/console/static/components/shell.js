@@ -18,6 +18,7 @@ const SECTIONS = new Map([
   ["groups", "Groups"],
   ["schedules", "Schedules"],
   ["capacity", "Capacity"],
+  ["users", "Users"],
   ["messages", "Find message"],
 ]);
 const ICONS = {
@@ -27,6 +28,7 @@ const ICONS = {
   groups: "M6 2.5a2.5 2.5 0 100 5 2.5 2.5 0 000-5zM1.5 14a4.5 4 0 019 0M11 3a2.2 2.2 0 010 4.3M12 10.3a4 4 0 012.5 3.7",
   schedules: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 5v3l2 1.5",
   capacity: "M3.2 13a6 6 0 119.6 0zM8 10l2.5-3.5",
+  users: "M5 8a3 3 0 100 6 3 3 0 000-6zM7.2 8.8L13.5 2.5M11 5l2 2",
   messages: "M7 2a5 5 0 100 10A5 5 0 007 2zM11 11l3 3",
   theme: "M13.5 9.5a6 6 0 11-7-7 5 5 0 007 7z",
   keyboard: "M1.5 4h13v8.5h-13zM5 10h6M4.5 7h.1M8 7h.1M11.5 7h.1",
@@ -38,6 +40,7 @@ const item = (icon, label) => html`
 
 export function Shell({ route: { section, name }, children }) {
   const { caller, monitor } = useRights();
+  const isShown = { capacity: monitor, users: caller.admin && caller.authentication };
   const theme = useTheme();
   const main = useRef();
   const health = useResource(loadHealth, [], POLL_MS);
@@ -51,7 +54,7 @@ export function Shell({ route: { section, name }, children }) {
       <aside>
         <a class="brand" href="#/"><img src="icon.svg" alt="" />Sprawl</a>
         <nav aria-label="Sections">
-          ${[...SECTIONS].filter(([id]) => monitor || id !== "capacity").map(([id, label]) => html`
+          ${[...SECTIONS].filter(([id]) => isShown[id] ?? true).map(([id, label]) => html`
             <a class="nav" href=${link(id)} aria-current=${id === section ? "page" : null}>
               ${item(id || "overview", label)}
             </a>`)}

@@ -1,0 +1,47 @@
+"""The console's pages for users, in Chromium."""
+
+import pytest
+
+from sprawl.testing import Node
+from tests.console.page import ENTER
+from tests.support.security.users import Admin, login_status, send
+
+pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
+
+
+def test_a_user_is_created_edited_rotated_and_revoked(page, tmp_path):
+    def copy_token():
+        token = page.find("[name=token]").get_attribute("value")
+        page.submit()
+        return token
+
+    admin, name = Admin(tmp_path), "team/<b>é"
+    with Node(tmp_path, authFile=admin.file) as node:
+        page.open(node, "users")
+        page.fill(token=admin.token + ENTER)
+        page.click("Create user")
+        page.fill(name=name, expires="2 days", publish="a..b" + ENTER)
+        page.expect_field_error("publish", "is not a topic")
+        page.fill(publish="orders.>, refunds" + ENTER)
+        first = copy_token()
+        page.expect("Expiring", ".badge")
+        page.expect(f"credential of {name} expires", ".problems")
+
+        page.click(name)
+        page.click("Edit")
+        page.submit(read="orders.>", publish="", expires="")
+        caller = send(node, first).json()
+        assert (caller["read"], caller["publish"], caller["expires"]) == (["orders.>"], [], None)
+
+        page.click("Rotate")
+        page.fill(overlap="10m" + ENTER)
+        second = copy_token()
+        page.expect("previous secret is valid")
+        assert login_status(node, first) == login_status(node, second) == 200
+
+        page.click("Revoke")
+        page.submit(confirm=name)
+        assert login_status(node, first) == login_status(node, second) == 401
+        page.click("ops")
+        page.expect("is in the auth file")
+        assert "Revoke" not in page.texts("button")
