@@ -1,0 +1,1 @@
+"""The cost of many users and ACL bindings."""
