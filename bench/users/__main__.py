@@ -1,22 +1,24 @@
 """``python -m bench.users [name …]``: measure a node with 10,000 users and 100,000 ACL bindings.
 
-``users-publish`` compares one of those users with the only token of another node, as ``bench.auth``
-does. The target is 0.95 or more. ``users-change`` reports the longest event loop stall during 100
+``users-publish`` compares one of those users with the only token of another node, in publishes per
+CPU second. The target is 0.95 or more. ``users-change`` reports the longest event loop stall during 100
 changes, on a node that serves, commits and applies them. The target is under 10 ms.
 """
 
+import socket
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from statistics import median
 
 import httpx
 
-from bench.auth import LOADS, PUBLISHER, side_by_side, start
-from bench.peers.measure import load_command
+from bench.auth import PUBLISHER
 from bench.peers.process import Server
-from bench.peers.systems import ROOT, sprawl_disk
+from bench.peers.systems import ROOT, sprawl, sprawl_binary, sprawl_disk
 from bench.runner import Benchmark, run_benchmarks
 from sprawl.limits import SESSION_CHECK_S
 from sprawl.security.acls import Operation, PatternType, Permission, ResourceType
@@ -89,19 +91,48 @@ class Admin:
         return tokens
 
 
+def cpu_ns_per_publish(server: Server, port: int, token: str) -> float:
+    """Send 20,000 single publishes, 16 at a time, and measure the node's event loop thread."""
+    request = (
+        "POST /v1/topics/orders.eu/messages HTTP/1.1\r\nHost: localhost\r\n"
+        f"Authorization: Bearer {token}\r\nContent-Length: 100\r\n\r\n{'x' * 100}"
+    ).encode()
+    schedstat, count, depth = Path(f"/proc/{server.process.pid}/schedstat"), 20_000, 16
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
+        before_ns = int(schedstat.read_text().split()[0])
+        for _ in range(count // depth):
+            connection.sendall(request * depth)
+            responses = b""
+            while responses.count(b"HTTP/1.1 201") < depth:
+                received = connection.recv(1 << 16)
+                assert received, responses
+                responses += received
+        return (int(schedstat.read_text().split()[0]) - before_ns) / count
+
+
 def publish(folder: Path) -> dict[str, float]:
     """Compare single publishes that a binding allows with those that an auth file allows."""
     admin, token = Admin(folder), create_token(folder / "auth.conf", PUBLISHER)
-    load = ["http-post", *LOADS["single"], "--token"]
+
+    def start(name: str, settings: dict[str, str]) -> tuple[Server, int]:
+        port, directory = free_port(), folder / name
+        directory.mkdir()
+        launch = sprawl(sprawl_binary() or "sprawl", directory, port)
+        env = {**launch.env, "SPRAWL_STORAGE_MEMORY_MAX_SIZE": "512MiB", **settings}
+        return stack.enter_context(Server(replace(launch, env=env), directory, 0)), port
+
     with ExitStack() as stack:
-        one = start(stack, folder / "one", {"SPRAWL_AUTH_FILE": str(folder / "auth.conf")})
-        many = start(stack, folder / "many", admin.settings)
-        admin.connect(stack, many)
-        commands = {
-            "one_user": load_command([*load, token], one, 1),
-            "many_users": load_command([*load, admin.create_users()[-1]], many, 1),
-        }
-        return side_by_side(commands, 15)
+        one = start("one", {"SPRAWL_AUTH_FILE": str(folder / "auth.conf")})
+        many = start("many", admin.settings)
+        admin.connect(stack, f"127.0.0.1:{many[1]}")
+        loads = (*one, token), (*many, admin.create_users()[-1])
+        pool = stack.enter_context(ThreadPoolExecutor())
+        pairs = [list(pool.map(lambda load: cpu_ns_per_publish(*load), loads)) for _ in range(21)]
+    return {
+        "value": median(first / second for first, second in pairs),
+        "one_user_ns": median(first for first, _ in pairs),
+        "many_users_ns": median(second for _, second in pairs),
+    }
 
 
 def change(folder: Path) -> dict[str, float]:
@@ -135,4 +166,4 @@ FIGURES: dict[str, Benchmark] = {
 
 
 if __name__ == "__main__":
-    sys.exit(run_benchmarks("bench.users", __doc__ or "", FIGURES))
+    sys.exit(run_benchmarks("bench.users", __doc__ or "", FIGURES, uses_load_generator=False))

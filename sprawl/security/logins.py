@@ -86,6 +86,11 @@ class Logins:
         self._hashing_lock: Final = asyncio.Lock()
         self._hashing_locks_by_source: Final = WeakValueDictionary[str, asyncio.Lock]()
 
+    @property
+    def has_current_users(self) -> bool:
+        """Whether a rejected credential is known to be invalid."""
+        return self._authenticator.has_current_users
+
     def submit(self, address: str, attempt: Attempt) -> None:
         """Authenticate a credential, immediately unless ``address`` has failed too often."""
         if attempt.credential in self._rejected:

@@ -23,12 +23,13 @@ from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import NotAllowed, RateLimited, SprawlError
 from sprawl.limits import LOGIN_CACHE_MAX, REVOCATION_GRACE_S
 from sprawl.security import audit
-from sprawl.security.logins import Attempt, Credential
+from sprawl.security.logins import Attempt, Credential, users_unavailable
 from sprawl.security.principal import Authenticator, Principal
 from sprawl.security.rights import ANONYMOUS, NODE, forbidden
 from sprawl.security.sessions import Sessions, grant_for
 
 _POLICY_VIOLATION: Final = 1008
+_TRY_AGAIN_LATER: Final = 1013
 _REVOKED_MESSAGE: Final = "the credential was revoked, changed or has expired"
 _MISSING_CREDENTIAL_MESSAGE: Final = (
     "this node requires a credential; send the header Authorization: Bearer TOKEN"
@@ -229,10 +230,14 @@ class ConnectionGuard:
     def _end_request(self) -> None:
         if self._native.is_between_requests:
             return
-        error = NotAllowed(_REVOKED_MESSAGE, code="unauthenticated")
+        error: SprawlError = NotAllowed(_REVOKED_MESSAGE, code="unauthenticated")
+        sessions, close_code = self._guard_factory.sessions, _POLICY_VIOLATION
+        if sessions is not None and not sessions.logins.has_current_users:
+            # Clients give up after a 401, but the credential may be valid on another node.
+            error, close_code = users_unavailable(), _TRY_AGAIN_LATER
         self.record_denial("-", "-", error)
         if isinstance(socket := self._protocol.handler, WebSocket):
-            socket.close(_POLICY_VIOLATION, _REVOKED_MESSAGE)
+            socket.close(close_code, error.detail)
         self._protocol.terminate(self._guard_factory.encode_error(error, None))
 
 

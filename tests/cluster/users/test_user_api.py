@@ -184,7 +184,7 @@ def test_open_connections_follow_changed_rights(node, admin):
         assert any("still open" in line for line in lines)
 
         admin.call(node, "PATCH", "/v1/users/live", publish=[], read=[])
-        until(lambda: wire.produce("live", batch(b"late")).error_code)
+        assert wire.is_closed()
         with suppress(httpx.RemoteProtocolError, httpx.ReadError):
             list(lines)
 

@@ -1,8 +1,10 @@
 """Users across failovers, restarts and isolation."""
 
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
+import httpx
 import pytest
 
 from tests.support.kafka.nodes import connect
@@ -95,3 +97,19 @@ def test_health_reports_differing_auth_files_until_they_match(nodes, admin):
     until(differs)
     copy.write_text(admin.file.read_text())
     until(lambda: not differs())
+
+
+@pytest.mark.no_failover
+def test_a_forwarded_connection_follows_its_rights_and_the_nodes_copy(nodes, admin):
+    first = nodes.start("one", **admin.settings())
+    proxy = nodes.start("proxy", first, **admin.settings(**DISKLESS, SPRAWL_USER_CACHE_TTL_S="10"))
+    headers = {"Authorization": f"Bearer {admin.create(proxy, 'shop', publish=['a'])}"}
+    with httpx.Client(base_url=f"{proxy.url}/v1/topics", headers=headers, timeout=60) as http:
+        until(lambda: http.post("/a/messages", content="x").is_success)
+        admin.call(first, "PATCH", "/v1/users/shop", publish=["a", "b"])
+        until(lambda: http.post("/b/messages", content="x").is_success, timeout_s=10)
+    with socket.create_connection(("127.0.0.1", httpx.URL(proxy.url).port), timeout=60) as pending:
+        head = f"Host: localhost\r\nAuthorization: {headers['Authorization']}\r\nContent-Length: 9"
+        pending.sendall(f"POST /v1/tickets HTTP/1.1\r\n{head}\r\n\r\n".encode())
+        first.kill()
+        assert pending.recv(12) == b"HTTP/1.1 503"
