@@ -102,7 +102,7 @@ def test_health_reports_differing_auth_files_until_they_match(nodes, admin):
 @pytest.mark.no_failover
 def test_a_forwarded_connection_follows_its_rights_and_the_nodes_copy(nodes, admin):
     first = nodes.start("one", **admin.settings())
-    proxy = nodes.start("proxy", first, **admin.settings(**DISKLESS, SPRAWL_USER_CACHE_TTL_S="10"))
+    proxy = nodes.start("proxy", first, **admin.settings(**DISKLESS, SPRAWL_USER_CACHE_TTL_S="5"))
     headers = {"Authorization": f"Bearer {admin.create(proxy, 'shop', publish=['a'])}"}
     with httpx.Client(base_url=f"{proxy.url}/v1/topics", headers=headers, timeout=60) as http:
         until(lambda: http.post("/a/messages", content="x").is_success)
