@@ -2025,6 +2025,9 @@ class Connection:
     def accept_login(self, grant: Grant, is_forwarded: bool) -> None:
         """Apply ``grant`` to requests with the last credential, or to all if ``is_forwarded``."""
 
+    def replace_grant(self, grant: Grant) -> None:
+        """Apply ``grant`` to the current request, and authenticate the next one again."""
+
     def reject_login(self, closes: bool) -> None:
         """Treat the request as anonymous, or with ``closes`` deny it and close the connection."""
 
@@ -3151,6 +3154,20 @@ def pattern_covers(granted: str, requested: str) -> bool:
     """Return True if the pattern ``granted`` matches every topic that ``requested`` can match."""
 
 @final
+class AclIndex:
+    """Kafka ACLs, indexed by resource name. Each binding has the fields of ``AclBinding``."""
+
+    def __new__(cls, bindings: Sequence[tuple[int, int, str, int, int]]) -> AclIndex: ...
+
+def acl_verdict(
+    indexes: Sequence[AclIndex], resource_type: int, name: str | None, operation: int
+) -> bool | None:
+    """Return whether the bindings allow or deny an operation, or None if none matches."""
+
+def acls_allow_any(indexes: Sequence[AclIndex], resource_type: int, operation: int) -> bool:
+    """Return True if the operation is allowed on at least one resource of the type."""
+
+@final
 class QuotaUsage:
     """The usage of the rate quotas that all connections of one principal share."""
 
@@ -3169,6 +3186,7 @@ class Grant:
         requests_per_s: int,
         publish_bytes_per_s: int,
         usage: QuotaUsage,
+        acls: Sequence[AclIndex],
     ) -> Grant: ...
 
 @final

@@ -36,7 +36,7 @@ pub const DENY: u8 = 13;
 fn denied_tuple(py: Python<'_>, denied: Denied) -> PyResult<Bound<'_, PyTuple>> {
     let (reason, topic, wait_ns) = match denied.denial {
         Denial::Credential => ("credential", String::new(), 0),
-        Denial::Publish(topic) => ("publish", topic, 0),
+        Denial::Publish(topic) | Denial::TransactionalId(topic) => ("publish", topic, 0),
         Denial::Import(topic) => ("import", topic, 0),
         Denial::Read(topic) => ("read", topic, 0),
         Denial::RequestRate(wait_ns) => ("request_rate", String::new(), wait_ns),
@@ -206,6 +206,10 @@ impl Connection {
     fn accept_login(&self, grant: &Grant, is_forwarded: bool) {
         let verdict = if is_forwarded { Verdict::Forwarded } else { Verdict::Granted };
         self.lock().set_verdict(verdict(Arc::clone(&grant.0)));
+    }
+
+    fn replace_grant(&self, grant: &Grant) {
+        self.lock().replace_grant(Arc::clone(&grant.0));
     }
 
     fn reject_login(&self, closes: bool) {

@@ -81,6 +81,7 @@ impl KafkaConnection {
         let denial = match self.inner.take_denial() {
             Some(Denial::Publish(topic)) => Some(("publish to", topic)),
             Some(Denial::Read(topic)) => Some(("read", topic)),
+            Some(Denial::TransactionalId(id)) => Some(("use transactional id", id)),
             _ => None,
         };
         Ok((

@@ -243,7 +243,9 @@ async def _authorize_and_read_call(
     if (guard := _connection_guard(request)) is not None:
         if guard.error is not None and endpoint.permission != "public":
             raise guard.error
-        authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery)
+        authorize(
+            guard.principal, endpoint.permission, parameters, context.broker.delivery, endpoint.name
+        )
     elif endpoint.guard == "local":
         check_local(peer, request.headers)
     # The server passes the whole body in one message. ``request.body()`` would keep a reference.

@@ -6,10 +6,11 @@ from typing import Any
 
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.operations.requests import Caller
+from sprawl.errors import NotAllowed
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.login import Login
 from sprawl.security.principal import Principal
-from sprawl.security.rights import ANONYMOUS_ADMIN
+from sprawl.security.rights import ANONYMOUS_ADMIN, forbidden
 
 Fields = dict[str, Any]
 """A response for all versions of its API, with kio's field names. Structs are nested dicts."""
@@ -50,6 +51,12 @@ class Call:
     def deny(self, reason: str) -> None:
         """Write a denial to the audit log."""
         self.login.record_denial(type(self.request).__name__.removesuffix("Request"), reason)
+
+    def forbidden(self, action: str) -> NotAllowed:
+        """Audit that the caller may not perform ``action``, and return the error."""
+        error = forbidden(self.principal, action)
+        self.deny(error.detail)
+        return error
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,31 +3,32 @@
 from typing import Final
 
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 from sprawl.security.principal import Principal
 
-_READ: Final = 1 << 3
-_WRITE: Final = 1 << 4
-_CREATE: Final = 1 << 5
-_DELETE: Final = 1 << 6
-_ALTER: Final = 1 << 7
-_DESCRIBE: Final = 1 << 8
-_CLUSTER_ACTION: Final = 1 << 9
-_DESCRIBE_CONFIGS: Final = 1 << 10
-_ALTER_CONFIGS: Final = 1 << 11
-_IDEMPOTENT_WRITE: Final = 1 << 12
+# Whether each operation needs the admin right of a caller without ACLs.
+_CLUSTER_OPERATIONS: Final = {
+    Operation.CREATE: True,
+    Operation.ALTER: True,
+    Operation.DESCRIBE: False,
+    Operation.CLUSTER_ACTION: True,
+    Operation.DESCRIBE_CONFIGS: True,
+    Operation.ALTER_CONFIGS: True,
+    Operation.IDEMPOTENT_WRITE: False,
+}
 
 
 def topic_operations(principal: Principal | None, topic: str) -> int:
     """Return the operations that the caller may perform on a topic."""
-    return (
-        rights.may_fetch(principal, topic) * _READ
-        | rights.may_publish(principal, topic) * _WRITE
-        | rights.may_describe(principal, topic) * (_DESCRIBE | _DESCRIBE_CONFIGS)
-        | rights.may_manage(principal, topic) * (_CREATE | _DELETE | _ALTER | _ALTER_CONFIGS)
+    return sum(
+        rights.may_use_topic(principal, topic, one) << one for one in rights.TOPIC_OPERATIONS
     )
 
 
 def cluster_operations(principal: Principal | None) -> int:
-    """Return the operations that the caller may perform on the cluster."""
-    admin = _CREATE | _ALTER | _CLUSTER_ACTION | _DESCRIBE_CONFIGS | _ALTER_CONFIGS
-    return _DESCRIBE | _IDEMPOTENT_WRITE | rights.is_admin(principal) * admin
+    """Return the operations that the caller may perform on the cluster, if it may describe it."""
+    allowed = sum(
+        rights.may_use_cluster(principal, one, needs_right=needs_right) << one
+        for one, needs_right in _CLUSTER_OPERATIONS.items()
+    )
+    return allowed if allowed & 1 << Operation.DESCRIBE else 0

@@ -118,3 +118,15 @@ def encode_struct(struct: Any, values: Mapping[str, Any]) -> bytes:
     A nested struct is a mapping, or the bytes that this function returned for it.
     """
     return _layout_of(struct).encode(values)
+
+
+def fill_last_array(struct: Any, encoded: bytes, count: int, items: bytearray) -> bytes:
+    """Insert ``count`` encoded items into a struct that ends with an empty array and has no tags."""
+    if not struct.__flexible__:
+        return b"".join((encoded[:-4], count.to_bytes(4), items))
+    length, varint = count + 1, bytearray()
+    while length >> 7:
+        varint.append(length & 0x7F | 0x80)
+        length >>= 7
+    varint.append(length)
+    return b"".join((encoded[:-2], varint, items, encoded[-1:]))

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sprawl._native import KafkaConnection, QuotaUsage
+from sprawl._native import Grant, KafkaConnection, QuotaUsage
 from sprawl.errors import NotAllowed, SprawlError
 from sprawl.security import audit
 from sprawl.security.logins import Attempt, Credential
@@ -103,6 +103,12 @@ class Login:
         self.close()
         self._native.set_grant(self._sessions.open(self, credential, principal))
         self.principal = principal
+
+    def update(self, principal: Principal, grant: Grant) -> bool:
+        """Apply changed rights to the next request. As in Kafka, no ACL closes a connection."""
+        self._native.set_grant(grant)
+        self.principal = principal
+        return True
 
     def revoke(self) -> None:
         """Close the connection. A client whose rights have only changed reconnects."""

@@ -22,12 +22,13 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.errors import NotFound, PreconditionFailed, SprawlError
+from sprawl.errors import NotAllowed, NotFound, PreconditionFailed, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.internal_topics import INTERNAL_TOPICS
 from sprawl.kafka.rejection import Rejected, outcome
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 _METADATA_WAIT_S: Final = 1
 
@@ -66,20 +67,25 @@ class TopicClient:
         if is_authorized and principal is not None:
             principal = replace(principal, admin=True)
         self._caller: Final = Caller(principal, call.client_host)
+        self._config_reader: Caller | None = self._caller
         self._router: Final = call.node.operations
         self._call: Final = call
         self._name: Final = check_topic_name(name)
 
-    def require_manage(self) -> None:
+    def require(self, operation: Operation) -> None:
         """Apply the access rule of a change early, so that it also covers a dry run."""
-        if not rights.may_manage(self._call.principal, self._name):
-            error = rights.forbidden(self._call.principal, f"manage {self._name!r}")
+        try:
+            rights.require_topic_change(self._call.principal, self._name, operation)
+        except NotAllowed as error:
             self._call.deny(error.detail)
-            raise error
+            raise
+        if self._call.principal is not None:
+            # A change depends on the current settings, which its caller need not be allowed to see.
+            self._config_reader = None
 
     async def config(self) -> Fields:
         """Return the topic's settings. Raises NotFound."""
-        return (await self._router.run(DescribeTopic(self._name), self._caller)).config
+        return (await self._router.run(DescribeTopic(self._name), self._config_reader)).config
 
     async def require_absent(self) -> None:
         """Raise Rejected if the topic exists."""

@@ -19,6 +19,7 @@ from sprawl.kafka.internal_topics import INTERNAL_TOPICS
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
 from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
 
 # Clients expect only these errors for a topic name, and LEADER_NOT_AVAILABLE, which they retry.
 _DEFINITE_ERRORS: Final = {
@@ -93,9 +94,7 @@ async def find_by_id(call: Call, uuids: Iterable[UUID]) -> list[Lookup]:
 async def _find_topic(call: Call, name: str, *, may_create: bool) -> TopicEntry:
     node = call.node
     if not rights.may_describe(call.principal, name):
-        error = rights.forbidden(call.principal, f"describe {name[:256]!r}")
-        call.deny(error.detail)
-        raise error
+        raise call.forbidden(f"describe {name[:256]!r}")
     check_topic_name(name)
     is_current = node.partitions is None or node.partitions.native.knows_topic(name)
     if is_current and (entry := node.engine.topic_entry(name)) is not None:
@@ -110,11 +109,14 @@ async def _find_topic(call: Call, name: str, *, may_create: bool) -> TopicEntry:
 
 
 def _may_auto_create(call: Call, name: str) -> bool:
-    return (
-        call.node.view.auto_create_topics
-        and name not in INTERNAL_TOPICS
-        and rights.may_publish(call.principal, name)
-    )
+    """Return whether to create a missing topic. As in Kafka, ACLs that forbid it raise NotAllowed."""
+    if not call.node.view.auto_create_topics or name in INTERNAL_TOPICS:
+        return False
+    if rights.may_auto_create(call.principal, name):
+        return True
+    if rights.acls_deny(call.principal, ResourceType.TOPIC, name, Operation.CREATE):
+        raise call.forbidden(f"create {name!r}")
+    return False
 
 
 async def _ask_leader(call: Call, name: str) -> TopicEntry:

@@ -1,9 +1,12 @@
 """Kafka ACL bindings. They are stored as the client sent them, and compiled on first use."""
 
 from enum import IntEnum
+from functools import cached_property
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, structs
+
+from sprawl._native import AclIndex
 
 ALL_USERS: Final = "*"
 """The name in ``User:*``, whose bindings apply to every user of the cluster."""
@@ -48,6 +51,11 @@ class Operation(IntEnum):
     DESCRIBE_TOKENS = 14
     TWO_PHASE_COMMIT = 15
 
+    @property
+    def label(self) -> str:
+        """The name that ``kafka-acls`` uses, such as ``AlterConfigs``."""
+        return self.name.title().replace("_", "")
+
 
 class Permission(IntEnum):
     """The effect of a binding. Deny takes precedence."""
@@ -80,3 +88,15 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, cache_hash=True):
     """The bindings of one user, or of ``User:*``."""
 
     bindings: tuple[AclBinding, ...] = ()
+
+    @cached_property
+    def index(self) -> AclIndex:
+        """The compiled bindings."""
+        return AclIndex(list(map(structs.astuple, self.bindings)))
+
+    def includes(self, other: "AclSet") -> bool:
+        """Return True if this set has every Allow of ``other``, and no further Deny."""
+        if self is other:
+            return True
+        own, others = set(self.bindings), set(other.bindings)
+        return all((one in own) == (one.permission == Permission.ALLOW) for one in own ^ others)

@@ -11,7 +11,7 @@ from typing import Final
 SUBJECT: Final = "{sub}"
 
 _PLACEHOLDER: Final = re.compile(r"\{([\w.:/@-]+?)(:hex)?\}", re.ASCII)
-_DELIMITERS: Final = (".", "-", "_")
+_DELIMITERS: Final = (".", "-", "_", ":")
 _SUBJECT_VALUE: Final = re.compile(r"[\w~-]+", re.ASCII)
 # Without "~", which the broker uses in the names that it generates.
 _CLAIM_VALUE: Final = re.compile(r"[\w-]+", re.ASCII)

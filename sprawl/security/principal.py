@@ -59,10 +59,30 @@ class Principal:
         """The patterns of all its rights on topics."""
         return self.describe + self.read + self.publish + self.manage + self.fetch
 
+    @property
+    def has_only_acls(self) -> bool:
+        """Whether it is a cluster user without any of the rights that an auth file can grant."""
+        return bool(self.acls) and not (self.admin or self.monitor or self.topic_patterns)
+
+    def includes_rights(self, other: "Principal") -> bool:
+        """Return True if it has all rights of ``other``. ACLs are not compared."""
+        lists = ("publish", "read", "fetch", "describe", "manage", "subscriptions")
+        return self.admin or (
+            not other.admin
+            and self.monitor >= other.monitor
+            and bool(self.subscriptions) == bool(other.subscriptions)
+            and all(set(getattr(self, name)).issuperset(getattr(other, name)) for name in lists)
+        )
+
 
 def with_acls(principal: Principal, own: AclSet, all_users: AclSet) -> Principal:
     """Attach a cluster user's own bindings and those of ``User:*``. An admin is a super user."""
     return principal if principal.admin else replace(principal, acls=(own, all_users))
+
+
+def without_acls(principal: Principal | None) -> Principal | None:
+    """Return the principal with only its other rights."""
+    return replace(principal, acls=()) if principal and principal.acls else principal
 
 
 class Authenticator(Protocol):
@@ -70,7 +90,7 @@ class Authenticator(Protocol):
 
     The methods run on the event loop and must not block. They return None for an unknown, revoked or expired
     credential. Callers cache a principal until it expires or a change is reported, and then authenticate the same
-    credential again. Requests in progress end unless the result is an equal principal.
+    credential again. Requests in progress end if the result has lost a right.
     """
 
     has_current_users: bool

@@ -2,16 +2,19 @@
 
 A principal of None means that authentication is off, which allows everything. A topic argument may
 be a pattern, and is then allowed only if one granted pattern covers all that it can match.
+
+A matching Kafka ACL takes precedence over the other rights of a principal, unless it is an admin.
 """
 
 import ipaddress
-from collections.abc import Iterable
+import re
+from collections.abc import Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Final
 
-from sprawl._native import pattern_covers
-from sprawl.errors import NotAllowed
-from sprawl.security.acls import Operation
+from sprawl._native import acl_verdict, acls_allow_any, pattern_covers
+from sprawl.errors import NotAllowed, NotFound
+from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
 from sprawl.security.principal import Principal
 
 ANONYMOUS: Final = Principal(name="")
@@ -23,6 +26,43 @@ ANONYMOUS_ADMIN: Final = Principal(name="$anonymous", admin=True)
 NODE: Final = Principal(name="$node", admin=True)
 """A node that makes a request on its own behalf, for example to store a dead letter."""
 
+_MANAGE: Final = (Operation.CREATE, Operation.DELETE, Operation.ALTER, Operation.ALTER_CONFIGS)
+_TOPIC_PATTERNS: Final[Mapping[Operation, Callable[[Principal], tuple[str, ...]]]] = {
+    Operation.READ: lambda it: it.read + it.fetch,
+    Operation.WRITE: lambda it: it.publish,
+    Operation.DESCRIBE: lambda it: it.topic_patterns,
+    Operation.DESCRIBE_CONFIGS: lambda it: it.topic_patterns,
+    **dict.fromkeys(_MANAGE, lambda it: it.manage),
+}
+TOPIC_OPERATIONS: Final = tuple(_TOPIC_PATTERNS)
+
+_SHARED_SUBSCRIPTION: Final = re.compile(r"group-[0-9a-f]{32}")
+
+
+def check_acls(
+    principal: Principal | None, resource: ResourceType, name: str | None, operation: Operation
+) -> bool | None:
+    """Return the verdict of the caller's ACLs, or None if its other rights decide.
+
+    A ``name`` of None stands for every resource of the type.
+    """
+    if principal is None or not principal.acls or principal.admin:
+        return None
+    verdict = acl_verdict([one.index for one in principal.acls], resource, name, operation)
+    return False if verdict is None and principal.has_only_acls else verdict
+
+
+def acls_deny(
+    principal: Principal | None, resource: ResourceType, name: str, operation: Operation
+) -> bool:
+    """Return True if the caller's ACLs forbid an operation, whatever the state of the resource."""
+    return check_acls(principal, resource, name, operation) is False
+
+
+def has_any_acl(principal: Principal, resource: ResourceType, operation: Operation) -> bool:
+    """Return True if the caller's ACLs allow an operation on at least one resource of a type."""
+    return acls_allow_any([one.index for one in principal.acls], resource, operation)
+
 
 def is_admin(principal: Principal | None) -> bool:
     """Return True if the caller may do everything."""
@@ -31,39 +71,81 @@ def is_admin(principal: Principal | None) -> bool:
 
 def may_monitor(principal: Principal | None) -> bool:
     """Return True if the caller may see metrics and the state of nodes."""
-    return principal is None or principal.admin or principal.monitor
+    return may_use_cluster(principal, Operation.DESCRIBE)
 
 
-def may_use_cluster(principal: Principal | None, operation: Operation) -> bool:
-    """Return True if the caller may perform one of Kafka's operations on the cluster."""
-    return may_monitor(principal) if operation == Operation.DESCRIBE else is_admin(principal)
+def may_use_cluster(
+    principal: Principal | None, operation: Operation, *, needs_right: bool = True
+) -> bool:
+    """Return True if the caller may perform one of Kafka's operations on the cluster.
+
+    Without ``needs_right``, only ACLs restrict the operation.
+    """
+    if principal is None or principal.admin:
+        return True
+    verdict = check_acls(principal, ResourceType.CLUSTER, CLUSTER_NAME, operation)
+    if verdict is not None:
+        return verdict
+    return not needs_right or (operation == Operation.DESCRIBE and principal.monitor)
+
+
+def may_use_topic(principal: Principal | None, topic: str, operation: Operation) -> bool:
+    """Return True if the caller may perform one of Kafka's operations on ``topic``."""
+    if principal is None or principal.admin:
+        return True
+    return _allows_topic(principal, _TOPIC_PATTERNS[operation](principal), topic, operation)
 
 
 def may_publish(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may publish to ``topic``."""
-    return principal is None or principal.admin or _covers(principal.publish, topic)
+    return may_use_topic(principal, topic, Operation.WRITE)
+
+
+def may_publish_any(principal: Principal) -> bool:
+    """Return True if a caller that is not an admin may publish to some topic."""
+    return bool(principal.publish) or has_any_acl(principal, ResourceType.TOPIC, Operation.WRITE)
 
 
 def may_read(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may read ``topic``, also through a subscription or group."""
-    return principal is None or principal.admin or _covers(principal.read, topic)
+    if principal is None or principal.admin:
+        return True
+    return _allows_topic(principal, principal.read, topic, Operation.READ)
+
+
+def may_read_any(principal: Principal) -> bool:
+    """Return True if a caller that is not an admin may read some topic."""
+    return bool(principal.read) or has_any_acl(principal, ResourceType.TOPIC, Operation.READ)
 
 
 def may_fetch(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may read ``topic`` directly, which stores no state."""
-    return principal is None or principal.admin or _covers(principal.read + principal.fetch, topic)
+    return may_use_topic(principal, topic, Operation.READ)
+
+
+def may_change_topic(principal: Principal | None, topic: str, operation: Operation) -> bool:
+    """Like ``may_use_topic``, but Create on the cluster also allows creating any topic."""
+    return may_use_topic(principal, topic, operation) or (
+        operation == Operation.CREATE and may_use_cluster(principal, operation)
+    )
 
 
 def may_manage(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may create, configure, purge, delete and restore ``topic``."""
-    return principal is None or principal.admin or _covers(principal.manage, topic)
+    return all(may_change_topic(principal, topic, operation) for operation in _MANAGE)
+
+
+def may_auto_create(principal: Principal | None, topic: str, *, is_reader: bool = False) -> bool:
+    """Return True if publishing to a missing topic, or a legacy subscription, may create it."""
+    if principal is None or may_use_cluster(principal, Operation.CREATE):
+        return True
+    patterns = principal.read if is_reader else principal.publish
+    return _allows_topic(principal, patterns, topic, Operation.CREATE)
 
 
 def may_describe(principal: Principal | None, topic: str) -> bool:
-    """Return True if the caller may see the name, settings and statistics of ``topic``."""
-    if principal is None or principal.admin:
-        return True
-    return _covers(principal.topic_patterns, topic)
+    """Return True if the caller may see the name and statistics of ``topic``."""
+    return may_use_topic(principal, topic, Operation.DESCRIBE)
 
 
 def visible_topics(principal: Principal | None, topics: Iterable[str]) -> list[str]:
@@ -89,7 +171,7 @@ def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -
     """Return True if the caller may use the subscription or group ``name`` over ``topics``."""
     if principal is None or principal.admin:
         return True
-    return _allows_subscription(principal, principal.read, name, topics)
+    return _allows_subscription(principal, principal.read, name, topics, Operation.READ)
 
 
 def may_describe_subscription(
@@ -98,7 +180,17 @@ def may_describe_subscription(
     """Return True if the caller may see the subscription or group ``name`` over ``topics``."""
     if principal is None or principal.admin:
         return True
-    return _allows_subscription(principal, principal.describe + principal.read, name, topics)
+    patterns = principal.describe + principal.read
+    return _allows_subscription(principal, patterns, name, topics, Operation.DESCRIBE)
+
+
+def check_subscription_acls(
+    principal: Principal | None, name: str, operation: Operation
+) -> bool | None:
+    """Like ``check_acls``. A subscription has the ACLs of the group with its name."""
+    # The subscription that a legacy group shares is named by a hash, so it could be any group's.
+    group = None if _SHARED_SUBSCRIPTION.fullmatch(name) else name
+    return check_acls(principal, ResourceType.GROUP, group, operation)
 
 
 def forbidden(principal: Principal | None, action: str) -> NotAllowed:
@@ -133,16 +225,58 @@ def require_manage(principal: Principal | None, topic: str) -> None:
         raise forbidden(principal, f"manage {topic[:256]!r}")
 
 
-def _covers(patterns: tuple[str, ...], topic: str) -> bool:
+def require_topic_change(principal: Principal | None, topic: str, *operations: Operation) -> None:
+    """Raise NotAllowed unless the caller has these parts of the manage right."""
+    for operation in operations:
+        if not may_change_topic(principal, topic, operation):
+            hint = f": that needs {operation.label}" if principal and principal.acls else ""
+            raise forbidden(principal, f"manage {topic[:256]!r}{hint}")
+
+
+def put_operations(mode: str, config: Mapping[str, object]) -> list[Operation]:
+    """Return the operations that creating or updating a topic with ``config`` amounts to."""
+    needs = {
+        Operation.CREATE: mode != "update",
+        Operation.ALTER: mode != "create" and "partitions" in config,
+        Operation.ALTER_CONFIGS: mode != "create" and set(config) != {"partitions"},
+    }
+    return [operation for operation, is_needed in needs.items() if is_needed]
+
+
+def require_auto_create(
+    principal: Principal | None, topic: str, *, is_reader: bool = False
+) -> None:
+    """Raise NotFound unless ``may_auto_create`` allows a missing topic."""
+    if not may_auto_create(principal, topic, is_reader=is_reader):
+        detail = f"topic {topic[:256]} does not exist, and creating it needs a Create ACL"
+        raise NotFound(detail, code="topic_not_found")
+
+
+def _allows_topic(
+    principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
+) -> bool:
+    if (verdict := check_acls(principal, ResourceType.TOPIC, topic, operation)) is not None:
+        return verdict
     return any(pattern_covers(granted, topic) for granted in patterns)
 
 
 def _allows_subscription(
-    principal: Principal, patterns: tuple[str, ...], name: str, topics: Iterable[str]
+    principal: Principal,
+    patterns: tuple[str, ...],
+    name: str,
+    topics: Iterable[str],
+    operation: Operation,
 ) -> bool:
-    if principal.subscriptions and not owns_subscription(principal, name):
-        return False
-    return bool(patterns) and all(_covers(patterns, topic) for topic in topics)
+    # The checks of consumer groups pass no topics.
+    if principal.acls and (topics := tuple(topics)):
+        is_allowed = check_subscription_acls(principal, name, operation)
+    else:
+        is_allowed = check_acls(principal, ResourceType.GROUP, name, operation)
+    if is_allowed is None:
+        is_allowed = bool(patterns) and (
+            not principal.subscriptions or owns_subscription(principal, name)
+        )
+    return is_allowed and all(_allows_topic(principal, patterns, one, operation) for one in topics)
 
 
 def _matches_name(pattern: str, name: str) -> bool:

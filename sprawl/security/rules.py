@@ -44,7 +44,7 @@ _TOKEN_NAME: Final = re.compile(r"\w[\w.@+-]*")
 # Kafka allows more characters. The excluded prefixes are those of other kinds of principal.
 _SCRAM_USER_NAME: Final = re.compile(r"(?!cert:|jwt:)\w[\w.@+/:=,-]*(?<![=,])")
 _TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+\*?|\*|>)", re.ASCII)
-_SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*-]+", re.ASCII)
+_SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*:/@+-]+", re.ASCII)
 _SECRET_LIKE_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{40,}")
 # A quoted string, a comment, or a separator with the spaces around it.
 _RULE_TOKEN_PATTERN: Final = re.compile(

@@ -21,6 +21,7 @@ HASH_NAMES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 _ITERATIONS: Final = 4_096
 _ITERATIONS_MAX: Final = 16_384
 _SALT_BYTES: Final = 16
+_SALT_BYTES_MAX: Final = 256
 
 _CLIENT_FIRST: Final = re.compile(
     rb"(?P<header>[ny],(?:a=(?P<authzid>[^,]+))?,)"
@@ -48,6 +49,22 @@ class Verifier:
         """Derive a verifier, by default with a random salt."""
         name, salt = HASH_NAMES[mechanism], salt or secrets.token_bytes(_SALT_BYTES)
         salted = hashlib.pbkdf2_hmac(name, password.encode(), salt, iterations)
+        return cls.from_salted_password(mechanism, iterations, salt, salted)
+
+    @classmethod
+    def from_salted_password(
+        cls, mechanism: str, iterations: int, salt: bytes, salted: bytes
+    ) -> Self:
+        """Derive a verifier from the result of PBKDF2. Raises ValueError for invalid parameters."""
+        name = HASH_NAMES[mechanism]
+        if not _ITERATIONS <= iterations <= _ITERATIONS_MAX:
+            raise ValueError(
+                f"{mechanism} needs {_ITERATIONS} to {_ITERATIONS_MAX} iterations, not {iterations}"
+            )
+        if not 0 < len(salt) <= _SALT_BYTES_MAX:
+            raise ValueError(f"a salt must have 1 to {_SALT_BYTES_MAX} bytes, not {len(salt)}")
+        if len(salted) != (size := hashlib.new(name).digest_size):
+            raise ValueError(f"a salted password must have {size} bytes, not {len(salted)}")
         stored_key = hashlib.new(name, hmac.digest(salted, b"Client Key", name)).digest()
         return cls(
             mechanism, iterations, salt, stored_key, hmac.digest(salted, b"Server Key", name)

@@ -13,8 +13,8 @@ from sprawl.limits import QUOTA_IDLE_S, SESSION_CHECK_S, SESSION_SCAN_S
 from sprawl.security.logins import Credential, Logins, has_expired
 from sprawl.security.principal import Authenticator, Principal
 
-# Sessions rechecked per event loop iteration. Each may need a signature verification.
-_RECHECK_BATCH: Final = 32
+# The time for rechecks in one event loop iteration. Each may verify a signature or compile ACLs.
+_RECHECK_SLICE_S: Final = 0.002
 
 
 class Revocable(Hashable, Protocol):
@@ -22,6 +22,9 @@ class Revocable(Hashable, Protocol):
 
     def revoke(self) -> None:
         """Stop using the rights that the connection was granted."""
+
+    def update(self, principal: Principal, grant: Grant) -> bool:
+        """Apply changed rights or quotas. Return False if the connection must be revoked instead."""
 
 
 @dataclass(slots=True)
@@ -42,6 +45,7 @@ def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
     """Convert a principal to the form in which the engine checks publishes and reads."""
     quotas = principal.quotas
     rates = quotas.requests_per_s, quotas.publish_bytes_per_s
+    acls = [one.index for one in principal.acls]
     return Grant(
         principal.admin,
         principal.publish,
@@ -49,6 +53,7 @@ def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
         principal.manage,
         *rates,
         usage,
+        acls,
     )
 
 
@@ -118,13 +123,28 @@ class Sessions:
             for connection in (self._sessions if has_changed else self._expiring)
             if has_changed or has_expired(self._sessions[connection].principal)
         ]
-        for number, connection in enumerate(due, 1):
-            session = self._sessions.get(connection)
-            if session and self.logins.recheck(session.credential) != session.principal:
-                self.close(connection)
-                connection.revoke()
-            if number % _RECHECK_BATCH == 0:
+        yield_at_s = time.monotonic() + _RECHECK_SLICE_S
+        for connection in due:
+            if session := self._sessions.get(connection):
+                self._recheck_session(connection, session)
+            if time.monotonic() >= yield_at_s:
                 await asyncio.sleep(0)
+                yield_at_s = time.monotonic() + _RECHECK_SLICE_S
+
+    def _recheck_session(self, connection: Revocable, session: _Session) -> None:
+        old, new = session.principal, self.logins.recheck(session.credential)
+        if new == old:
+            return
+        if (
+            new is not None
+            and new.name == old.name
+            and new.includes_rights(old)
+            and connection.update(new, grant_for(new, self._accounts[new.name].usage))
+        ):
+            self._sessions[connection] = session._replace(principal=new)
+        else:
+            self.close(connection)
+            connection.revoke()
 
     def _drop_idle_accounts(self) -> None:
         # An account outlives its connections, or reconnecting would reset the rate quotas.

@@ -1,5 +1,8 @@
 //! The topic rights and rate quotas of an authenticated caller, independent of any protocol.
 
+use crate::acls::{
+    Acls, ALTER_CONFIGS, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
+};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// an internal topic.
 #[must_use]
 pub fn pattern_covers(granted: &[u8], requested: &[u8]) -> bool {
-    if requested.starts_with(b"$") || requested.starts_with(b"~redrive.") {
+    if is_internal(requested) {
         return false;
     }
     let mut tokens = requested.split(|&byte| byte == b'.');
@@ -29,6 +32,10 @@ pub fn pattern_covers(granted: &[u8], requested: &[u8]) -> bool {
         }
     }
     tokens.next().is_none()
+}
+
+pub(crate) fn is_internal(topic: &[u8]) -> bool {
+    topic.starts_with(b"$") || topic.starts_with(b"~redrive.")
 }
 
 /// A token bucket that holds one second of traffic, stored as the time at which it is full again.
@@ -74,6 +81,8 @@ pub enum Denial {
     Import(String),
     /// The caller may not read this topic or pattern.
     Read(String),
+    /// The caller may not use this transactional id.
+    TransactionalId(String),
     /// The request quota is exhausted for this many nanoseconds.
     RequestRate(i64),
     /// The publish quota is exhausted for this many nanoseconds.
@@ -97,30 +106,50 @@ pub struct Grant {
     pub publish_bytes_per_s: u64,
     /// The usage of both quotas.
     pub usage: Arc<Usage>,
+    /// The Kafka ACLs, which take precedence over the patterns.
+    pub acls: Acls,
 }
 
 impl Grant {
     /// Returns true if the principal may publish to `topic`.
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.allows(&self.publish, topic)
+        self.allows(&self.publish, topic, WRITE)
     }
 
-    /// Returns true if the principal may configure `topic`.
+    /// Returns true if the principal may configure `topic` and delete its records.
     #[must_use]
     pub fn may_manage(&self, topic: &str) -> bool {
-        self.allows(&self.manage, topic)
+        self.allows(&self.manage, topic, ALTER_CONFIGS) && self.allows(&self.manage, topic, DELETE)
     }
 
     /// Returns true if the principal may read every topic that `pattern` can match.
     #[must_use]
     pub fn may_read(&self, pattern: &str) -> bool {
-        self.allows(&self.read, pattern)
+        self.allows(&self.read, pattern, READ)
     }
 
-    fn allows(&self, patterns: &[String], requested: &str) -> bool {
-        self.is_admin
-            || patterns.iter().any(|granted| pattern_covers(granted.as_bytes(), requested.as_bytes()))
+    /// Returns true if the principal may publish to at least one topic.
+    pub(crate) fn may_publish_any(&self) -> bool {
+        self.is_admin || !self.publish.is_empty() || self.acls.allows_any(TOPIC, WRITE)
+    }
+
+    /// Returns true if a publish may create `topic`. A Write ACL alone does not allow that.
+    pub(crate) fn may_auto_create(&self, topic: &str) -> bool {
+        self.allows(&self.publish, topic, CREATE)
+            || self.acls.verdict(CLUSTER, Some(CLUSTER_NAME), CREATE) == Some(true)
+    }
+
+    /// Applies the ACLs of a transactional id. Without one, its coordinator checks the owner.
+    pub(crate) fn may_use_transactional_id(&self, id: &[u8]) -> bool {
+        self.acls.0.is_empty()
+            || self.acls.verdict(TRANSACTIONAL_ID, Some(id), WRITE).unwrap_or(!self.publish.is_empty())
+    }
+
+    fn allows(&self, patterns: &[String], requested: &str, operation: u8) -> bool {
+        let requested = requested.as_bytes();
+        let is_covered = || patterns.iter().any(|granted| pattern_covers(granted.as_bytes(), requested));
+        self.is_admin || self.acls.verdict(TOPIC, Some(requested), operation).unwrap_or_else(is_covered)
     }
 
     /// Charges one request, and the size of a publish. A publish may overdraw its quota, so that a

@@ -23,6 +23,7 @@
 #![warn(missing_docs)]
 
 pub mod access;
+pub mod acls;
 pub mod arena;
 pub mod backup;
 pub mod batch;

@@ -158,6 +158,7 @@ class AtomicPublisher:
                 return receipts
             for name in missing:
                 with not_committed(), locate_errors(by_topic[name][0][0], "topic"):
+                    rights.require_auto_create(request.principal, name)
                     topics[name] = await self._create_topic(name, table_epoch)
         request.set_topics(topics)
         check_partitions_count(request)

@@ -50,6 +50,7 @@ class TransactionRequest:
         "memory_bytes",
         "messages",
         "owner",
+        "principal",
         "received_s",
         "replaced_claims",
         "result",
@@ -69,6 +70,7 @@ class TransactionRequest:
         self.messages: Final = messages
         self.size_bytes: Final = size_bytes
         self.memory_bytes: Final = size_bytes + _MESSAGE_OVERHEAD_BYTES * len(messages)
+        self.principal: Final = caller.principal
         self.owner: Final = "" if caller.principal is None else caller.principal.name
         self.address: Final = caller.address
         self.key_id: Final = "" if idempotency_key is None else _key_id(self.owner, idempotency_key)

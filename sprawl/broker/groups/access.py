@@ -3,6 +3,9 @@
 A group's topics decide who may use it. A group without topics, such as Kafka Connect's, is limited
 to its owner and to the credentials that were granted its name. Offsets in deleted topics do not
 count as topics of the group.
+
+A Kafka ACL on the group replaces ownership and reserved names. HTTP responses include the group's
+topics, so their callers still need rights on all of them.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -10,8 +13,9 @@ from collections.abc import Callable, Collection, Iterable
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
-from sprawl.security.principal import Principal
+from sprawl.security.principal import Principal, without_acls
 
 
 def may_describe_group(principal: Principal | None, groups: Groups, name: str) -> bool:
@@ -26,7 +30,8 @@ def may_describe_group(principal: Principal | None, groups: Groups, name: str) -
         return False
     is_covered = _covers_topics(groups, name, may_see)
     if is_covered is None:
-        return _is_owner_or_grantee(principal, groups, name) or may_see(">")
+        has_acl = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DESCRIBE)
+        return has_acl or _is_owner_or_grantee(principal, groups, name) or may_see(">")
     return is_covered
 
 
@@ -36,6 +41,20 @@ def require_describe_group(principal: Principal | None, groups: Groups, name: st
         return
     if not (rights.may_describe_subscription(principal, name, ()) and _is_unused(groups, name)):
         raise rights.forbidden(principal, f"see consumer group {name[:256]!r}")
+
+
+def may_describe_group_config(principal: Principal | None, name: str) -> bool:
+    """Return True if the caller may see the group's configs."""
+    verdict = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DESCRIBE_CONFIGS)
+    if verdict is not None:
+        return verdict
+    return rights.may_describe_subscription(without_acls(principal), name, ())
+
+
+def may_configure_group(principal: Principal | None, name: str) -> bool:
+    """Return True if the caller may change the group's configs."""
+    has_acl = rights.check_acls(principal, ResourceType.GROUP, name, Operation.ALTER_CONFIGS)
+    return has_acl or rights.is_admin(principal)
 
 
 def may_use_group(
@@ -51,6 +70,8 @@ def may_use_group(
     if not rights.may_consume(principal, name, ()):
         return False
     is_covered = _covers_topics(groups, name, lambda topic: rights.may_read(principal, topic))
+    if rights.check_acls(principal, ResourceType.GROUP, name, Operation.READ):
+        return is_covered is not False
     owner = groups.memberships.stored(name).owner_credential
     if rules is not None and rules.is_granted_to_others(principal, name):
         # The caller may have used the group since before the name was granted. A further topic
@@ -82,17 +103,34 @@ def require_group(
         raise rights.forbidden(principal, f"use consumer group {name[:256]!r}")
 
 
+def require_delete_group(
+    principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
+) -> None:
+    """Raise NotAllowed unless the caller may delete the group."""
+    verdict = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DELETE)
+    if verdict is None:
+        require_group(without_acls(principal), rules, groups, name)
+    elif not verdict:
+        raise rights.forbidden(principal, f"delete consumer group {name[:256]!r}")
+
+
 def may_participate(
     principal: Principal | None,
     rules: RuleAuthenticator | None,
     groups: Groups,
     name: str,
     topics: Iterable[str] = (),
+    operation: Operation = Operation.READ,
 ) -> bool:
     """Like ``may_use_group``, for the Kafka APIs, which check each topic of a request separately.
 
     The owner keeps its group if it loses the right to a topic, or another member adds one.
     """
+    if (verdict := rights.check_acls(principal, ResourceType.GROUP, name, operation)) is not None:
+        return verdict
+    if operation != Operation.READ:
+        # A Read ACL must not allow the other operations that the read right includes.
+        principal = without_acls(principal)
     is_owner = (
         principal is not None
         and groups.memberships.stored(name).owner_credential == principal.name

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
+from sprawl.broker.groups.access import may_configure_group, may_describe_group_config
 from sprawl.broker.operations.requests import (
     AnyOperation,
     Caller,
@@ -25,6 +26,7 @@ from sprawl.broker.operations.requests import (
 )
 from sprawl.errors import NotAllowed
 from sprawl.security import audit, rights
+from sprawl.security.acls import Operation
 
 Change = PutTopic | DeleteTopic | PurgeTopic | ConfigureGroup
 
@@ -78,14 +80,21 @@ class OperationAccess:
                 raise NotAllowed("the leader requires a credential", code="unauthenticated")
             if isinstance(operation, DeleteTopic | PurgeTopic):
                 rights.require_local_host(caller.address)
-        elif isinstance(operation, PutTopic | DeleteTopic | PurgeTopic):
-            rights.require_manage(principal, operation.topic)
+        elif isinstance(operation, PutTopic):
+            needed = rights.put_operations(operation.mode, operation.config)
+            rights.require_topic_change(principal, operation.topic, *needed)
+        elif isinstance(operation, DeleteTopic | PurgeTopic):
+            rights.require_topic_change(principal, operation.topic, Operation.DELETE)
         elif isinstance(operation, DescribeTopic):
-            if not rights.may_describe(principal, operation.topic):
+            if not rights.may_use_topic(principal, operation.topic, Operation.DESCRIBE_CONFIGS):
                 raise rights.forbidden(principal, f"describe {operation.topic[:256]!r}")
         elif isinstance(operation, DescribeGroupConfig):
-            if not rights.may_describe_subscription(principal, operation.group, ()):
+            if not may_describe_group_config(principal, operation.group):
                 raise rights.forbidden(principal, f"see consumer group {operation.group[:256]!r}")
+        elif isinstance(operation, ConfigureGroup) and may_configure_group(
+            principal, operation.group
+        ):
+            return
         elif not principal.admin and not isinstance(
             operation, ListDiagnoses | ListGroups | ScheduleOperation
         ):

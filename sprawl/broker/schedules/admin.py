@@ -194,7 +194,7 @@ def _is_author(principal: Principal | None, schedule: Schedule) -> bool:
     """Return True for an admin or the schedule's author. A ticket has its issuer's name only."""
     if principal is None or principal.admin:
         return True
-    return principal.name == schedule.definition.author and bool(principal.publish)
+    return principal.name == schedule.definition.author and rights.may_publish_any(principal)
 
 
 def _may_see(principal: Principal | None, schedule: Schedule) -> bool:

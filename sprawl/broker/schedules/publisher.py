@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.schedules.message import occurrence_record, schedule_clock_s
 from sprawl.delivery.push.endpoint import Spawn
@@ -105,7 +106,7 @@ class SchedulePublisher:
         async with self._limiter:
             # A failover must find this definition, and must not return to an older occurrence.
             await self._wait_durable()
-            self._check_author(definition)
+            await self._check_author(definition)
             record = occurrence_record(definition, due_s)
             try:
                 await publish(self._router, record, self._node_view.now_ns())
@@ -119,7 +120,7 @@ class SchedulePublisher:
         )
         schedule.error = None
 
-    def _check_author(self, definition: ScheduleDefinition) -> None:
+    async def _check_author(self, definition: ScheduleDefinition) -> None:
         """Raise NotAllowed if the credential that wrote the schedule may no longer publish."""
         if self._authenticator is None or not definition.author:
             return
@@ -131,3 +132,6 @@ class SchedulePublisher:
                 "the credential that wrote the schedule may no longer publish to its topic; "
                 "restore that right, or write the schedule again as an admin"
             )
+        if not rights.may_auto_create(author, definition.config.topic):
+            # This raises NotFound, where the publish would create the topic.
+            await self._router.run(DescribeTopic(definition.config.topic))

@@ -15,6 +15,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
 from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
@@ -29,6 +30,21 @@ def may_describe(principal: Principal | None, delivery: Subscriptions, name: str
     return rights.may_describe_subscription(principal, name, _subscription_topics(delivery, name))
 
 
+def may_read_dead_letters(principal: Principal | None, name: str, topic: str) -> bool:
+    """Return True if a consumer of the subscription may list and redrive its letters in ``topic``.
+
+    A granted name includes its default dead-letter topic. That may have letters from topics that the
+    subscription no longer reads, which a listing must hide.
+    """
+    if principal is None or rights.may_read(principal, topic):
+        return True
+    return (
+        topic == name + DEAD_LETTER_SUFFIX
+        and rights.is_granted_name(principal, name)
+        and not rights.acls_deny(principal, ResourceType.TOPIC, topic, Operation.READ)
+    )
+
+
 def require_consume(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
     """Raise NotAllowed unless the caller may pull from the subscription."""
     if not may_consume(principal, delivery, name):
@@ -41,7 +57,12 @@ def require_describe(principal: Principal | None, delivery: Subscriptions, name:
         raise rights.forbidden(principal, f"see subscription {name[:256]!r}")
 
 
-def require_manage(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
+def require_manage(
+    principal: Principal | None,
+    delivery: Subscriptions,
+    name: str,
+    operation: Operation = Operation.ALTER_CONFIGS,
+) -> None:
     """Raise NotAllowed unless the caller may seek, pause or reconfigure the subscription."""
     require_consume(principal, delivery, name)
     live = delivery.table.by_name.get(name)
@@ -51,9 +72,14 @@ def require_manage(principal: Principal | None, delivery: Subscriptions, name: s
     if principal is None or live is None:
         return
     _require_admin_for_push_or_hold(principal, live.config)
+    verdict = rights.check_subscription_acls(principal, name, operation)
+    if verdict is False or (verdict is None and not principal.read and not principal.admin):
+        action = f"change subscription {name[:256]!r}: that needs {operation.label} on the group"
+        raise rights.forbidden(principal, action)
     # A consumer group's subscription belongs to all members, like the group's offsets.
     if not (
-        live.creator == principal.name
+        verdict
+        or live.creator == principal.name
         or is_group_subscription(name)
         or rights.owns_subscription(principal, name)
     ):
@@ -66,8 +92,9 @@ def require_manage(principal: Principal | None, delivery: Subscriptions, name: s
 
 def require_own(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
     """Raise NotAllowed unless the caller may delete the subscription."""
-    require_manage(principal, delivery, name)
-    if not rights.owns_subscription(principal, name):
+    require_manage(principal, delivery, name, Operation.DELETE)
+    has_acl = rights.check_subscription_acls(principal, name, Operation.DELETE)
+    if not (has_acl or rights.owns_subscription(principal, name)):
         action = f"delete subscription {name[:256]!r} without a subscription right for that name"
         raise rights.forbidden(principal, action)
 
@@ -93,6 +120,8 @@ def require_put(
         return
     require_manage(principal, delivery, name)
     rights.require_read(principal, *config.topics)
+    if not rights.may_consume(principal, name, config.topics):
+        raise rights.forbidden(principal, f"use subscription {name[:256]!r}")
     _require_admin_for_push_or_hold(principal, config)
     adds_topics = current is None or not set(current.topics).issuperset(config.topics)
     if principal is not None and adds_topics and not is_generated_name:
@@ -100,10 +129,19 @@ def require_put(
     if principal is not None and current is not None:
         _check_removed_topics(engine, delivery.table.by_name[name], config.topics)
     target = config.dead_letter
-    if principal is None or rights.may_publish(principal, target):
+    if principal is None:
+        return
+    if rights.may_publish(principal, target):
+        if not (rights.may_auto_create(principal, target) or engine.topic_get(target)):
+            raise rights.forbidden(principal, "create the subscription's dead-letter topic")
         return
     if target != name + DEAD_LETTER_SUFFIX:
         raise rights.forbidden(principal, "publish to the subscription's dead-letter topic")
+    if not principal.read or rights.acls_deny(
+        principal, ResourceType.TOPIC, target, Operation.WRITE
+    ):
+        action = f"send dead letters to {target!r}: that needs Write on the topic"
+        raise rights.forbidden(principal, action)
     if current is None or current.dead_letter != target:
         _require_unclaimed_dead_letter(principal, rules, engine, name)
 
@@ -141,6 +179,8 @@ def _require_unreserved_name(
         return
     if is_group_subscription(name) or is_redrive_topic(name):
         reason = "the broker uses such names internally; choose another name"
+    elif rights.check_subscription_acls(principal, name, Operation.READ):
+        return
     elif rules is not None and rules.is_granted_to_others(principal, name):
         reason = "the name was granted to another credential; choose another or get the same grant"
     else:

@@ -16,6 +16,7 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
+from sprawl.security.acls import Operation
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
@@ -76,7 +77,7 @@ class TemporarySubscriptions:
     def unsubscribe(self, name: str) -> None:
         """Delete a temporary subscription. One shared by a consumer group is left to expire."""
         self.delivery.require_local_slot(name)
-        access.require_manage(self.principal, self.delivery, name)
+        access.require_manage(self.principal, self.delivery, name, Operation.DELETE)
         if name not in self.delivery:
             self.logged.unsubscribe(name)
             return

@@ -8,7 +8,7 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.broker.pacing import paced
-from sprawl.broker.transactions.access import may_use_transactions
+from sprawl.broker.transactions.access import check_id_acls, may_use_transactions
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.transactions.records import TransactionRecord
 from sprawl.security import rights
@@ -50,7 +50,10 @@ class RevocationMonitor:
             owner = self._rules.current_rights(record.owner) if record.owner else None
             return not may_use_transactions(owner)
         current = self._rules.current_rights(writer.name, writer.jwt_conditions, writer.jwt_claims)
-        if not may_use_transactions(current):
+        if (
+            not may_use_transactions(current)
+            or check_id_acls(current, record.transactional_id) is False
+        ):
             return True
         topics = {topic for topic, _ in self._transactions.description_of(record).partitions}
         return not all(rights.may_publish(current, topic) for topic in topics)

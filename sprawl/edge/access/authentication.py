@@ -14,15 +14,16 @@ from urllib.parse import unquote
 import msgspec
 
 from sprawl._hot.protocol import Protocol
-from sprawl._native import Connection, QuotaUsage, Request
+from sprawl._native import Connection, Grant, QuotaUsage, Request
 from sprawl.clock import SECOND_NS
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.transport.loopback import NO_CLIENT
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import NotAllowed, RateLimited, SprawlError
-from sprawl.limits import LOGIN_CACHE_MAX, REVOCATION_GRACE_S
+from sprawl.limits import REVOCATION_GRACE_S
 from sprawl.security import audit
+from sprawl.security.acls import AclSet
 from sprawl.security.logins import Attempt, Credential, users_unavailable
 from sprawl.security.principal import Authenticator, Principal
 from sprawl.security.rights import ANONYMOUS, NODE, forbidden
@@ -34,7 +35,8 @@ _REVOKED_MESSAGE: Final = "the credential was revoked, changed or has expired"
 _MISSING_CREDENTIAL_MESSAGE: Final = (
     "this node requires a credential; send the header Authorization: Bearer TOKEN"
 )
-_PRINCIPAL_DECODER: Final = msgspec.json.Decoder(Principal)
+# A cached principal keeps its compiled ACLs.
+_decode_principal: Final = lru_cache(maxsize=256)(msgspec.json.Decoder(Principal).decode)
 
 
 class GuardFactory:
@@ -59,7 +61,7 @@ class GuardFactory:
             return None
         guard = ConnectionGuard(self, protocol, native, transport.get_extra_info("client_name"))
         if identity:
-            guard.trust(_PRINCIPAL_DECODER.decode(identity))
+            guard.trust(_decode_principal(identity))
         elif protocol.is_forwarded and protocol.peer == NO_CLIENT:
             guard.trust(NODE)
         return guard
@@ -102,7 +104,7 @@ class ConnectionGuard:
     @property
     def identity(self) -> str:
         """The principal, encoded for a forwarding stream."""
-        return _encode(self.principal)
+        return msgspec.json.encode(self.principal).decode()
 
     def trust(self, principal: Principal) -> None:
         """Use a principal that a cluster member vouches for, for all requests."""
@@ -153,6 +155,18 @@ class ConnectionGuard:
             self._throttle_timer = self._guard_factory.loop.call_later(
                 wait_ns / SECOND_NS, pause, False
             )
+
+    def update(self, principal: Principal, grant: Grant) -> bool:
+        """Apply changed rights, unless an ACL may forbid the request that is in progress."""
+        before = self.principal.acls or (AclSet(),) * len(principal.acls)
+        if not principal.admin and not (
+            len(before) == len(principal.acls) and all(map(AclSet.includes, principal.acls, before))
+        ):
+            return False
+        self.principal = principal
+        self._native.replace_grant(grant)
+        self._protocol.is_metered = principal.quotas.publish_bytes_per_s > 0
+        return True
 
     def revoke(self) -> None:
         """Authenticate the next request again, and end the current one unless it completes soon."""
@@ -239,8 +253,3 @@ class ConnectionGuard:
         if isinstance(socket := self._protocol.handler, WebSocket):
             socket.close(close_code, error.detail)
         self._protocol.terminate(self._guard_factory.encode_error(error, None))
-
-
-@lru_cache(maxsize=LOGIN_CACHE_MAX)
-def _encode(principal: Principal) -> str:
-    return msgspec.json.encode(principal).decode()

@@ -9,6 +9,7 @@ from typing import Final, Literal
 from sprawl.broker.subscriptions import access
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 from sprawl.security.principal import Principal
 
 Permission = Literal[
@@ -38,6 +39,17 @@ _TOPIC_RULES: Final = {
     "read": rights.may_read,
     "manage": rights.may_manage,
 }
+# The endpoints for which one of these parts of ``manage`` is enough. ``put_topic`` checks which.
+_MANAGE_OPERATIONS: Final = {
+    "put_topic": (Operation.CREATE, Operation.ALTER, Operation.ALTER_CONFIGS),
+    "delete_topic": (Operation.DELETE,),
+    "purge_topic": (Operation.DELETE,),
+}
+_GENERAL_RULES: Final = {
+    "monitor": rights.may_monitor,
+    "publish": rights.may_publish_any,
+    "read": rights.may_read_any,
+}
 _SUBSCRIPTION_RULES: Final = {
     "describe": access.require_describe,
     "consume": access.require_consume,
@@ -51,6 +63,7 @@ def authorize(
     permission: Permission | None,
     path: Mapping[str, str],
     delivery: Subscriptions,
+    endpoint: str = "",
 ) -> None:
     """Raise NotAllowed unless an authenticated caller has ``permission``."""
     if permission is None:
@@ -60,10 +73,11 @@ def authorize(
     if "name" in path and permission in _SUBSCRIPTION_RULES:
         _SUBSCRIPTION_RULES[permission](principal, delivery, path["name"])
     elif "topic" in path and permission in _TOPIC_RULES:
-        if not _TOPIC_RULES[permission](principal, path["topic"]):
-            raise rights.forbidden(principal, f"{permission} {path['topic'][:256]!r}")
+        topic, parts = path["topic"], _MANAGE_OPERATIONS.get(endpoint, ())
+        has_part = any(rights.may_change_topic(principal, topic, one) for one in parts)
+        if not (has_part or _TOPIC_RULES[permission](principal, topic)):
+            raise rights.forbidden(principal, f"{permission} {topic[:256]!r}")
     else:
         right = "read" if permission in ("consume", "manage") else permission
-        held = {"monitor": principal.monitor, "publish": principal.publish, "read": principal.read}
-        if not held.get(right):
+        if not (right in _GENERAL_RULES and _GENERAL_RULES[right](principal)):
             raise rights.forbidden(principal, f"use this route without the {right} right")

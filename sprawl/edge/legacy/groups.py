@@ -5,7 +5,7 @@ from collections.abc import Collection
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker.groups.access import require_group
+from sprawl.broker.groups.access import require_delete_group, require_group
 from sprawl.broker.groups.offsets import commit_offset, reset_offset
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions import access
@@ -96,7 +96,9 @@ async def page(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete a consumer group."""
     name = call.path["group"]
-    _authorized_groups(call, name).delete(name)
+    call.broker.delivery.require_local_slot(group_subscription_name(name))
+    require_delete_group(call.principal, call.broker.authenticator, call.broker.groups, name)
+    call.broker.groups.delete(name)
     await call.broker.wait_propagated()
     return json_response({"group_id": name, "id": name, "status": "deleted"})
 

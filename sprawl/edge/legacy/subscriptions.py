@@ -39,6 +39,8 @@ async def subscribe(call: Call) -> Response:
     if group:
         require_group(call.principal, call.broker.authenticator, call.broker.groups, group, topics)
     for topic in topics:
+        if not is_pattern(topic) and call.engine.topic_get(check_topic_name(topic)) is None:
+            rights.require_auto_create(call.principal, topic, is_reader=True)
         if _needs_remote_creation(call, topic):
             await ensure_topic(call.engine, call.broker.operations, topic)
     name, subscribed = await _temporary_subscriptions(call).subscribe(

@@ -49,6 +49,7 @@ class Caller(TypedDict):
     describe: list[str]
     manage: list[str]
     subscriptions: list[str]
+    acls: list[dict[str, str]]
     quotas: Quotas
     expires: Time | None
     kafka_address: str | None

@@ -27,7 +27,7 @@ from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
 from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
-from sprawl.security.rights import require_publish
+from sprawl.security.rights import may_auto_create, require_publish
 
 _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
@@ -162,11 +162,20 @@ class TopicSocket:
             raise unknown_field(name[:64], ["credit", "publish"])
 
     def _publish(self, value: object) -> None:
-        if self._guard is not None:
-            require_publish(self._guard.principal, self._topic)
+        principal = None if self._guard is None else self._guard.principal
+        require_publish(principal, self._topic)
         line = orjson.dumps(value)
         engine = self._engine
         if self._is_forwarding or engine.is_throttling or not engine.leads_topic(self._topic):
+            self._enqueue(line)
+            return
+        if (
+            principal is not None
+            and principal.acls
+            and engine.topic_id_and_partitions(self._topic) is None
+            and not may_auto_create(principal, self._topic)
+        ):
+            # An HTTP publish reports the missing topic after a leadership check.
             self._enqueue(line)
             return
         now_ns = self._now_ns()

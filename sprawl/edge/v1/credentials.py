@@ -65,6 +65,7 @@ def whoami(call: Call) -> Response:
             "describe": principal.describe,
             "manage": principal.manage,
             "subscriptions": principal.subscriptions,
+            "acls": [one.describe() for acls in principal.acls for one in acls.bindings],
             "quotas": asdict(principal.quotas),
             "expires": None if expires_s is None else rfc3339(int(expires_s) * SECOND_NS),
             "kafka_address": call.view.kafka_address or None,

@@ -12,6 +12,7 @@ from starlette.responses import Response
 from sprawl._native import cursor_decode
 from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
 from sprawl.broker.engine import Engine
+from sprawl.broker.subscriptions.access import may_read_dead_letters
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
 from sprawl.decoding import prepared
@@ -40,7 +41,11 @@ async def page(call: Call) -> Response:
     topics = _topics_left_to_read(call.engine, _readable_topics(call, live), start)
     found = await _read_letters(call.context.connect, live.name, topics, start, limit)
     ledger = await call.broker.redrives.ledger(live)
-    letters = [one for one in found["messages"] if ledger.action_taken_on(one["id"]) is None]
+    letters = [
+        one
+        for one in found["messages"]
+        if ledger.action_taken_on(one["id"]) is None and _is_readable(call, one)
+    ]
     return json_response({"topic": live.config.dead_letter, **found, "messages": letters})
 
 
@@ -139,12 +144,21 @@ def _topics_left_to_read(engine: Engine, topics: Sequence[str], start: str) -> S
 
 def _readable_topics(call: Call, live: LiveSubscription) -> list[str]:
     """Return the subscription's dead-letter topics, without earlier ones hidden from the caller."""
-    return [topic for topic in live.dead_letter_topics if rights.may_read(call.principal, topic)]
+    return [
+        topic
+        for topic in live.dead_letter_topics
+        if may_read_dead_letters(call.principal, live.name, topic)
+    ]
+
+
+def _is_readable(call: Call, letter: dict[str, Any]) -> bool:
+    """Return True if the caller may read a dead letter's topic, or the topic that it came from."""
+    topics = letter["topic"], letter["headers"].get("dead-letter-topic")
+    return any(isinstance(one, str) and rights.may_read(call.principal, one) for one in topics)
 
 
 def _subscription(call: Call) -> LiveSubscription:
     live = call.broker.delivery.table.get(call.path["name"])
-    # Dead letters may come from topics that the subscription no longer reads.
-    if not rights.may_read(call.principal, live.config.dead_letter):
+    if not may_read_dead_letters(call.principal, live.name, live.config.dead_letter):
         raise rights.forbidden(call.principal, "read the subscription's dead-letter topic")
     return live

@@ -5,7 +5,7 @@ from typing import cast
 from msgspec import structs
 from starlette.responses import Response
 
-from sprawl.broker.groups.access import require_describe_group, require_group
+from sprawl.broker.groups.access import require_delete_group, require_describe_group
 from sprawl.broker.groups.listing import next_page_token
 from sprawl.broker.groups.report import (
     Bounds,
@@ -73,7 +73,7 @@ async def delete(call: Call) -> Response:
     """Delete a group and its offsets."""
     name = call.path["group"]
     call.broker.delivery.require_local_slot(group_subscription_name(name))
-    require_group(call.principal, call.broker.authenticator, call.broker.groups, name)
+    require_delete_group(call.principal, call.broker.authenticator, call.broker.groups, name)
     call.broker.groups.delete(name, force=flag(call.query, "force"))
     await call.broker.wait_durable()
     return Response(status_code=204)

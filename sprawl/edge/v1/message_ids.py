@@ -21,6 +21,7 @@ from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.errors import Conflict, Expired, NotFound
 from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
 
 _LISTED_MAX: Final = 10
 
@@ -28,7 +29,13 @@ _LISTED_MAX: Final = 10
 def search_scope(call: Call, topic: str | None, subscription: str | None = None) -> SearchScope:
     """Return the topics in which to search. Raises InvalidRequest, NotAllowed or NotFound."""
     principal, config = call.principal, None
-    patterns = (">",) if principal is None or principal.admin else principal.read
+    patterns: tuple[str, ...] = (">",)
+    if not (
+        principal is None
+        or principal.admin
+        or rights.has_any_acl(principal, ResourceType.TOPIC, Operation.READ)
+    ):
+        patterns = principal.read
     if subscription is not None:
         check_name(subscription)
         found = find_subscription(call.broker.delivery, subscription)

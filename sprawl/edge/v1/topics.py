@@ -1,6 +1,6 @@
 """Handlers for ``/v1/topics``. Changes are durable before the response."""
 
-from typing import cast, get_args
+from typing import Final, cast, get_args
 
 from msgspec import UNSET
 from starlette.responses import Response
@@ -15,7 +15,7 @@ from sprawl.broker.topics.config import (
 )
 from sprawl.broker.topics.lookup import find_topic, visible_topics_page
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
-from sprawl.cluster.view import ClusterView, SlotView
+from sprawl.cluster.view import SlotView
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
@@ -30,6 +30,10 @@ from sprawl.limits import (
     TOPICS_PAGE_MAX,
 )
 from sprawl.security import rights
+from sprawl.security.acls import Operation
+
+# Clients need these to route messages, so they are shown without DescribeConfigs.
+_ROUTING_SETTINGS: Final = ("partitions", "partitioner", "replicas")
 
 
 async def put(call: Call) -> Response:
@@ -37,6 +41,7 @@ async def put(call: Call) -> Response:
     config = decode_fields(call.body, TopicConfig)
     mode = cast("PutMode", choice(call.query, "mode", "any", get_args(PutMode)))
     name, is_dry_run = call.path["topic"], flag(call.query, "dry_run")
+    mode = _authorized_mode(call, mode, config, is_dry_run=is_dry_run)
     losses = (
         []
         if mode == "create"
@@ -54,9 +59,22 @@ async def put(call: Call) -> Response:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
     if is_created:
-        return json_response(_details(found, call.view.cluster), 201)
+        return json_response(_details(call, found), 201)
     details = await _current_details(call, found)
     return json_response(details | {"warnings": losses} if losses else details)
+
+
+def _authorized_mode(
+    call: Call, mode: PutMode, config: dict[str, object], *, is_dry_run: bool
+) -> PutMode:
+    """Return the mode of a PUT for a caller that may have only some parts of the manage right."""
+    name = call.path["topic"]
+    if rights.may_manage(call.principal, name):
+        return mode
+    if mode == "any" or is_dry_run:
+        mode = "create" if call.engine.topic_get(name) is None else "update"
+    rights.require_topic_change(call.principal, name, *rights.put_operations(mode, config))
+    return mode
 
 
 async def get(call: Call) -> Response:
@@ -68,7 +86,7 @@ async def get(call: Call) -> Response:
         call.warnings.append(
             "offsets and counts of partitions with other leaders may be stale or 0"
         )
-        return json_response(_details(found, call.view.cluster))
+        return json_response(_details(call, found))
     return json_response(await _current_details(call, found))
 
 
@@ -107,7 +125,7 @@ async def purge(call: Call) -> Response:
 
 
 async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Response:
-    details = _details(await call.broker.topics.purge_deleted(name, topic_id), call.view.cluster)
+    details = _details(call, await call.broker.topics.purge_deleted(name, topic_id))
     is_done = await reclaim_space(call.broker.disk_tier)
     details |= {"messages": 0, "bytes": 0, "partitions": []}
     return json_response(details, 200 if is_done else 202)
@@ -132,16 +150,21 @@ async def promote(call: Call) -> Response:
 
 async def _current_details(call: Call, topic: TopicInfo) -> dict[str, object]:
     topic = await refresh_topic(call.engine, call.broker.partitions, topic, call.warnings)
-    return _details(topic, call.view.cluster)
+    return _details(call, topic)
 
 
-def _details(topic: TopicInfo, cluster: ClusterView) -> dict[str, object]:
+def _details(call: Call, topic: TopicInfo) -> dict[str, object]:
     partitions = topic["partitions"]
-    slots = cluster.slots([partition["slot"] for partition in partitions])
+    slots = call.view.cluster.slots([partition["slot"] for partition in partitions])
+    config = {**topic["config"], "replicas": min(len(slot.replicas) for slot in slots)}
+    if not rights.may_use_topic(call.principal, topic["name"], Operation.DESCRIBE_CONFIGS):
+        config = {key: config[key] for key in _ROUTING_SETTINGS}
+    if not rights.may_describe(call.principal, topic["name"]):
+        partitions = []
     return {
         "name": topic["name"],
         "topic_id": topic["topic_id"],
-        "config": {**topic["config"], "replicas": min(len(slot.replicas) for slot in slots)},
+        "config": config,
         "created": rfc3339(topic["created_ns"]),
         "messages": sum(partition["records"] for partition in partitions),
         "bytes": sum(partition["bytes"] for partition in partitions),

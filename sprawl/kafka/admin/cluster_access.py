@@ -4,17 +4,21 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import error_fields
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 
-def cluster_denial(call: Call, action: str) -> Fields | None:
-    """Return the error fields for a caller without the admin right, and audit the denial."""
-    if rights.is_admin(call.principal):
+def cluster_denial(
+    call: Call, action: str, operation: Operation, *, needs_right: bool = True
+) -> Fields | None:
+    """Return the error fields and audit the denial, unless ``rights.may_use_cluster`` is true."""
+    if rights.may_use_cluster(call.principal, operation, needs_right=needs_right):
         return None
-    return deny(call, f"{action} without the admin right")
+    if call.principal is not None and call.principal.acls:
+        return deny(call, f"{action}: that needs {operation.label} on the cluster")
+    right = "monitor" if operation == Operation.DESCRIBE else "admin"
+    return deny(call, f"{action} without the {right} right")
 
 
 def deny(call: Call, action: str) -> Fields:
     """Audit that the caller may not perform ``action``, and return the error fields."""
-    detail = rights.forbidden(call.principal, action).detail
-    call.deny(detail)
-    return error_fields(ErrorCode.cluster_authorization_failed, detail)
+    return error_fields(ErrorCode.cluster_authorization_failed, call.forbidden(action).detail)

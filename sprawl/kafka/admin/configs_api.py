@@ -29,6 +29,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_client import TopicClient
+from sprawl.security.acls import Operation
 
 _RESOURCE_TYPE_TOPIC: Final = 2
 _RESOURCE_TYPE_BROKER: Final = 4
@@ -47,6 +48,8 @@ class _Resource(NamedTuple):
 
 async def list_config_resources(call: Call) -> Fields:
     """List the topics and brokers. Version 0 asks only for client metrics subscriptions."""
+    if denial := _describe_denial(call):
+        return denial
     types = set(call.request.resource_types or _RESOURCE_TYPES) if call.version else set()
     if not types <= _RESOURCE_TYPES:
         return {"error_code": ErrorCode.unsupported_version}
@@ -94,7 +97,9 @@ async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
         if request.resource_type == _RESOURCE_TYPE_GROUP:
             await _alter_group(call, request, is_incremental=is_incremental)
             return None
-        if denial := cluster_denial(call, "change the cluster's configuration"):
+        if denial := cluster_denial(
+            call, "change the cluster's configuration", Operation.ALTER_CONFIGS
+        ):
             return denial
         # A broker has no dynamic configs. kafka-reassign-partitions deletes its throttles anyway.
         if request.resource_type != _RESOURCE_TYPE_BROKER or any(
@@ -113,6 +118,11 @@ async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
     return {"responses": results}
 
 
+def _describe_denial(call: Call) -> Fields | None:
+    action = "describe the cluster's configuration"
+    return cluster_denial(call, action, Operation.DESCRIBE_CONFIGS, needs_right=False)
+
+
 def _resource(request: Any) -> _Resource:
     return _Resource(request.resource_type, request.resource_name)
 
@@ -123,6 +133,8 @@ async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | N
         entries = topic_entries(call, own_configs(call, settings), settings["replicas"])
     elif resource.resource_type == _RESOURCE_TYPE_GROUP:
         entries = group_entries(await group_overrides(call, resource.resource_name))
+    elif denial := _describe_denial(call):
+        return denial
     elif resource.resource_type != _RESOURCE_TYPE_BROKER:
         raise Rejected(ErrorCode.invalid_request, "only topics, groups and brokers have configs")
     elif not resource.resource_name:
@@ -144,7 +156,7 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
         detail = "topics have no default configs to change; name a topic"
         raise Rejected(ErrorCode.invalid_request, detail)
     topic = TopicClient(call, resource.resource_name)
-    topic.require_manage()
+    topic.require(Operation.ALTER_CONFIGS)
     # As in Kafka, an invalid value is reported even if the topic does not exist.
     async for change in paced(resource.configs):
         if _operation(change) == _SET:

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from sprawl.broker.groups.access import may_configure_group
 from sprawl.broker.operations.requests import ConfigureGroup, DescribeGroupConfig
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import is_name_too_long
@@ -34,7 +35,7 @@ async def group_overrides(call: Call, group: str) -> dict[str, str]:
 
 def require_group_admin(call: Call, group: str) -> None:
     """Apply the access rule of a change early, so that it also covers a dry run."""
-    if not rights.is_admin(call.principal):
+    if not may_configure_group(call.principal, group):
         action = f"configure consumer group {group[:256]!r} without the admin right"
         detail = rights.forbidden(call.principal, action).detail
         call.deny(detail)
@@ -59,7 +60,11 @@ async def _run(call: Call, operation: DescribeGroupConfig | ConfigureGroup) -> G
     if not call.node.view.cluster.supports(Feature.KAFKA_CONFIGS):
         detail = "group configs are available once all nodes are upgraded"
         raise Rejected(ErrorCode.invalid_request, detail)
+    # A dry run is authorized already, and does not show the configs that it reads.
+    caller = (
+        None if call.principal and getattr(call.request, "validate_only", False) else call.caller
+    )
     try:
-        return await call.node.operations.run(operation, call.caller)
+        return await call.node.operations.run(operation, caller)
     except NotAllowed as error:
         raise Rejected(ErrorCode.group_authorization_failed, error.detail) from error

@@ -7,13 +7,13 @@ from contextlib import suppress
 from typing import Any, Final
 
 from sprawl.broker.pacing import paced
-from sprawl.kafka.admin.cluster_access import cluster_denial, deny
+from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.authorized_operations import topic_operations
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import error_fields
-from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 _PAGE_PARTITIONS_MAX: Final = 2_000
 _PREFERRED_ELECTION, _UNCLEAN_ELECTION = range(2)
@@ -53,8 +53,8 @@ async def describe_topic_partitions(call: Call) -> Fields:
 
 async def describe_log_dirs(call: Call) -> Fields:
     """Report the size of this broker's replicas, without what only the cloud tier stores."""
-    if not rights.may_monitor(call.principal):
-        return deny(call, "describe log directories without the monitor right")
+    if denial := cluster_denial(call, "describe log directories", Operation.DESCRIBE):
+        return denial
     wanted = _by_topic(call.request.topics)
     topics = []
     async for topic in paced(await describe_topics(call, wanted)):
@@ -82,7 +82,7 @@ async def describe_log_dirs(call: Call) -> Fields:
 
 async def alter_replica_log_dirs(call: Call) -> Fields:
     """Accept only the directory that a replica is in already. A node has no other."""
-    denial = cluster_denial(call, "move replicas between log directories")
+    denial = cluster_denial(call, "move replicas between log directories", Operation.ALTER)
     moves = [(one.path, topic) for one in call.request.dirs for topic in one.topics]
     placed = {} if denial else await _partitions(call, (topic.name for _, topic in moves))
 
@@ -111,7 +111,7 @@ async def alter_replica_log_dirs(call: Call) -> Fields:
 async def elect_leaders(call: Call) -> Fields:
     """Report whether each partition has the requested leader. Sprawl elects leaders itself."""
     kind = getattr(call.request, "election_type", _PREFERRED_ELECTION)
-    error = cluster_denial(call, "elect leaders")
+    error = cluster_denial(call, "elect leaders", Operation.ALTER)
     if error is None and kind not in (_PREFERRED_ELECTION, _UNCLEAN_ELECTION):
         error = error_fields(ErrorCode.invalid_request, f"unknown election type {kind}")
     wanted = _by_topic(call.request.topic_partitions)
@@ -132,7 +132,7 @@ async def elect_leaders(call: Call) -> Fields:
 
 async def alter_partition_reassignments(call: Call) -> Fields:
     """Accept only the assignments that are already in place. Sprawl places replicas itself."""
-    if error := cluster_denial(call, "reassign partitions"):
+    if error := cluster_denial(call, "reassign partitions", Operation.ALTER):
         return error
     placed = await _partitions(call, (topic.name for topic in call.request.topics))
     responses = []
@@ -147,9 +147,10 @@ async def alter_partition_reassignments(call: Call) -> Fields:
     return {"responses": responses, "allow_replication_factor_change": may_resize}
 
 
-async def list_partition_reassignments(_call: Call) -> Fields:
+async def list_partition_reassignments(call: Call) -> Fields:
     """Report that no client has started a reassignment. ``kafka-topics --describe`` asks."""
-    return {"error_code": ErrorCode.none, "topics": []}
+    denial = cluster_denial(call, "list reassignments", Operation.DESCRIBE, needs_right=False)
+    return denial or {"error_code": ErrorCode.none, "topics": []}
 
 
 def _by_topic(topics: Iterable[Any] | None) -> dict[str, dict[int, None]] | None:

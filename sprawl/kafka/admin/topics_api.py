@@ -22,8 +22,10 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_client import TopicClient
-from sprawl.kafka.topic_ids import topic_id_of, topic_uuid
+from sprawl.kafka.topic_ids import topic_id_of, topic_name_of, topic_uuid
 from sprawl.limits import PARTITIONS_MAX
+from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
@@ -33,12 +35,12 @@ _CONCURRENT_TOPICS_MAX: Final = 32
 
 async def create_topics(call: Call) -> Fields:
     """Create topics. They use Kafka's partitioner, so that HTTP publishes place keys alike."""
-    return {"topics": await _for_each_topic(call, _create, TopicClient)}
+    return {"topics": await _for_each_topic(call, Operation.CREATE, _create, TopicClient)}
 
 
 async def create_partitions(call: Call) -> Fields:
     """Add partitions to topics."""
-    return {"results": await _for_each_topic(call, _add_partitions)}
+    return {"results": await _for_each_topic(call, Operation.ALTER, _add_partitions)}
 
 
 async def delete_topics(call: Call) -> Fields:
@@ -55,9 +57,13 @@ async def delete_topics(call: Call) -> Fields:
             raise Rejected(ErrorCode.invalid_request, detail)
         unknown_id = Rejected(ErrorCode.unknown_topic_id, f"no topic has the id {uuid}")
         if name is None and (name := names.get(uuid)) is None:
+            if call.principal and call.principal.acls and topic_name_of(call.node.engine, uuid):
+                raise call.forbidden(f"describe the topic with the id {uuid}")
             raise unknown_id
+        if rights.acls_deny(call.principal, ResourceType.TOPIC, name, Operation.DESCRIBE):
+            raise call.forbidden(f"describe {name[:256]!r}")
         topic = _existing_topic(call, name)
-        topic.require_manage()
+        topic.require(Operation.DELETE)
         number = topic_id_of(uuid)
         try:
             # The leader compares the id, because the name may belong to a new topic by now.
@@ -79,7 +85,7 @@ async def delete_topics(call: Call) -> Fields:
 
 async def delete_records(call: Call) -> Fields:
     """Remove the records below an offset in each named partition."""
-    results = await _for_each_topic(call, _delete_records)
+    results = await _for_each_topic(call, Operation.DELETE, _delete_records)
     requests = {topic.name: topic for topic in call.request.topics}
     for result in results:
         partitions = requests[result["name"]].partitions
@@ -100,6 +106,7 @@ def _existing_topic(call: Call, name: str) -> TopicClient:
 
 async def _for_each_topic(
     call: Call,
+    operation: Operation,
     change: Callable[[Call, TopicClient, Any], Awaitable[Fields | None]],
     open_topic: Callable[[Call, str], TopicClient] = _existing_topic,
 ) -> list[Fields]:
@@ -109,7 +116,7 @@ async def _for_each_topic(
         if counts[request.name] > 1:
             raise Rejected(ErrorCode.invalid_request, "the request names the topic more than once")
         topic = open_topic(call, request.name)
-        topic.require_manage()
+        topic.require(operation)
         return await change(call, topic, request)
 
     async def result_of(request: Any) -> Fields:
@@ -148,8 +155,10 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     topic_id = await topic.put(
         "create", settings | {"partitions": partitions, "partitioner": "murmur2"}
     )
-    return {
-        "topic_id": topic_id and topic_uuid(topic_id),
+    created: Fields = {"topic_id": topic_id and topic_uuid(topic_id)}
+    if not rights.may_use_topic(call.principal, request.name, Operation.DESCRIBE_CONFIGS):
+        return created | {"topic_config_error_code": ErrorCode.topic_authorization_failed}
+    return created | {
         "num_partitions": partitions,
         "replication_factor": replicas,
         "configs": topic_entries(call, configs, replicas),

@@ -3,7 +3,13 @@
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
-from sprawl.broker.groups.access import may_participate, next_owner, require_describe_group
+from sprawl.broker.groups.access import (
+    may_configure_group,
+    may_describe_group_config,
+    may_participate,
+    next_owner,
+    require_describe_group,
+)
 from sprawl.delivery.groups.memberships import Member
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.errors import SprawlError
@@ -13,6 +19,7 @@ from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.rejection import Rejected, outcome
 from sprawl.limits import GROUP_NAME_LENGTH_MAX
 from sprawl.security import audit, rights
+from sprawl.security.acls import Operation, ResourceType
 
 _CODES: Final = {
     "forbidden": ErrorCode.group_authorization_failed,
@@ -23,10 +30,6 @@ _CODES: Final = {
 }
 # OffsetCommit and DeleteGroups. Old clients without a group id commit to the group "".
 _EMPTY_NAME_API_KEYS: Final = (8, 42)
-# Bit sets of Kafka's ACL operations: DESCRIBE and DESCRIBE_CONFIGS; READ and DELETE; ALTER_CONFIGS.
-_DESCRIBE_OPERATIONS: Final = 1 << 8 | 1 << 10
-_USE_OPERATIONS: Final = 1 << 3 | 1 << 6
-_ADMIN_OPERATIONS: Final = 1 << 11
 
 
 async def group_outcome(call: Call, operation: Awaitable[Fields | None]) -> Fields:
@@ -42,37 +45,61 @@ async def group_outcome(call: Call, operation: Awaitable[Fields | None]) -> Fiel
     return await outcome(operation, code_of)
 
 
+def apply_acls(call: Call, name: str, operation: Operation) -> bool:
+    """Return True if an ACL allows an operation on a group. Raises NotAllowed if ACLs forbid it."""
+    verdict = rights.check_acls(call.principal, ResourceType.GROUP, name, operation)
+    if verdict is False:
+        action = f"use consumer group {name[:256]!r}: that needs {operation.label}"
+        raise rights.forbidden(call.principal, action)
+    return bool(verdict)
+
+
 def require_visible(coordinator: GroupCoordinator, call: Call, name: str) -> None:
     """Raise unless this node coordinates the group and the caller may see it."""
+    has_acl = apply_acls(call, name, Operation.DESCRIBE)
     coordinator.require_serving(name)
-    require_describe_group(call.principal, call.node.groups, name)
+    if not has_acl:
+        require_describe_group(call.principal, call.node.groups, name)
 
 
-def may_use(call: Call, name: str, topics: Iterable[str] = ()) -> bool:
+def may_use(
+    call: Call, name: str, topics: Iterable[str] = (), operation: Operation = Operation.READ
+) -> bool:
     """Return True if the caller may use the group, and add ``topics`` to it."""
-    return may_participate(call.principal, call.node.authenticator, call.node.groups, name, topics)
+    node = call.node
+    return may_participate(call.principal, node.authenticator, node.groups, name, topics, operation)
 
 
 def authorized_operations(call: Call, name: str) -> Fields:
     """Return the field that lists the caller's rights on a visible group, if it was requested."""
     if not getattr(call.request, "include_authorized_operations", False):
         return {}
-    extra = _USE_OPERATIONS if may_use(call, name) else 0
-    extra |= _ADMIN_OPERATIONS if rights.is_admin(call.principal) else 0
-    return {"authorized_operations": _DESCRIBE_OPERATIONS | extra}
+    allowed = {
+        Operation.READ: may_use(call, name),
+        Operation.DELETE: may_use(call, name, operation=Operation.DELETE),
+        Operation.DESCRIBE: True,
+        Operation.DESCRIBE_CONFIGS: may_describe_group_config(call.principal, name),
+        Operation.ALTER_CONFIGS: may_configure_group(call.principal, name),
+    }
+    return {"authorized_operations": sum(flag << one for one, flag in allowed.items())}
 
 
 def require_usable(
-    coordinator: GroupCoordinator, call: Call, name: str, topics: Iterable[str] = ()
+    coordinator: GroupCoordinator,
+    call: Call,
+    name: str,
+    topics: Iterable[str] = (),
+    operation: Operation = Operation.READ,
 ) -> None:
     """Raise unless this node coordinates the group and ``may_use`` is true."""
+    has_acl = apply_acls(call, name, operation)
     if is_name_too_long(name):
         reason = f"a group id has at most {GROUP_NAME_LENGTH_MAX} bytes"
         raise Rejected(ErrorCode.invalid_group_id, reason)
     if not name and call.request.__api_key__ not in _EMPTY_NAME_API_KEYS:
         raise Rejected(ErrorCode.invalid_group_id, "the group id is empty")
     coordinator.require_serving(name)
-    if not may_use(call, name, topics):
+    if not (has_acl or may_use(call, name, topics, operation)):
         raise rights.forbidden(call.principal, f"use consumer group {name!r}")
 
 

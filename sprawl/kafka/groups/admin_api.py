@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from sprawl.broker.groups.access import may_describe_group, require_group
+from sprawl.broker.groups.access import may_describe_group, require_delete_group
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import group_not_found
@@ -19,6 +19,8 @@ from sprawl.kafka.groups.assignors import DEFAULT_ASSIGNOR
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.heartbeat_api import assignment_fields
 from sprawl.kafka.rejection import Rejected
+from sprawl.security import rights
+from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
 
 # Earlier versions of DescribeGroups report an unknown group as dead, without an error.
 _NOT_FOUND_VERSION: Final = 6
@@ -34,7 +36,7 @@ async def list_groups(call: Call) -> Fields:
     types = {kind.strip().lower() for kind in getattr(call.request, "types_filter", ())}
     listed = []
     async for name in paced(sorted(groups.names())):
-        if not (groups.exists(name) and may_describe_group(call.principal, groups, name)):
+        if not (groups.exists(name) and _is_listed(call, name)):
             continue
         group = groups.memberships.current(name)
         if (not states or group.state.lower() in states) and (
@@ -68,14 +70,22 @@ async def delete_groups(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Delete empty groups with their offsets."""
 
     async def delete(name: str) -> None:
-        require_usable(coordinator, call, name)
-        require_group(call.principal, call.node.authenticator, call.node.groups, name)
+        require_usable(coordinator, call, name, operation=Operation.DELETE)
+        require_delete_group(call.principal, call.node.authenticator, call.node.groups, name)
         call.node.groups.delete(name)
         await wait_and_audit(coordinator, call, "delete_group", name, {})
 
     names = paced(dict.fromkeys(call.request.groups_names))
     results = [{"group_id": name} | await group_outcome(call, delete(name)) async for name in names]
     return {"results": results}
+
+
+def _is_listed(call: Call, name: str) -> bool:
+    return (
+        rights.check_acls(call.principal, ResourceType.CLUSTER, CLUSTER_NAME, Operation.DESCRIBE)
+        or rights.check_acls(call.principal, ResourceType.GROUP, name, Operation.DESCRIBE)
+        or may_describe_group(call.principal, call.node.groups, name)
+    )
 
 
 def _is_loading(call: Call) -> bool:
@@ -119,6 +129,11 @@ async def _describe_consumers(coordinator: GroupCoordinator, call: Call, name: s
     group = call.node.groups.memberships.current(name)
     if group.group_type != "consumer":
         raise _not_found(call, group)
+    if rights.check_acls(call.principal, ResourceType.GROUP, name, Operation.DESCRIBE):
+        assigned = {topic for one in group.members for topic, _, _ in (*one.assigned, *one.target)}
+        if not all(rights.may_describe(call.principal, topic) for topic in assigned):
+            reason = call.forbidden(f"see all topics of consumer group {name[:256]!r}").detail
+            raise Rejected(ErrorCode.topic_authorization_failed, reason)
     return {
         **authorized_operations(call, name),
         "group_state": group.state,

@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.broker.operations.requests import ListGroups
 from sprawl.broker.pacing import paced
-from sprawl.broker.transactions.access import may_use_transactions
+from sprawl.broker.transactions.access import may_find_coordinator
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.transactions.records import slot_of_transaction
 from sprawl.kafka.api import Call, Fields
@@ -55,7 +55,7 @@ def _transaction_coordinator(call: Call, name: str) -> Broker | None:
     else:
         # librdkafka retries every other code until it times out, without showing the message.
         require_enabled(call.node, ErrorCode.transactional_id_authorization_failed)
-    if not (may_use_transactions(call.principal) or rights.may_monitor(call.principal)):
+    if not may_find_coordinator(call.principal, name):
         detail = rights.forbidden(call.principal, f"use transactional id {name[:256]!r}").detail
         call.deny(detail)
         raise Rejected(ErrorCode.transactional_id_authorization_failed, detail)

@@ -26,7 +26,7 @@ from sprawl.kafka.groups.assignors import ASSIGNORS
 from sprawl.kafka.groups.consumer_group import JOIN_EPOCH, STATIC_LEAVE_EPOCH, Heartbeat, Owned
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.members import Identity, check_topics_count
-from sprawl.kafka.groups.topics import RegexResolver
+from sprawl.kafka.groups.topics import RegexResolver, may_subscribe
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_ids import topic_id_of, topic_uuid
 from sprawl.limits import GROUP_NAME_LENGTH_MAX, KAFKA_HEARTBEAT_LEASE_S
@@ -142,7 +142,7 @@ async def _handle_heartbeat(
         # This node may not have learned of all matching topics yet.
         topics |= known.topics
     # The caller may have lost a right since it subscribed.
-    topics = frozenset(one for one in topics if rights.may_read(call.principal, one))
+    topics = frozenset(one for one in topics if may_subscribe(call.principal, one))
     require_usable(coordinator, call, name, topics)
     is_full = request.rebalance_timeout >= timedelta(0)
     timeout_s = request.rebalance_timeout.total_seconds()
@@ -180,7 +180,7 @@ def _subscription(call: Call, known: Subscription) -> Subscription:
     if request.subscribed_topic_names is not None:
         check_topics_count(names := frozenset(request.subscribed_topic_names))
         for name in names:
-            if not rights.may_read(call.principal, name):
+            if not may_subscribe(call.principal, name):
                 reason = rights.forbidden(call.principal, f"read {name[:256]!r}").detail
                 call.deny(reason)
                 raise Rejected(ErrorCode.topic_authorization_failed, reason)

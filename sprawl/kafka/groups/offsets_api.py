@@ -21,6 +21,7 @@ from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
+    apply_acls,
     group_outcome,
     may_use,
     require_usable,
@@ -33,9 +34,15 @@ from sprawl.kafka.groups.membership_api import identity_of
 from sprawl.kafka.leader_epochs import leader_epoch
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
-from sprawl.kafka.transactions.errors import require_enabled, require_valid_id, verification_error
+from sprawl.kafka.transactions.errors import (
+    apply_id_acls,
+    require_enabled,
+    require_valid_id,
+    verification_error,
+)
 from sprawl.limits import OFFSET_METADATA_BYTES_MAX
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 _Errors = dict[tuple[str, int], ErrorCode]
 _Commits = dict[str, dict[int, Commit]]
@@ -112,6 +119,7 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
         return commits
 
     async def commit() -> None:
+        apply_id_acls(call, request.transactional_id)
         require_enabled(call.node)
         require_valid_id(request.transactional_id)
         require_usable(coordinator, call, name)
@@ -153,7 +161,7 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
     request, name, groups = call.request, call.request.group_id, call.node.groups
 
     async def delete() -> Fields:
-        require_usable(coordinator, call, name)
+        require_usable(coordinator, call, name, operation=Operation.DELETE)
         if not groups.exists(name):
             raise group_not_found(name)
         membership = groups.memberships.current(name)
@@ -299,6 +307,7 @@ async def _fetch_group(
     name = request.group_id
 
     async def read() -> Fields:
+        apply_acls(call, name, Operation.DESCRIBE)
         await coordinator.require_current(name, received_s)
         if not may_use(call, name):
             require_visible(coordinator, call, name)

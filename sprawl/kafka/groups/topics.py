@@ -16,6 +16,7 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_regex import InvalidRegex, TopicRegex
 from sprawl.limits import GROUP_REGEX_SCANS_MAX, SUBSCRIPTION_TOPICS_MAX
 from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.principal import Principal
 
 # How long a result is reused: at least this time, and a multiple of the time that its scan took.
@@ -24,6 +25,12 @@ _REUSE_FACTOR: Final = 50
 _CACHED_ITEMS_MAX: Final = 50_000
 # The cost of a cache entry, as a number of topic names.
 _ENTRY_ITEMS: Final = 20
+
+
+def may_subscribe(principal: Principal | None, topic: str) -> bool:
+    """Return True if a member may be assigned a topic. As in Kafka, a Describe ACL is enough."""
+    verdict = rights.check_acls(principal, ResourceType.TOPIC, topic, Operation.DESCRIBE)
+    return rights.may_read(principal, topic) if verdict is None else verdict
 
 
 def look_up_topics(
@@ -93,7 +100,7 @@ class RegexResolver:
         count = 0
         for topic in all_topics(self._engine, visible_prefixes(principal, regex.prefix)):
             name = topic["name"]
-            is_visible = not is_redrive_topic(name) and rights.may_read(principal, name)
+            is_visible = not is_redrive_topic(name) and may_subscribe(principal, name)
             is_match = is_visible and (yield from regex.match(name))
             yield name if is_match else None
             if (count := count + is_match) > SUBSCRIPTION_TOPICS_MAX:

@@ -19,6 +19,7 @@ from sprawl.kafka.reads.time_search import ScanBudget, TimeSearch
 from sprawl.kafka.rejection import Rejected
 from sprawl.native_types import KafkaPendingSearch
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 
 def decode_list_offsets(frame: bytes) -> ListOffsetsRequest:
@@ -85,7 +86,9 @@ async def offset_for_leader_epoch(call: Call) -> Fields:
 async def _find_end(
     call: Call, topic: str, epochs_of: Callable[[str], list[int]], wanted: Any
 ) -> Fields:
-    if not _authorize(call, topic):
+    if not (
+        rights.may_use_cluster(call.principal, Operation.CLUSTER_ACTION) or _authorize(call, topic)
+    ):
         return {"error_code": ErrorCode.topic_authorization_failed}
     # A foreign epoch ends where the current one does. If it ended before the first batch, a consumer
     # that starts from a commit with that epoch would rewind to the start of the log.

@@ -19,8 +19,9 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.rejection import Rejected, error_fields, outcome
 from sprawl.kafka.topic_regex import InvalidRegex, TopicRegex
-from sprawl.kafka.transactions.errors import coordinator_outcome, require_enabled
+from sprawl.kafka.transactions.errors import apply_id_acls, coordinator_outcome, require_enabled
 from sprawl.security import audit, rights
+from sprawl.security.acls import Operation
 
 # Kafka has two more states, which never occur here.
 _STATES: Final = {*get_args(TransactionState), "Dead", "PrepareEpochFence"}
@@ -81,6 +82,7 @@ async def describe_transactions(call: Call) -> Fields:
 
 
 async def _describe(call: Call, name: str) -> Fields:
+    apply_id_acls(call, name, Operation.DESCRIBE)
     if not name:
         raise Rejected(ErrorCode.invalid_request)
     transactions = call.node.transactions
@@ -149,7 +151,9 @@ def _producers_of(call: Call, topic: str, partition: TopicPartition | None) -> F
 
 async def write_txn_markers(call: Call) -> Fields:
     """Abort hanging transactions for an admin. Coordinators use a peer RPC instead."""
-    denial = cluster_denial(call, "abort a transaction")
+    denial = None
+    if not rights.may_use_cluster(call.principal, Operation.CLUSTER_ACTION):
+        denial = cluster_denial(call, "abort a transaction", Operation.ALTER)
     markers = []
     for marker in call.request.markers:
         topics = []

@@ -4,6 +4,7 @@ from collections.abc import Awaitable
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
+from sprawl.broker.transactions.access import check_id_acls
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import NotAvailable, SprawlError
@@ -11,6 +12,7 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, error_fields, outcome
 from sprawl.limits import TRANSACTIONAL_ID_LENGTH_MAX
+from sprawl.security.acls import Operation
 
 _CODES: Final = {
     "no_leader": ErrorCode.not_coordinator,
@@ -26,6 +28,17 @@ def require_enabled(node: LocalBroker, code: ErrorCode = ErrorCode.unsupported_v
     except NotAvailable:
         reason = "transactions are available once every node of the cluster is upgraded"
         raise Rejected(code, reason) from None
+
+
+def apply_id_acls(
+    call: Call, transactional_id: str, operation: Operation = Operation.WRITE
+) -> None:
+    """Raise Rejected if ACLs forbid an operation. As in Kafka, this precedes any other error."""
+    if check_id_acls(call.principal, transactional_id, operation) is False:
+        action = f"use transactional id {transactional_id[:256]!r}: that needs {operation.label}"
+        raise Rejected(
+            ErrorCode.transactional_id_authorization_failed, call.forbidden(action).detail
+        )
 
 
 def require_valid_id(transactional_id: str) -> None:

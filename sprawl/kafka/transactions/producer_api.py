@@ -12,11 +12,13 @@ from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import SprawlError
+from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.login import Login
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.transactions.errors import (
+    apply_id_acls,
     coordinator_outcome,
     require_enabled,
     require_valid_id,
@@ -25,6 +27,7 @@ from sprawl.kafka.transactions.errors import (
 from sprawl.kafka.transactions.stalled_producer import expect_offset_commit
 from sprawl.native_types import ProduceVerification
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 _log: Final = logging.getLogger("sprawl.kafka")
 
@@ -44,6 +47,8 @@ async def init_producer_id(call: Call) -> Fields:
     if given.count(-1) == 1:
         return {"error_code": ErrorCode.invalid_request, "producer_epoch": -1}
     if name is None:
+        if denial := _idempotence_denial(call):
+            return denial | {"producer_epoch": -1}
         return {"producer_id": secrets.randbits(63), "producer_epoch": 0}
 
     async def initialize() -> Fields:
@@ -159,7 +164,15 @@ async def verify_produce(
     return b""
 
 
+def _idempotence_denial(call: Call) -> Fields | None:
+    if call.principal is None or rights.may_publish_any(call.principal):
+        return None
+    action = "get a producer id without Write on a topic"
+    return cluster_denial(call, action, Operation.IDEMPOTENT_WRITE, needs_right=False)
+
+
 def _require_usable(call: Call, transactional_id: str) -> None:
+    apply_id_acls(call, transactional_id)
     require_enabled(call.node)
     require_valid_id(transactional_id)
 

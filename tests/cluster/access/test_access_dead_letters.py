@@ -65,3 +65,20 @@ def test_edit_explains_a_hidden_dead_letter_topic(secured):
     done = run_ctl("subscription", "edit", "team-edit", "--lease=5s", *connection)
     assert done.returncode == 4
     assert "publish to the subscription's dead-letter topic" in done.stderr
+
+
+def test_a_granted_name_includes_its_dead_letters_from_readable_topics(secured):
+    path, topics = "/v1/subscriptions/team-letters", ("orders.letters", "secret.letters")
+    assert secured.subscribe("admin", "team-letters", *topics).is_success
+    for topic in topics:
+        secured.publish(topic)
+        (message,) = secured.ok("admin", "POST", f"{path}:pull", json={"wait_s": 30})["messages"]
+        secured.ok("admin", "POST", f"{path}:term", json={"ack_ids": [message["ack_id"]]})
+    until(lambda: len(secured.ok("admin", "GET", f"{path}/dead-letters")["messages"]) == 2)
+    assert secured.subscribe("admin", "team-letters", topics[0]).is_success
+    (letter,) = secured.ok("owner", "GET", f"{path}/dead-letters")["messages"]
+    assert letter["headers"]["dead-letter-topic"] == topics[0]
+    assert secured.call("consumer", "GET", f"{path}/dead-letters").status_code == 403
+    assert secured.call("owner", "GET", "/v1/topics/team-letters.dead/messages").status_code == 403
+    secured.ok("owner", "POST", f"{path}:redrive", json={"filter": {"topic": topics[0]}})
+    assert len(secured.ok("owner", "POST", f"{path}:pull", json={"wait_s": 30})["messages"]) == 1

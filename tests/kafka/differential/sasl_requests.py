@@ -5,6 +5,16 @@ from functools import partial
 from tests.support.kafka.scram import ScramClient
 
 USER, PASSWORD = "shop", "secret"
+BROKER_SETTINGS = {
+    "listener.security.protocol.map": "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+    "inter.broker.listener.name": "PLAINTEXT",
+    "sasl.enabled.mechanisms": "SCRAM-SHA-256",
+    "sasl.mechanism.inter.broker.protocol": "SCRAM-SHA-256",
+    "listener.name.plaintext.scram-sha-256.sasl.jaas.config": (
+        "org.apache.kafka.common.security.scram.ScramLoginModule required "
+        f'username="{USER}" password="{PASSWORD}";'
+    ),
+}
 _HANDSHAKE = {"mechanism": "SCRAM-SHA-256"}
 
 

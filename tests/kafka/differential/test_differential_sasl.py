@@ -6,24 +6,13 @@ import pytest
 
 from sprawl.security.auth_file import add_password
 from sprawl.security.principal import Principal
-from tests.kafka.differential.sasl_requests import CONVERSATIONS, PASSWORD, USER
+from tests.kafka.differential.sasl_requests import BROKER_SETTINGS, CONVERSATIONS, PASSWORD, USER
 from tests.support.kafka.apache import apache_kafka
 from tests.support.kafka.nodes import kafka_node, kafka_port
 from tests.support.kafka.scram import MECHANISMS
 from tests.support.kafka.wire import Wire
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("apache-kafka")]
-
-_SETTINGS = {
-    "listener.security.protocol.map": "PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
-    "inter.broker.listener.name": "PLAINTEXT",
-    "sasl.enabled.mechanisms": "SCRAM-SHA-256",
-    "sasl.mechanism.inter.broker.protocol": "SCRAM-SHA-256",
-    "listener.name.plaintext.scram-sha-256.sasl.jaas.config": (
-        "org.apache.kafka.common.security.scram.ScramLoginModule required "
-        f'username="{USER}" password="{PASSWORD}";'
-    ),
-}
 
 
 def converse(port, conversation):
@@ -40,7 +29,7 @@ def test_sasl_conversations_match_apache_kafka(tmp_path):
     add_password(auth := tmp_path / "auth", Principal(USER, admin=True), PASSWORD)
     users = [f"--add-scram={one}=[name={USER},password={PASSWORD}]" for one in MECHANISMS]
     with (
-        apache_kafka(tmp_path / "apache", _SETTINGS, format_options=users) as broker,
+        apache_kafka(tmp_path / "apache", BROKER_SETTINGS, format_options=users) as broker,
         kafka_node(tmp_path / "sprawl", authFile=auth) as node,
     ):
         kafka, sprawl = (

@@ -9,6 +9,7 @@ import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from tests.kafka.groups.client import CREATE_PARTITIONS, CREATE_TOPICS, DELETE_TOPICS, Client
+from tests.support.kafka.acls import upsertion
 from tests.support.kafka.deployment import deploy, eventually, unique
 
 DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_CONFIGS = range(29, 33)
@@ -112,7 +113,7 @@ def test_elections_and_reassignments_change_nothing(sprawl, client):
     ]
 
 
-def test_acls_quotas_and_scram_credentials_are_never_stored(client):
+def test_acls_quotas_and_scram_credentials_need_authentication(client):
     results = (
         client.ask(DESCRIBE_ACLS),
         *client.ask(CREATE_ACLS, creations=[{}]).results,
@@ -124,7 +125,7 @@ def test_acls_quotas_and_scram_credentials_are_never_stored(client):
     assert codes(results) == [ErrorCode.invalid_request, ErrorCode.none]
     assert client.ask(DESCRIBE_QUOTAS).entries == ()
     users = [{"name": "alice"}]
-    results = client.ask(ALTER_SCRAM, upsertions=users).results
+    results = client.ask(ALTER_SCRAM, upsertions=[upsertion("alice", "secret")]).results
     assert codes(results) == [ErrorCode.invalid_request]
     assert codes(client.ask(DESCRIBE_SCRAM, users=users).results) == [ErrorCode.resource_not_found]
 

@@ -56,6 +56,9 @@ pub(super) struct Session {
     pub(super) charged: Option<u64>,
     /// Whether the last request is a publish of unknown size.
     pub(super) is_uploading: bool,
+    /// Whether the grant was replaced. The next request is then authenticated again, which closes the
+    /// forwarding streams that carry the previous rights.
+    is_replaced: bool,
 }
 
 impl Session {
@@ -71,9 +74,16 @@ impl Session {
         match self.verdict {
             Verdict::Unknown => false,
             Verdict::Forwarded(_) => true,
-            Verdict::Granted(_) if !is_ticket => is_same(),
+            Verdict::Granted(_) if !is_ticket && !self.is_replaced => is_same(),
             // A ticket expires long before the stream that it opened, and a failure may be temporary.
             _ => number == self.presented && is_same(),
+        }
+    }
+
+    pub(super) fn replace_grant(&mut self, grant: Arc<Grant>) {
+        if let Verdict::Granted(current) = &mut self.verdict {
+            *current = grant;
+            self.is_replaced = true;
         }
     }
 

@@ -279,6 +279,13 @@ impl Connection {
         self.session.get_or_insert_default().verdict = verdict;
     }
 
+    /// Replaces the rights and quotas of an authenticated client without interrupting its request.
+    pub fn replace_grant(&mut self, grant: std::sync::Arc<crate::access::Grant>) {
+        if let Some(session) = &mut self.session {
+            session.replace_grant(grant);
+        }
+    }
+
     /// Charges input that was just processed to the publish quota, if it belongs to a chunked publish
     /// or a WebSocket. Returns how long to stop reading.
     pub fn charge_upload(&mut self, bytes: u64, now_ns: i64) -> i64 {

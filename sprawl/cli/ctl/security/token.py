@@ -237,7 +237,7 @@ def _warn_if_readers_lose_access(path: Path) -> Iterator[None]:
 
 def _row(rule: Rule, *, is_table: bool) -> out.Row:
     fields = asdict(rule.principal)
-    del fields["jwt_conditions"], fields["jwt_claims"]
+    del fields["jwt_conditions"], fields["jwt_claims"], fields["acls"]
     expires_at_s = fields.pop("expires_at_s")
     row = {
         "name": rule.name,

@@ -18,21 +18,27 @@ function matchesName(pattern, name) {
   return new RegExp(`^${literals.join(".*")}$`).test(name);
 }
 
+function checkAcls({ acls = [] }, type, name, operation) {
+  const matches = (one) => (one.pattern_type === "prefixed" ? name.startsWith(one.name) : [name, "*"].includes(one.name));
+  const found = acls.filter((one) => one.resource_type === type && [operation, "all"].includes(one.operation) && matches(one));
+  return found.length ? found.every((one) => one.permission === "allow") : null;
+}
+
 export function useRights() {
   const caller = useContext(Caller);
   const { admin } = caller;
-  const allows = (patterns) => (topic) => admin || patterns.some((one) => covers(one, topic));
-  const read = allows(caller.read);
+  const allows = (patterns, operation) => (topic) => admin || (checkAcls(caller, "topic", topic, operation) ?? patterns.some((one) => covers(one, topic)));
+  const read = allows(caller.read, "read");
   function subscription({ name, config }) {
     const consume = config.topics.every(read);
     const manage = admin || (consume && !config.push && !config.hold_retention);
-    const own = admin || (manage && caller.subscriptions.some((one) => matchesName(one, name)));
-    return { consume, manage, own, deadLetters: consume && read(config.dead_letter) };
+    const own = admin || (manage && (checkAcls(caller, "group", name, "delete") ?? caller.subscriptions.some((one) => matchesName(one, name))));
+    return { consume, manage, own, deadLetters: consume && (read(config.dead_letter) || (own && config.dead_letter === `${name}.dead`)) };
   }
-  const monitor = admin || caller.monitor;
+  const monitor = admin || (checkAcls(caller, "cluster", "kafka-cluster", "describe") ?? caller.monitor);
   // During a rolling upgrade, an older node omits these rights.
-  const fetch = allows([...caller.read, ...(caller.fetch ?? [])]);
+  const fetch = allows([...caller.read, ...(caller.fetch ?? [])], "read");
   const managed = caller.manage ?? [];
-  const [manage, managesTopics] = [allows(managed), admin || managed.length > 0];
-  return { caller, admin, monitor, read, fetch, publish: allows(caller.publish), manage, managesTopics, subscription };
+  const [manage, managesTopics] = [allows(managed, "all"), admin || managed.length > 0];
+  return { caller, admin, monitor, read, fetch, publish: allows(caller.publish, "write"), manage, managesTopics, subscription };
 }

@@ -105,6 +105,6 @@ export function EditTopic({ topic: { name, config }, reload }) {
 export function TopicSettings({ topic: { topic_id, created, config } }) {
   const extra = [["Replicas", config.replicas], ["Created", time(created)], ["ID", html`<code>${topic_id}</code>`]];
   return html`
-    <${Card}><${SettingsList} settings=${SETTINGS} config=${config} extra=${extra} /><//>
+    <${Card}><${SettingsList} settings=${config.retention ? SETTINGS : []} config=${config} extra=${extra} /><//>
     ${config.kafka && html`<${Card} title="Kafka settings"><${Fields} of=${config.kafka} /><//>`}`;
 }

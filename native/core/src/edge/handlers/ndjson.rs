@@ -9,6 +9,7 @@ use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
 use crate::edge::request::route::{check_origin, route, FastRoute, NDJSON};
 use crate::edge::routing::publish::slot_of_name;
+use crate::edge::server::access_check::check_creation;
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, ErrorContext};
@@ -55,7 +56,8 @@ impl Edge {
         check_origin(head, &self.cors_origins)?;
         let requested = PublishOptions::parse(&exchange, self.log.storage.levels(&self.log.replication))?;
         requested.check_lines(head)?;
-        let reached = match self.lines_level(&topic, &requested) {
+        let allowed = check_creation(connection, &mut self.log, &topic);
+        let reached = match allowed.and_then(|()| self.lines_level(&topic, &requested)) {
             Ok(level) => level,
             Err(problem) => {
                 if let Some(problem) = self.confirm_error(connection, &exchange, problem) {
@@ -109,8 +111,14 @@ impl Edge {
         {
             return connection.await_retry();
         }
+        let State::Lines(lines) = &connection.state else { return Served::Incomplete };
+        // The topic may have been deleted since the request began.
+        let allowed = check_creation(connection, &mut self.log, &lines.topic);
         let State::Lines(lines) = &mut connection.state else { return Served::Incomplete };
-        let (consumed, done, data, lost) = lines.rest.take(&input[..bytes]);
+        let (consumed, done, data, lost) = match allowed {
+            Ok(()) => lines.rest.take(&input[..bytes]),
+            Err(problem) => (bytes, false, Vec::new().into(), Some(problem)),
+        };
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let mut rest = &*data;

@@ -378,7 +378,7 @@ impl Connection {
         let mut fields = Decoder::new(input);
         let (Ok(size), Ok(PRODUCE)) = (fields.i32(), fields.i16()) else { return 0 };
         let size = size as usize;
-        let may_publish = self.caller.grant.as_ref().is_some_and(|it| it.is_admin || !it.publish.is_empty());
+        let may_publish = self.caller.grant.as_ref().is_some_and(|it| it.may_publish_any());
         if self.is_admitted || !may_publish || input.len() < size.min(HEAD_BYTES_MAX) {
             return 0;
         }

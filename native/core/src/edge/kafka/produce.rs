@@ -137,6 +137,16 @@ impl Caller {
     fn may_publish(&self, topic: &str) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.may_publish(topic))
     }
+
+    /// Returns false, and records the denial, if ACLs forbid the transactional id of a request.
+    fn authorize_transactional_id(&mut self, id: &[u8]) -> bool {
+        let is_allowed =
+            id.is_empty() || self.grant.as_ref().is_some_and(|it| it.may_use_transactional_id(id));
+        if !is_allowed {
+            self.denial = Some(Denial::TransactionalId(String::from_utf8_lossy(id).into_owned()));
+        }
+        is_allowed
+    }
 }
 
 /// The Produce state of one connection.
@@ -167,6 +177,7 @@ impl Producer {
     ) -> Result<Vec<Outcome>, Wait> {
         let may_wait =
             (now_ns - started_ns) / MILLISECOND_NS < request.timeout_ms.min(BACKPRESSURE_MS_MAX).into();
+        let may_use_id = caller.authorize_transactional_id(request.transactional_id);
         let mut wait = None;
         for (topic, &(number, bytes)) in request.batches().skip(self.outcomes.len()) {
             let name = &*topic.name;
@@ -174,7 +185,9 @@ impl Producer {
                 wait = Some(Wait::Pause(0));
                 break;
             }
-            let outcome = if topic.is_unresolved() {
+            let outcome = if !may_use_id {
+                Err(ErrorCode::TransactionalIdAuthorizationFailed.into())
+            } else if topic.is_unresolved() {
                 Err(ErrorCode::UnknownTopicId.into())
             } else if caller.may_publish(name) {
                 if (-1..=1).contains(&request.acks) {

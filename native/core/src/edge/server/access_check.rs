@@ -13,6 +13,8 @@ use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
 use crate::json::publish::parse_legacy;
 use crate::limits::BODY_BYTES_MAX;
+use crate::log::Log;
+use crate::problem::{Code, Problem};
 
 /// Returns `None` if the request may proceed. `received` is the input after its head.
 ///
@@ -68,6 +70,36 @@ pub(crate) fn check_chunked(
         _ => Denial::Credential,
     };
     Some(deny(connection, head, denial, Framing::None, consumed))
+}
+
+/// Fails if a publish on this node would create `topic` for a caller whose ACLs do not allow that.
+#[inline]
+pub(crate) fn check_creation(connection: &Connection, log: &mut Log, topic: &str) -> Result<(), Problem> {
+    let Some(grant) = grant_with_acls(connection) else { return Ok(()) };
+    if log.resolve_publish_topic(topic.as_bytes())?.is_some() || grant.may_auto_create(topic) {
+        return Ok(());
+    }
+    let detail = format!("topic {topic} does not exist, and creating it needs a Create ACL");
+    Err(Problem::new(Code::TopicNotFound, detail))
+}
+
+/// Like [`check_creation`], for the body of a legacy publish.
+#[inline]
+pub(crate) fn check_legacy_creation(
+    connection: &Connection,
+    log: &mut Log,
+    body: &[u8],
+) -> Result<(), Problem> {
+    let publish = grant_with_acls(connection).and_then(|_| parse_legacy(body).ok());
+    publish.map_or(Ok(()), |publish| check_creation(connection, log, &publish.topic))
+}
+
+#[inline]
+fn grant_with_acls(connection: &Connection) -> Option<&Grant> {
+    match &connection.session.as_deref()?.verdict {
+        Verdict::Granted(grant) | Verdict::Forwarded(grant) if grant.acls.has_topic_bindings() => Some(grant),
+        _ => None,
+    }
 }
 
 /// Skips the body of a denied request. Closing instead could reset the connection before the client
@@ -146,7 +178,7 @@ fn check_legacy(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
     }
     match parse_legacy(body) {
         Ok(publish) if !grant.may_publish(&publish.topic) => Err(Denial::Publish(publish.topic.to_string())),
-        _ if grant.publish.is_empty() => Err(Denial::Publish(String::new())),
+        Err(_) if !grant.may_publish_any() => Err(Denial::Publish(String::new())),
         _ => Ok(()),
     }
 }

@@ -175,8 +175,12 @@ impl Edge {
                     return self.fail_request(connection, &exchange, problem, consumed, out);
                 }
                 let done = match fast_route {
-                    FastRoute::Publish(topic) => self.post_messages(&exchange, &topic, body, out),
-                    _ => self.post_legacy(&exchange, body, out),
+                    FastRoute::Publish(topic) => {
+                        access_check::check_creation(connection, &mut self.log, &topic)
+                            .and_then(|()| self.post_messages(&exchange, &topic, body, out))
+                    }
+                    _ => access_check::check_legacy_creation(connection, &mut self.log, body)
+                        .and_then(|()| self.post_legacy(&exchange, body, out)),
                 };
                 if let Err(problem) = done {
                     return self.fail_request(connection, &exchange, problem, consumed, out);
