@@ -13,7 +13,7 @@ from sprawl import errors, limits
 from sprawl.cli.ctl.app import root
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.jobs.supervisor import Supervisor
-from sprawl.metrics.labeled import job_families, labeled_families, mirror_families
+from sprawl.metrics.labeled import job_families, labeled_families, mirror_families, quota_families
 from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, families
 from sprawl.settings.table import IGNORED, TABLE
 
@@ -216,6 +216,7 @@ def metrics() -> str:
     sample = SystemSample(**dict.fromkeys(SystemSample.__struct_fields__, 0))
     exported = (
         *families(stats, sample, {}, 0),
+        *quota_families({}),
         *labeled_families({}, {}, {}, {}, {}, {}),
         *mirror_families({}),
         *job_families(Supervisor()),

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs Apache Kafka, seven Kafka clients and three stream engines, then runs all tests that use
-# them. Needs a JDK, Maven, Go, npm and kcat. T='-k franz' passes options to pytest.
+# them. Needs a JDK, Maven, Go, npm, kcat, and tofu or micromamba.
+# T='-k franz' passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
@@ -8,6 +9,7 @@ scripts/kafka-clients.sh
 scripts/jars.sh install kafka-streams >/dev/null
 scripts/jars.sh install flink >/dev/null
 scripts/minio.sh build >/dev/null
+scripts/opentofu.sh install >/dev/null
 "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \
   -r requirements/streams.lock -r requirements/readers.lock
 # shellcheck disable=SC2086 # T holds several options

@@ -1658,12 +1658,37 @@ class Engine:
 
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         """Return a topic's id and partition count in constant time, or None if it does not exist."""
-    def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
-        """Return a topic's name, id, creation time and partition count, or None."""
+    def quota_put(
+        self, user: str, patterns: Sequence[str], partitions: int, stored_bytes: int
+    ) -> None:
+        """Set a user's quota on the topics that match ``patterns``. A limit of 0 is unlimited."""
+
+    def quota_remove(self, user: str) -> None:
+        """Remove a user's quota."""
+
+    def quota_usage(self, user: str) -> tuple[int, int] | None:
+        """Return the partitions and stored bytes that count against a user's quota."""
+
+    def quota_measure_bytes(self) -> dict[str, int]:
+        """Return the bytes in the partitions that this node leads, by user."""
+
+    def quota_set_remote_bytes(self, by_user: dict[str, int]) -> None:
+        """Set the bytes in the partitions that other nodes lead."""
+
+    def quota_limits_partitions(self, topic: str) -> bool:
+        """Return True if a partition quota covers the topic name."""
+
+    def quota_admit_partitions(
+        self, topic: str, count: int, reserved: Sequence[tuple[str, int]]
+    ) -> None:
+        """Raise RateLimited unless a topic may have ``count`` partitions besides those reserved."""
+
+    def topic_entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
+        """Return the fields of a topic's ``TopicEntry``, or None."""
 
     def topic_entries(
         self, after: tuple[int, int] | None, limit: int
-    ) -> tuple[list[tuple[str, str, int, int]], tuple[int, int] | None]:
+    ) -> tuple[list[tuple[str, str, int, int, int | None]], tuple[int, int] | None]:
         """Like ``topics_page``, but return each ``topic_entry``, and omit redrive topics."""
 
     def topics_page(
@@ -2030,6 +2055,12 @@ class Connection:
 
     def reject_login(self, closes: bool) -> None:
         """Treat the request as anonymous, or with ``closes`` deny it and close the connection."""
+
+    def charge_read(self, size: int, now_ns: int) -> int:
+        """Charge output that follows a read. Return how long to pause a stream, in ns."""
+
+    def end_metered_read(self) -> None:
+        """Stop charging output to the read quota if no response is outstanding."""
 
     def charge_upload(self, size: int, now_ns: int) -> int:
         """Charge the input of a streaming publish. Return how long to stop reading, in ns."""
@@ -3183,8 +3214,7 @@ class Grant:
         publish: Sequence[str],
         read: Sequence[str],
         manage: Sequence[str],
-        requests_per_s: int,
-        publish_bytes_per_s: int,
+        rates: tuple[int, int, int],  # requests, published bytes and read bytes per second
         usage: QuotaUsage,
         acls: Sequence[AclIndex],
     ) -> Grant: ...
@@ -3289,6 +3319,14 @@ class KafkaFetch:
 
     def is_past_end(self) -> bool:
         """Return True if an offset is beyond the local log."""
+
+    @property
+    def delay_ms(self) -> int:
+        """How long to delay the request for the read quota."""
+
+    @property
+    def omits_records(self) -> bool:
+        """Whether the read quota is overdrawn for longer than the client would wait."""
 
     def confirm_leadership(self) -> None:
         """Report offsets beyond the log as out of range, instead of as a possible leader change."""

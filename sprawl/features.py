@@ -70,6 +70,7 @@ class Feature(IntEnum):
     WATCH_LEASES = 11  # A request to watch partitions states the length of its lease.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.
     USERS = 11  # User records and their operations.
+    TOPIC_QUOTAS = 11  # The operations that share the usage of partition and storage quotas.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
     INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.

@@ -36,6 +36,11 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - uses: opentofu/setup-opentofu@v1
+        if: inputs.target == 'test-kafka'
+        with:
+          tofu_version: 1.11.5
+          tofu_wrapper: false
       - uses: actions/setup-node@v6
         with:
           node-version: 20

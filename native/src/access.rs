@@ -69,11 +69,11 @@ impl Grant {
         publish: Vec<String>,
         read: Vec<String>,
         manage: Vec<String>,
-        requests_per_s: u64,
-        publish_bytes_per_s: u64,
+        rates: (u64, u64, u64),
         usage: &QuotaUsage,
         acls: Vec<PyRef<'_, AclIndex>>,
     ) -> Self {
+        let (requests_per_s, publish_bytes_per_s, read_bytes_per_s) = rates;
         let usage = Arc::clone(&usage.0);
         Self(Arc::new(access::Grant {
             is_admin,
@@ -82,6 +82,7 @@ impl Grant {
             manage,
             requests_per_s,
             publish_bytes_per_s,
+            read_bytes_per_s,
             usage,
             acls: combine(acls),
         }))

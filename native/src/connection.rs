@@ -40,6 +40,7 @@ fn denied_tuple(py: Python<'_>, denied: Denied) -> PyResult<Bound<'_, PyTuple>> 
         Denial::Import(topic) => ("import", topic, 0),
         Denial::Read(topic) => ("read", topic, 0),
         Denial::RequestRate(wait_ns) => ("request_rate", String::new(), wait_ns),
+        Denial::ReadRate(wait_ns) => ("read_rate", String::new(), wait_ns),
         Denial::PublishRate(wait_ns) => ("publish_rate", String::new(), wait_ns),
     };
     (Request { inner: denied.request }, reason, topic, wait_ns, denied.closes).into_pyobject(py)
@@ -218,6 +219,14 @@ impl Connection {
 
     fn charge_upload(&self, size: u64, now_ns: i64) -> i64 {
         self.lock().charge_upload(size, now_ns)
+    }
+
+    fn charge_read(&self, size: u64, now_ns: i64) -> i64 {
+        self.lock().charge_read(size, now_ns)
+    }
+
+    fn end_metered_read(&self) {
+        self.lock().end_metered_read();
     }
 
     #[getter]

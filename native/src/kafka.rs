@@ -206,6 +206,16 @@ impl KafkaFetch {
         self.inner.is_past_end(&self.engine.get().lock().edge)
     }
 
+    #[getter]
+    fn delay_ms(&self) -> i64 {
+        self.inner.delay_ms()
+    }
+
+    #[getter]
+    fn omits_records(&self) -> bool {
+        self.inner.omits_records()
+    }
+
     fn confirm_leadership(&mut self) {
         self.inner.confirm_leadership();
     }

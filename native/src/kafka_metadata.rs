@@ -19,6 +19,7 @@ struct TopicEntry {
     topic_id: PyBackedStr,
     created_ns: i64,
     partitions_count: u32,
+    requested_replicas: Option<u8>,
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -42,6 +43,7 @@ impl KafkaPlacement {
                 .ok_or_else(|| PyValueError::new_err(format!("{id:?} is not a topic id")))?,
             created_ns: entry.created_ns,
             partitions_count: entry.partitions_count,
+            replicas_max: entry.requested_replicas,
             omits_epochs: self.omits_epochs || self.topics_with_lowered_epochs.contains(name),
         })
     }

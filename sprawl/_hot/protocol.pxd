@@ -12,9 +12,11 @@ cdef class Protocol(ConnectionCallbacks):
     cdef readonly object handler
     # Authenticates requests (``sprawl.edge.access.authentication``). None if they need no credential.
     cdef readonly object guard
-    # The guard is told the size of all input, and may pause reading.
+    # Input and output are charged to the client's quotas, which may pause either.
     cdef public bint is_metered
     cdef bint is_throttled
+    # Streams wait for the read quota. Unlike with ``is_paused``, input such as acks is still read.
+    cdef readonly bint is_output_throttled
     # A response that is written at the end of the tick, or None.
     cdef bytes deferred
     cdef object reader
@@ -69,6 +71,9 @@ cdef class Protocol(ConnectionCallbacks):
     cdef void start_buffered_input(self)
     cdef void send(self, object data)
     cdef void flush(self)
+    cdef void charge_output(self, Py_ssize_t size)
+    cdef void update_upstream_pause(self)
+    cdef void resume_output(self)
     cdef void handle_step(self, tuple step)
     cdef void call_guard(self, int kind, tuple arguments)
     cdef bint is_forwarding(self)

@@ -177,6 +177,8 @@ cdef class Protocol(ConnectionCallbacks):
             return 0
         started = read_clock(CLOCK_MONOTONIC)
         self.input_ns = started
+        if self.is_metered:
+            self.connection.end_metered_read()
         if is_shared:
             step = self.connection.receive_from(data, size, port.time.value(started))
         else:
@@ -190,6 +192,8 @@ cdef class Protocol(ConnectionCallbacks):
                 port.deferring.append(self)
             else:
                 self.transport.write(step)
+            if self.is_metered:
+                self.charge_output(len(<bytes>step))
             if self.due_ns:
                 self.check_input()
             if self.is_draining:
@@ -232,14 +236,18 @@ cdef class Protocol(ConnectionCallbacks):
     def resume_writing(self):
         self.is_paused = False
         self.set_unsent(0)
+        if self.is_open:
+            self.set_reading(True)
+        self.resume_output()
+
+    cdef void resume_output(self):
         self.wake_waiters()
         if not self.is_open:
             return
-        self.set_reading(True)
-        if self.upstreams is not None:
-            self.upstreams.resume()
+        self.update_upstream_pause()
         if self.handler is not None:
-            self.handler.write_resumed()
+            if not self.is_output_throttled:
+                self.handler.write_resumed()
         elif self.is_full:
             self._serve_buffered()
         elif self.reader is not None and not self.is_waiting:
@@ -283,8 +291,8 @@ cdef class Protocol(ConnectionCallbacks):
             self.port.schedule()
 
     async def drained(self):
-        """Wait until the write buffer is below its limit or the connection is closed."""
-        while self.is_paused and self.is_open:
+        """Wait until the write buffer and the read quota allow output, or the connection is closed."""
+        while (self.is_paused or self.is_output_throttled) and self.is_open:
             waiter = self.port.loop.create_future()
             if self.waiters is None:
                 self.waiters = []
@@ -359,6 +367,43 @@ cdef class Protocol(ConnectionCallbacks):
     cdef void send(self, object data):
         self.flush()
         self.transport.write(data)
+        if self.is_metered:
+            self.charge_output(len(data))
+
+    cdef void charge_output(self, Py_ssize_t size):
+        """Charge output to the read quota, and pause a stream that exceeds it."""
+        wait_ns = self.connection.charge_read(size, self.port.now())
+        if wait_ns and not self.is_output_throttled:
+            self.is_output_throttled = True
+            self._wait_for_read_quota(wait_ns)
+        if self.is_output_throttled:
+            self.update_upstream_pause()
+            if self.handler is not None:
+                self.handler.write_paused()
+
+    def _wait_for_read_quota(self, long long wait_ns):
+        # A long wait is split, because the quota may be raised or the connection closed.
+        cdef long long step_ns = min(wait_ns, <long long>SECOND_NS)
+        self.port.loop.call_later(step_ns / <double>SECOND_NS, self._recheck_read_quota, wait_ns - step_ns)
+
+    def _recheck_read_quota(self, long long left_ns):
+        # The wait never grows, or the user's other streams could starve this one.
+        left_ns = min(left_ns, self.connection.charge_read(0, self.port.now())) if self.is_open else 0
+        if left_ns:
+            self._wait_for_read_quota(left_ns)
+            return
+        self.is_output_throttled = False
+        if not self.is_paused:
+            self.resume_output()
+
+    cdef void update_upstream_pause(self):
+        if self.upstreams is None:
+            return
+        # A throttled page is not delayed, because it would stay in the leader's memory.
+        if self.is_paused or (self.is_output_throttled and self.connection.is_streaming):
+            self.upstreams.pause()
+        else:
+            self.upstreams.resume()
 
     cdef void flush(self):
         """Write the response that waits for the end of the tick. Call before any write or close."""
@@ -760,7 +805,7 @@ cdef class Protocol(ConnectionCallbacks):
         if self.is_waiting:
             if not self.is_scan_queued:
                 self.scan()
-        elif self.is_paused:
+        elif self.is_paused or self.is_output_throttled:
             self.is_parked = True
             self.port.watches.suspend(self.reader)
         else:
@@ -839,7 +884,7 @@ cdef class Protocol(ConnectionCallbacks):
         cdef long long started
         cdef object reader = self.reader
         cdef long long now
-        if reader is None or self.is_paused or not self.is_open or self.is_fetching:
+        if reader is None or self.is_paused or self.is_output_throttled or not self.is_open or self.is_fetching:
             return
         started = read_clock(CLOCK_MONOTONIC)
         now = self.port.time.value(started)
@@ -849,12 +894,14 @@ cdef class Protocol(ConnectionCallbacks):
                 # A zero-copy view of a large batch, with its chunk framing.
                 self.flush()
                 self.transport.writelines(data)
+                if self.is_metered:
+                    self.charge_output(sum(map(len, data)))
             elif data is not None:
                 self.send(data)
             if reader.ended and not reader.more:
                 self.end_stream(False)
                 break
-            if self.is_paused or not reader.more:
+            if self.is_paused or self.is_output_throttled or not reader.more:
                 break
             if data is None:
                 # The scan limit was reached without a match, or the next records are on disk.

@@ -230,12 +230,37 @@ class Engine(Protocol):
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         """Return a topic's id and partition count in constant time, or None if it does not exist."""
 
-    def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
-        """Return a topic's name, id, creation time and partition count, or None."""
+    def quota_put(
+        self, user: str, patterns: Sequence[str], partitions: int, stored_bytes: int
+    ) -> None:
+        """Set a user's quota on the topics that match ``patterns``. A limit of 0 is unlimited."""
+
+    def quota_remove(self, user: str) -> None:
+        """Remove a user's quota."""
+
+    def quota_usage(self, user: str) -> tuple[int, int] | None:
+        """Return the partitions and stored bytes that count against a user's quota."""
+
+    def quota_measure_bytes(self) -> dict[str, int]:
+        """Return the bytes in the partitions that this node leads, by user."""
+
+    def quota_set_remote_bytes(self, by_user: dict[str, int]) -> None:
+        """Set the bytes in the partitions that other nodes lead."""
+
+    def quota_limits_partitions(self, topic: str) -> bool:
+        """Return True if a partition quota covers the topic name."""
+
+    def quota_admit_partitions(
+        self, topic: str, count: int, reserved: Sequence[tuple[str, int]]
+    ) -> None:
+        """Raise RateLimited unless a topic may have ``count`` partitions besides those reserved."""
+
+    def topic_entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
+        """Return the fields of a topic's ``TopicEntry``, or None."""
 
     def topic_entries(
         self, after: tuple[int, int] | None, limit: int
-    ) -> tuple[list[tuple[str, str, int, int]], tuple[int, int] | None]:
+    ) -> tuple[list[tuple[str, str, int, int, int | None]], tuple[int, int] | None]:
         """Like ``topics_page``, but return each ``topic_entry``, and omit redrive topics."""
 
     def topics_page(

@@ -209,6 +209,8 @@ class LocalBroker:
         self._blocking_transactions: Final = tiers.blocking_transactions
         self._spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
+        if authenticator is not None:
+            authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
         if partitions is not None:
             partitions.search_local = self.search.serve
 
@@ -239,6 +241,7 @@ class LocalBroker:
             self._tasks.append(self._spawn("auth.users", self.users.cache.run()))
         if self._revocations is not None:
             self._tasks.append(self._spawn("broker.revocations", self._revocations.run()))
+            self._tasks.append(self._spawn("broker.topic-quotas", self.topics.quotas.run()))
 
     def drain(self) -> None:
         """Stop leases, redrives and schedules, as the first step of a shutdown."""
@@ -322,6 +325,10 @@ class LocalBroker:
                 result = describe_topic(find_topic(self.engine, topic), self.view.cluster)
             case requests.ListTopics(page_token):
                 result = list_topics(self.engine, page_token)
+            case requests.ExchangeStoredBytes():
+                result = self.topics.quotas.serve_exchange(operation)
+            case requests.ReservePartitions():
+                self.topics.quotas.serve_reservation(operation)
             case requests.PublishRecord():
                 await publish_local(self.engine, self.disk_waits, operation, self.view.now_ns())
             case requests.PublishRecords():

@@ -49,6 +49,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.group-lag": Job(RETRY, "measures the lag of consumer groups"),
     "broker.mirrors": Job(RETRY, "samples the state of mirror topics"),
     "broker.revocations": Job(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
+    "broker.topic-quotas": Job(RETRY, "measures the usage of storage quotas"),
     "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
     "cloud.inventory": Job(RETRY_EXPECTED, "compares the bucket with the log", backoff_s_max=0),

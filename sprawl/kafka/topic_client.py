@@ -101,7 +101,8 @@ class TopicClient:
             detail = f"the name {self._name!r} is reserved for an internal topic of Kafka"
             raise Rejected(ErrorCode.invalid_request, detail)
         config = decode_fields(msgspec.json.encode(config), TopicConfig)
-        if self._call.request.validate_only:
+        if getattr(self._call.request, "validate_only", False):
+            self._call.node.topics.quotas.check_partitions(self._name, config.get("partitions", 0))
             return None
         stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
         count = len(stored.partitions)

@@ -16,6 +16,7 @@ from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call
 from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.internal_topics import INTERNAL_TOPICS
+from sprawl.kafka.replication_factor import requested_factor
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
 from sprawl.security import rights
@@ -121,7 +122,8 @@ def _may_auto_create(call: Call, name: str) -> bool:
 
 async def _ask_leader(call: Call, name: str) -> TopicEntry:
     topic = await call.node.operations.run(DescribeTopic(name))
-    return TopicEntry(name, topic.topic_id, topic.created_ns, len(topic.partitions))
+    factor = requested_factor(topic.config)
+    return TopicEntry(name, topic.topic_id, topic.created_ns, len(topic.partitions), factor)
 
 
 def _knows_topics(call: Call) -> bool:

@@ -112,6 +112,12 @@ _CERTIFICATE_EXPIRY: Final = Metric(
     "Unix time at which a loaded TLS certificate expires, by certificate (server or peer)",
     "seconds",
 )
+_QUOTA_METRICS: Final = (
+    Metric("sprawl_quota_used_partitions", "gauge", "partitions of the managed topics, by user"),
+    Metric("sprawl_quota_used_bytes", "gauge", "size of the managed topics, by user", "bytes"),
+    Metric("sprawl_quota_limit_partitions", "gauge", "partition quota or 0, by user"),
+    Metric("sprawl_quota_limit_bytes", "gauge", "storage quota or 0, by user", "bytes"),
+)
 _JOB_METRICS: Final = (
     Metric("sprawl_background_job_runs", "counter", "steps started, by job name"),
     Metric("sprawl_background_job_failures", "counter", "failed steps, by job name"),
@@ -123,6 +129,11 @@ _JOB_METRICS: Final = (
         "seconds",
     ),
 )
+
+
+def quota_families(rows: Mapping[str, Sequence[int]]) -> Iterator[Family]:
+    """Yield the families of the topic quotas. A row has a user's usage, then its limits."""
+    return _families(_QUOTA_METRICS, "user", rows)
 
 
 def job_families(supervisor: Supervisor) -> Iterator[Family]:

@@ -21,6 +21,7 @@ from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest, token_id
 from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
+from sprawl.security.topic_quotas import TopicQuotaIndex
 from sprawl.security.user_index import UserIndex
 from sprawl.security.users import CERTIFICATE_PREFIX, PreviousSecret, UserRecord, record_of_rule
 
@@ -55,6 +56,7 @@ class RuleAuthenticator:
         self._cluster_index: Final = UserIndex()
         self.users: Final[Mapping[str, UserRecord]] = self._cluster_index.records
         self.has_current_users = True
+        self.topic_quotas: Final = TopicQuotaIndex()
         self.use_rules(rules)
 
     def use_rules(self, rules: Collection[Rule]) -> None:
@@ -68,6 +70,7 @@ class RuleAuthenticator:
         self.scram_users: Mapping[str, tuple[Verifier, ...]] = ChainMap(
             index.verifiers, self._cluster_index.verifiers
         )
+        self.topic_quotas.use_file(map(record_of_rule, rules))
         issuer = () if self._jwts is None else (self._jwts.issuer, self._jwts.audience)
         self.digest = rules_digest(rules, *issuer)
         self.notify_change()
@@ -77,6 +80,7 @@ class RuleAuthenticator:
         self._cluster_index.remove(name)
         if record is not None:
             self._cluster_index.add(record)
+        self.topic_quotas.put_user(name, record)
 
     def find_token_owner(self, sha256: str) -> str | None:
         """Return the name of the user that has or had a token, even if it is no longer valid."""
@@ -274,6 +278,8 @@ class RuleAuthenticator:
             principal = replace(principal, expires_at_s=expires_at_s)
         if record.name in self.file_users:
             return principal
+        if (defaults := self.users.get(ALL_USERS)) is not None:
+            principal = replace(principal, quotas=record.quotas.with_defaults(defaults.quotas))
         index = self._cluster_index
         return with_acls(principal, index.acl_set(record.name), index.acl_set(ALL_USERS))
 

@@ -1,7 +1,7 @@
 """The identity of a caller, and the interface that derives it from a credential."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import Protocol
 
 from sprawl.security.acls import AclSet
@@ -22,6 +22,16 @@ class Quotas:
     """The partitions of all topics that it manages."""
     stored_bytes: int = 0
     """The size of one copy of all topics that it manages."""
+
+    @property
+    def limits_bandwidth(self) -> bool:
+        """Whether the bytes on its connections must be counted."""
+        return bool(self.publish_bytes_per_s or self.read_bytes_per_s)
+
+    def with_defaults(self, defaults: "Quotas") -> "Quotas":
+        """Return these quotas, with each unset one taken from ``defaults``."""
+        names = (one.name for one in fields(self))
+        return Quotas(*(getattr(self, name) or getattr(defaults, name) for name in names))
 
 
 @dataclass(frozen=True, slots=True)

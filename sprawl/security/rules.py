@@ -166,6 +166,9 @@ def check_patterns(principal: Principal, *, has_placeholders: bool = False) -> N
                 f"{pattern!r} is not a topic or pattern such as orders, orders.*, orders.> or orders-*"
             )
         placeholders.check_delimiters(pattern, is_topic=True)
+    quotas = principal.quotas
+    if (quotas.partitions or quotas.stored_bytes) and placeholders.claim_names(principal.manage):
+        raise ValueError("partitions and stored-bytes need manage patterns without claims")
     for pattern in principal.subscriptions:
         if not _SUBSCRIPTION_PATTERN.fullmatch(example(pattern)):
             raise ValueError(f"{pattern!r} is not a subscription name or pattern such as billing-*")

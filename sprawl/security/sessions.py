@@ -44,14 +44,14 @@ class _Session(NamedTuple):
 def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
     """Convert a principal to the form in which the engine checks publishes and reads."""
     quotas = principal.quotas
-    rates = quotas.requests_per_s, quotas.publish_bytes_per_s
+    rates = quotas.requests_per_s, quotas.publish_bytes_per_s, quotas.read_bytes_per_s
     acls = [one.index for one in principal.acls]
     return Grant(
         principal.admin,
         principal.publish,
         principal.read + principal.fetch,
         principal.manage,
-        *rates,
+        rates,
         usage,
         acls,
     )

@@ -225,11 +225,20 @@ def minio() -> str | None:
     return asked.stdout.strip() or None
 
 
-def kubernetes() -> str | None:
-    """Directory of the Kubernetes control plane, etcd, kubectl and Helm."""
-    command = [_ROOT / "scripts/kubernetes.sh", "find"]
+def _installed_by(script: str) -> str | None:
+    command = [_ROOT / "scripts" / script, "find"]
     found = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     return found.stdout.strip() or None
+
+
+def kubernetes() -> str | None:
+    """Directory of the Kubernetes control plane, etcd, kubectl and Helm."""
+    return _installed_by("kubernetes.sh")
+
+
+def opentofu() -> str | None:
+    """Directory of OpenTofu and its Kafka provider."""
+    return _installed_by("opentofu.sh")
 
 
 def s3s_fs() -> str | None:
@@ -480,6 +489,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "kafka-python": (kafka_python, "no kafka-python 2.0.2 (scripts/kafka-clients.sh)"),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
     "kubernetes": (kubernetes, "no Kubernetes control plane (scripts/kubernetes.sh install)"),
+    "opentofu": (opentofu, "no OpenTofu with the Kafka provider (scripts/opentofu.sh install)"),
     "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
     "openapi-python-client": (

@@ -3,7 +3,7 @@
 use crate::acls::{
     Acls, ALTER_CONFIGS, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
 };
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -40,7 +40,11 @@ pub(crate) fn is_internal(topic: &[u8]) -> bool {
 
 /// A token bucket that holds one second of traffic, stored as the time at which it is full again.
 #[derive(Debug, Default)]
-struct Bucket(AtomicI64);
+struct Bucket {
+    full_at_ns: AtomicI64,
+    /// The rate of the last charge.
+    rate: AtomicU64,
+}
 
 impl Bucket {
     /// Returns the time until one unit is available. A `rate` of 0 is unlimited.
@@ -48,18 +52,28 @@ impl Bucket {
         if rate == 0 {
             return 0;
         }
+        if self.rate.load(Ordering::Relaxed) != rate {
+            self.charge(rate, 0, now_ns);
+        }
         self.after(rate, 1, now_ns).saturating_sub(now_ns).saturating_sub(SECOND_NS).max(0)
     }
 
     fn charge(&self, rate: u64, amount: u64, now_ns: i64) {
         if rate > 0 {
-            self.0.store(self.after(rate, amount, now_ns), Ordering::Relaxed);
+            self.full_at_ns.store(self.after(rate, amount, now_ns), Ordering::Relaxed);
+            self.rate.store(rate, Ordering::Relaxed);
         }
     }
 
     fn after(&self, rate: u64, amount: u64, now_ns: i64) -> i64 {
         let cost_ns = amount.saturating_mul(SECOND_NS.unsigned_abs()) / rate;
-        self.0.load(Ordering::Relaxed).max(now_ns).saturating_add(i64::try_from(cost_ns).unwrap_or(i64::MAX))
+        let mut debt_ns = self.full_at_ns.load(Ordering::Relaxed).saturating_sub(now_ns).max(0);
+        let old_rate = self.rate.load(Ordering::Relaxed);
+        if old_rate < rate {
+            // A raised quota pays off an overdraft sooner.
+            debt_ns = (i128::from(debt_ns) * i128::from(old_rate) / i128::from(rate)) as i64;
+        }
+        now_ns.saturating_add(debt_ns).saturating_add(i64::try_from(cost_ns).unwrap_or(i64::MAX))
     }
 }
 
@@ -68,6 +82,7 @@ impl Bucket {
 pub struct Usage {
     requests: Bucket,
     publish_bytes: Bucket,
+    read_bytes: Bucket,
 }
 
 /// The reason for rejecting a request.
@@ -87,6 +102,8 @@ pub enum Denial {
     RequestRate(i64),
     /// The publish quota is exhausted for this many nanoseconds.
     PublishRate(i64),
+    /// The read quota is exhausted for this many nanoseconds.
+    ReadRate(i64),
 }
 
 /// The rights and quotas of one principal. A rate of 0 is unlimited.
@@ -104,7 +121,9 @@ pub struct Grant {
     pub requests_per_s: u64,
     /// The publish quota.
     pub publish_bytes_per_s: u64,
-    /// The usage of both quotas.
+    /// The read quota.
+    pub read_bytes_per_s: u64,
+    /// The usage of the quotas.
     pub usage: Arc<Usage>,
     /// The Kafka ACLs, which take precedence over the patterns.
     pub acls: Acls,
@@ -171,6 +190,27 @@ impl Grant {
         }
         self.usage.requests.charge(self.requests_per_s, 1, now_ns);
         Ok(())
+    }
+
+    /// Admits a read request. Its response may overdraw the quota.
+    ///
+    /// # Errors
+    /// The read quota is exhausted.
+    pub fn admit_read(&self, now_ns: i64) -> Result<(), Denial> {
+        match self.usage.read_bytes.wait_ns(self.read_bytes_per_s, now_ns) {
+            0 => Ok(()),
+            wait_ns => Err(Denial::ReadRate(wait_ns)),
+        }
+    }
+
+    /// Charges response bytes, and returns how long a stream must wait before it sends more.
+    ///
+    /// A stream leaves half of the burst unused. Otherwise [`Grant::admit_read`] would reject every
+    /// request of the same principal while the stream has a backlog.
+    #[must_use]
+    pub fn charge_read(&self, bytes: u64, now_ns: i64) -> i64 {
+        self.usage.read_bytes.charge(self.read_bytes_per_s, bytes, now_ns);
+        self.usage.read_bytes.wait_ns(self.read_bytes_per_s, now_ns - SECOND_NS / 2)
     }
 
     /// Charges bytes of a streaming publish, and returns how long to wait before reading more.

@@ -15,6 +15,7 @@ mod retention;
 mod stats;
 mod throttle;
 mod topic_config;
+mod topic_quotas;
 mod topics;
 mod transactions;
 mod windows;

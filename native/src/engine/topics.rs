@@ -17,11 +17,17 @@ type ExportedTopic = (Creation, Vec<u8>, Vec<(u64, u64)>);
 /// Key and value.
 type PyState<'py> = (Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
-/// A topic's name, id, creation time and partition count.
-type TopicEntry = (String, String, i64, usize);
+/// A topic's name, id, creation time, partition count and requested replication factor.
+type TopicEntry = (String, String, i64, usize, Option<u8>);
 
 fn topic_entry(topic: &Topic) -> TopicEntry {
-    (topic.name_str().to_owned(), id_text(topic.id), topic.created_ns, topic.handles.as_slice().len())
+    (
+        topic.name_str().to_owned(),
+        id_text(topic.id),
+        topic.created_ns,
+        topic.handles.as_slice().len(),
+        topic.requested_replicas(),
+    )
 }
 
 /// The most topics that one page of a list examines, so that it does not block the event loop.

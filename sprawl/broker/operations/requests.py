@@ -26,7 +26,7 @@ from sprawl.delivery.transactions.records import (
 )
 from sprawl.delivery.transactions.state_machine import Reason
 from sprawl.features import Feature
-from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
+from sprawl.limits import ACTIVITY_SAMPLES_MAX, PARTITIONS_MAX, SLOTS_COUNT
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.predictor.capacity.report import NodeReport
 from sprawl.security.principal import Principal
@@ -58,6 +58,7 @@ ActivityScope = Literal["cluster", "topics", "subscriptions"]
 
 Result = TypeVar("Result")
 _Partition = Annotated[int, Meta(ge=0)]
+_BytesByUser = dict[str, Annotated[int, Meta(ge=0, le=2**56)]]
 
 
 class Caller(Struct, array_like=True, frozen=True):
@@ -87,13 +88,15 @@ class TopicDescription(Struct, array_like=True, frozen=True):
     partitions: list[PartitionDescription]
 
 
-class TopicEntry(Struct, array_like=True, frozen=True):
+class TopicEntry(Struct, array_like=True, frozen=True, omit_defaults=True):
     """A topic in a list."""
 
     name: str
     topic_id: str
     created_ns: int
     partitions_count: int
+    requested_replicas: Annotated[int, Meta(ge=1, le=2)] | None = None
+    """The replication factor that Kafka clients see, if it is below the real one."""
 
 
 class TopicList(Struct, array_like=True, frozen=True):
@@ -444,6 +447,22 @@ class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
     feature: ClassVar[Feature] = Feature.CAPACITY_REPORTS
 
 
+class ExchangeStoredBytes(Operation[_BytesByUser], tag=85, frozen=True):
+    """Report the bytes that count against storage quotas on a node, and return those of the others."""
+
+    feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
+    node_id: str
+    by_user: _BytesByUser
+
+
+class ReservePartitions(Operation[None], tag=86, frozen=True):
+    """Count a topic as having ``count`` partitions for the quotas. A count of 0 ends that."""
+
+    feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
+    topic: str
+    count: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)]
+
+
 class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
     """Return a consumer group's config, which is the default if the group does not exist."""
 
@@ -730,6 +749,8 @@ AnyOperation = (
     | PutTopic
     | DeleteTopic
     | PurgeTopic
+    | ExchangeStoredBytes
+    | ReservePartitions
     | PublishRecord
     | PublishRecords
     | ReadPartition
@@ -813,5 +834,5 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return next(iter(operation.leader_epochs))
         case DescribeGroupConfig(group) | ConfigureGroup(group):
             return slot_of_group(group)
-        case ListTopics() | ReportCapacity():
+        case ListTopics() | ReportCapacity() | ExchangeStoredBytes() | ReservePartitions():
             return COORDINATOR_SLOT

@@ -22,6 +22,7 @@ from sprawl.broker.topics.config import (
 )
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.quotas import TopicQuotas
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
@@ -63,6 +64,7 @@ class TopicAdmin:
         self._remote_partitions: Final = partitions
         self._disk_tier: Final = disk
         self._peers: Final = peers
+        self.quotas: Final = TopicQuotas(engine, view, router)
 
     async def put(
         self, name: str, config: Mapping[str, object], mode: PutMode
@@ -71,6 +73,12 @@ class TopicAdmin:
 
         Raises like ``put_topic``, and NotFound or PreconditionFailed if ``mode`` does not apply.
         """
+        async with self.quotas.reserve_partitions(name, config.get("partitions", 1)):
+            return await self._put(name, config, mode)
+
+    async def _put(
+        self, name: str, config: Mapping[str, object], mode: PutMode
+    ) -> tuple[TopicInfo, bool]:
         await self._spread_new_partitions(name, config.get("partitions"), mode)
         if requests_compaction(config) and mode != "create":
             await check_remote_ttls(self._engine, self._remote_partitions, name)

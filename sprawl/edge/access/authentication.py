@@ -165,7 +165,7 @@ class ConnectionGuard:
             return False
         self.principal = principal
         self._native.replace_grant(grant)
-        self._protocol.is_metered = principal.quotas.publish_bytes_per_s > 0
+        self._protocol.is_metered = principal.quotas.limits_bandwidth
         return True
 
     def revoke(self) -> None:
@@ -204,7 +204,7 @@ class ConnectionGuard:
             self._reject_login(error, closes=True)
             return
         self._native.accept_login(grant, False)
-        self._protocol.is_metered = result.quotas.publish_bytes_per_s > 0
+        self._protocol.is_metered = result.quotas.limits_bandwidth
         self._resume_request_parsing()
 
     def _reject_login(self, error: SprawlError, *, closes: bool = False) -> None:
@@ -236,6 +236,8 @@ class ConnectionGuard:
         quota = f"{principal.quotas.requests_per_s} requests"
         if reason == "publish_rate":
             quota = f"{principal.quotas.publish_bytes_per_s} published bytes"
+        elif reason == "read_rate":
+            quota = f"{principal.quotas.read_bytes_per_s} read bytes"
         return RateLimited(
             f"{principal.name!r} has exceeded its quota of {quota} per second",
             retry_after_s=ceil(wait_ns / SECOND_NS),

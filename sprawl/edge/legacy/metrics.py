@@ -18,7 +18,13 @@ from sprawl.metrics.exposition import (
     openmetrics,
     prometheus,
 )
-from sprawl.metrics.labeled import OTHER, job_families, labeled_families, mirror_families
+from sprawl.metrics.labeled import (
+    OTHER,
+    job_families,
+    labeled_families,
+    mirror_families,
+    quota_families,
+)
 from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
 
@@ -66,6 +72,7 @@ def _metric_families(call: Call) -> Iterator[Family]:
         if name is None or rights.may_describe(call.principal, name)
     }
     is_group_visible = partial(may_describe_group, call.principal, broker.groups)
+    yield from quota_families(_quota_rows(call))
     yield from labeled_families(
         topics,
         broker.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
@@ -76,6 +83,16 @@ def _metric_families(call: Call) -> Iterator[Family]:
     )
     yield from mirror_families(broker.mirrors.metrics(partial(rights.may_describe, call.principal)))
     yield from job_families(jobs.current_supervisor())
+
+
+def _quota_rows(call: Call) -> dict[str, tuple[int, ...]]:
+    quotas = call.broker.topics.quotas
+    return {
+        user: (*used, quota.partitions, quota.stored_bytes)
+        for user, quota in quotas.by_user.items()
+        if all(rights.may_describe(call.principal, pattern) for pattern in quota.patterns)
+        and (used := quotas.usage(user))
+    }
 
 
 def _times_to_loss_s(call: Call) -> Mapping[str, float]:

@@ -17,6 +17,7 @@ from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.edge.request.json_body import convert
 from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
+from sprawl.security.principal import Principal
 
 
 def worker_name(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -35,8 +36,19 @@ def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> Wor
     return WorkerIdentity(worker_name(headers), address)
 
 
+def pull_bytes_max(requested: int, principal: Principal | None) -> int:
+    """Limit a pull to one second of the read quota, because the next one may carry its acks."""
+    rate = 0 if principal is None else principal.quotas.read_bytes_per_s
+    return min(requested, rate or requested)
+
+
 def open_consumer(
-    pulls: Pulls, name: str, worker: WorkerIdentity, request: Pull, form: Form = "json"
+    pulls: Pulls,
+    name: str,
+    worker: WorkerIdentity,
+    request: Pull,
+    principal: Principal | None,
+    form: Form = "json",
 ) -> Consumer:
     """Create a consumer with the limits in ``request``. Any format but ``json`` is a stream."""
     return pulls.open(
@@ -44,7 +56,7 @@ def open_consumer(
         form,
         worker,
         messages_max=request.max,
-        bytes_max=request.max_bytes,
+        bytes_max=pull_bytes_max(request.max_bytes, principal),
         lease_s=None if request.lease_s is UNSET else request.lease_s,
         is_stream=form != "json",
     )

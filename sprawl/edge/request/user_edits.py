@@ -94,6 +94,9 @@ def with_fields(record: UserRecord, request: UserFields, mode: str = "replace") 
         except ValueError as error:
             raise _invalid("expires", str(error)) from None
         record = structs.replace(record, expires_at_s=expires_at_s)
+    if record.name == ALL_USERS and (record.quotas.partitions or record.quotas.stored_bytes):
+        # A user that manages all topics would make such a default a limit of the whole cluster.
+        raise _invalid("quotas", "partitions and stored_bytes have no default; set them per user")
     if record.name == ALL_USERS and (any(rights.values()) or record.expires_at_s):
         raise _invalid("name", "* has only the default quotas and the ACL bindings of all users")
     return record

@@ -36,6 +36,13 @@ class Quotas(TypedDict):
     stored_bytes: Count
 
 
+class QuotaUsage(TypedDict):
+    """The totals of the managed topics. They are measured only if one of them has a quota."""
+
+    partitions: Count
+    stored_bytes: Count
+
+
 class Caller(TypedDict):
     """The caller's rights. If `authentication` is off, `name` is null and `admin` is true."""
 
@@ -51,5 +58,6 @@ class Caller(TypedDict):
     subscriptions: list[str]
     acls: list[dict[str, str]]
     quotas: Quotas
+    usage: QuotaUsage | None
     expires: Time | None
     kafka_address: str | None

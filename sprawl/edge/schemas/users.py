@@ -4,7 +4,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from sprawl.edge.schemas.credentials import Quotas
+from sprawl.edge.schemas.credentials import Quotas, QuotaUsage
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import COLD_BODY_BYTES_MAX, TOPIC_BYTES_MAX, TTL_S_MAX
 from sprawl.security.rules import QUOTA_MAX
@@ -102,6 +102,7 @@ class UserSummary(TypedDict):
 class User(UserSummary):
     """A user with its Kafka ACL bindings."""
 
+    usage: QuotaUsage | None
     acls: list[dict[str, str]]
 
 

@@ -15,7 +15,12 @@ from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.edge.request.consumer_requests import encode_pull_response, open_consumer, worker_name
+from sprawl.edge.request.consumer_requests import (
+    encode_pull_response,
+    open_consumer,
+    pull_bytes_max,
+    worker_name,
+)
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
@@ -112,6 +117,10 @@ class PullFastPath:
         if decoded is None:
             return False
         limits, wait_s = decoded
+        guard, size = connection.guard, limits.bytes_max
+        if guard is not None and pull_bytes_max(size, guard.principal) < size:
+            # The cached limits are shared by all callers.
+            return False
         options = self._subscriptions.workers.touch(live, sender, address).batch_options(limits)
         pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s)
         if not acks:
@@ -134,7 +143,7 @@ class PullFastPath:
         """
         try:
             request = decode(body, Pull)
-            _, pull_options = open_consumer(self._pulls, live.name, worker, request)
+            _, pull_options = open_consumer(self._pulls, live.name, worker, request, None)
         except SprawlError:
             return None
         if request.ack_ids:

@@ -145,7 +145,8 @@ class _Exchange:
         """Whether the response has started and the client can accept more data now."""
         connection = self._connection
         is_streaming = self._is_head_sent and self._has_body and not self._is_finished
-        return is_streaming and not connection.is_paused and not connection.is_closing
+        must_wait = connection.is_paused or connection.is_output_throttled
+        return is_streaming and not must_wait and not connection.is_closing
 
     def write(self, data: bytes) -> None:
         """Append to the response body synchronously, bypassing ``send``."""

@@ -127,6 +127,10 @@ class Connection(Protocol):
     def is_paused(self) -> bool:
         """Whether the write buffer is full."""
 
+    @property
+    def is_output_throttled(self) -> bool:
+        """Whether a stream must wait for the client's read quota."""
+
     def write(self, data: bytes) -> None:
         """Queue bytes of the current response. They are dropped if the connection is closing."""
 

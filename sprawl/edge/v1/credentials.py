@@ -14,6 +14,7 @@ from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.credentials import TicketRequest
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
+from sprawl.security.claims import JWT_PREFIX
 from sprawl.security.principal import Principal
 
 _UNRESTRICTED_PRINCIPAL: Final = Principal(name="", admin=True)
@@ -53,6 +54,9 @@ def whoami(call: Call) -> Response:
     """Return the caller's name, rights and quotas."""
     principal = call.principal or _UNRESTRICTED_PRINCIPAL
     expires_s = principal.expires_at_s
+    # The quota of a JWT belongs to its rule.
+    users = [JWT_PREFIX + one for one in principal.jwt_conditions or ()] or [principal.name]
+    usage = next(filter(None, map(call.broker.topics.quotas.usage, users)), None)
     return json_response(
         {
             "authentication": call.principal is not None,
@@ -67,6 +71,7 @@ def whoami(call: Call) -> Response:
             "subscriptions": principal.subscriptions,
             "acls": [one.describe() for acls in principal.acls for one in acls.bindings],
             "quotas": asdict(principal.quotas),
+            "usage": usage and usage._asdict(),
             "expires": None if expires_s is None else rfc3339(int(expires_s) * SECOND_NS),
             "kafka_address": call.view.kafka_address or None,
         }

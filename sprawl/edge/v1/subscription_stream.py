@@ -50,7 +50,9 @@ def stream_format(call: Call) -> Form | None:
 def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
     """Start a message stream. The limits in ``request`` cap its unacknowledged messages."""
     worker = identify_worker(call.headers.raw, call.peer)
-    live, pull_options = open_consumer(call.broker.pulls, call.path["name"], worker, request, form)
+    live, pull_options = open_consumer(
+        call.broker.pulls, call.path["name"], worker, request, call.principal, form
+    )
     kind = next(kind for kind, known in _FORMAT_BY_MEDIA_TYPE.items() if known == form)
     headers = {"Cache-Control": "no-store"}
     if call.method == "HEAD":

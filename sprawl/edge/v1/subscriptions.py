@@ -195,7 +195,7 @@ async def pull(call: Call) -> Response:
         return stream_response(call, form, request)
     pulls = call.broker.pulls
     worker = identify_worker(call.headers.raw, call.peer)
-    live, pull_options = open_consumer(pulls, call.path["name"], worker, request)
+    live, pull_options = open_consumer(pulls, call.path["name"], worker, request, call.principal)
     results = []
     if request.ack_ids:
         results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))

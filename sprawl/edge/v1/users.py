@@ -56,7 +56,8 @@ async def get(call: Call) -> Response:
     await users.refresh()
     record = _require_existing(_find(users, call.path["user"]))
     acls = [one.describe() async for one in paced(record.acls)]
-    return json_response(_summary(users, record) | {"acls": acls})
+    used = call.broker.topics.quotas.usage(record.name)
+    return json_response(_summary(users, record) | {"usage": used and used._asdict(), "acls": acls})
 
 
 async def create(call: Call) -> Response:

@@ -6,8 +6,8 @@ from sprawl.kafka.admin import (
     acls_api,
     configs_api,
     partitions_api,
+    quotas_api,
     scram_api,
-    security_api,
     topics_api,
 )
 from sprawl.kafka.api import Api
@@ -31,8 +31,8 @@ def admin_apis() -> list[Api]:
         Api(44, 0, 1, partial(configs_api.alter_configs, is_incremental=True)),
         Api(45, 0, 1, partitions_api.alter_partition_reassignments),
         Api(46, 0, 0, partitions_api.list_partition_reassignments),
-        Api(48, 0, 1, security_api.describe_client_quotas),
-        Api(49, 0, 1, security_api.alter_client_quotas),
+        Api(48, 0, 1, quotas_api.describe_client_quotas),
+        Api(49, 0, 1, quotas_api.alter_client_quotas),
         Api(50, 0, 0, scram_api.describe_scram_credentials),
         Api(51, 0, 0, scram_api.alter_scram_credentials),
         Api(74, 0, 1, configs_api.list_config_resources),

@@ -13,7 +13,7 @@ from sprawl.kafka.admin.config_definitions import (
     Definition,
 )
 from sprawl.kafka.admin.placement import replicas_count
-from sprawl.kafka.admin.topic_defaults import configured_defaults, inherited_defaults
+from sprawl.kafka.admin.topic_defaults import configured_defaults
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker
 from sprawl.security import rights
@@ -28,10 +28,11 @@ _TYPES: Final = {bool: ConfigType.BOOLEAN, int: ConfigType.INT, str: ConfigType.
 _Synonym = tuple[str, str, int]
 
 
-def topic_entries(call: Call, overrides: Mapping[str, str], replicas: int) -> list[Fields]:
-    """Describe every topic config."""
-    configured = inherited_defaults(call, overrides)
-    return _resource_entries(_topic_definitions(replicas), configured, overrides, _TOPIC_SOURCE)
+def topic_entries(
+    overrides: Mapping[str, str], inherited: Mapping[str, str], replicas: int
+) -> list[Fields]:
+    """Describe every topic config. ``inherited`` has the configured defaults that apply."""
+    return _resource_entries(_topic_definitions(replicas), inherited, overrides, _TOPIC_SOURCE)
 
 
 def group_entries(overrides: Mapping[str, str]) -> list[Fields]:

@@ -22,12 +22,13 @@ from sprawl.kafka.admin.group_configs import (
     require_group_admin,
 )
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
-from sprawl.kafka.admin.topic_configs import overrides_of, supported_settings
-from sprawl.kafka.admin.topic_defaults import own_configs, settings_with_defaults
+from sprawl.kafka.admin.topic_configs import supported_settings
+from sprawl.kafka.admin.topic_defaults import settings_with_defaults, split_configs
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
+from sprawl.kafka.replication_factor import requested_factor
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.security.acls import Operation
 
@@ -130,7 +131,8 @@ def _resource(request: Any) -> _Resource:
 async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | None) -> Fields:
     if resource.resource_type == _RESOURCE_TYPE_TOPIC:
         settings = await TopicClient(call, resource.resource_name).config()
-        entries = topic_entries(call, own_configs(call, settings), settings["replicas"])
+        replicas = requested_factor(settings) or settings["replicas"]
+        entries = topic_entries(*split_configs(call, settings), replicas)
     elif resource.resource_type == _RESOURCE_TYPE_GROUP:
         entries = group_entries(await group_overrides(call, resource.resource_name))
     elif denial := _describe_denial(call):
@@ -161,7 +163,7 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
     async for change in paced(resource.configs):
         if _operation(change) == _SET:
             parse_config(change.name, change.value)
-    overrides = overrides_of(await topic.config())
+    overrides, _ = split_configs(call, await topic.config())
     changes: dict[str, str | None] = {} if is_incremental else dict.fromkeys(overrides)
     async for change in paced(resource.configs):
         changes[change.name] = _new_value(change, overrides)

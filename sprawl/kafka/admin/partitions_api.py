@@ -4,15 +4,20 @@ import asyncio
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from sprawl.broker.pacing import paced
 from sprawl.kafka.admin.cluster_access import cluster_denial
+from sprawl.kafka.admin.placement import replicas_count
+from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.authorized_operations import topic_operations
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import error_fields
+from sprawl.kafka.replication_factor import factor_hints
+from sprawl.kafka.topic_client import TopicClient
 from sprawl.security.acls import Operation
 
 _PAGE_PARTITIONS_MAX: Final = 2_000
@@ -131,20 +136,44 @@ async def elect_leaders(call: Call) -> Fields:
 
 
 async def alter_partition_reassignments(call: Call) -> Fields:
-    """Accept only the assignments that are already in place. Sprawl places replicas itself."""
+    """Accept the current assignment, or a new replication factor. Sprawl places replicas itself."""
     if error := cluster_denial(call, "reassign partitions", Operation.ALTER):
         return error
     placed = await _partitions(call, (topic.name for topic in call.request.topics))
-    responses = []
+    may_resize = getattr(call.request, "allow_replication_factor_change", True)
+    responses, deadline_s = [], retry_deadline_s(call)
     async for topic in paced(call.request.topics):
+        resized = None
+        if may_resize and (factor := _new_factor(call, topic.partitions, placed[topic.name])):
+            store = partial(_store_factor, call, topic.name, factor)
+            resized = await retried_outcome(store, deadline_s)
         partitions = [
             {"partition_index": one.partition_index}
-            | _check(placed, topic.name, one.partition_index, _move_result, one.replicas)
+            | (
+                resized
+                or _check(placed, topic.name, one.partition_index, _move_result, one.replicas)
+            )
             for one in topic.partitions
         ]
         responses.append({"name": topic.name, "partitions": partitions})
-    may_resize = getattr(call.request, "allow_replication_factor_change", True)
     return {"responses": responses, "allow_replication_factor_change": may_resize}
+
+
+def _new_factor(call: Call, assignments: Sequence[Any], placed: Sequence[Fields]) -> int | None:
+    """Return the replica count, if valid assignments change it alike for all of a topic's partitions."""
+    if not placed or sorted(one.partition_index for one in assignments) != list(range(len(placed))):
+        return None
+    brokers = {call.brokers.id_of(one.node_id) for one in call.node.view.cluster.members}
+    wanted = [one.replicas or () for one in assignments]
+    factor = len(wanted[0])
+    is_valid = all(len(ids) == len(brokers.intersection(ids)) == factor for ids in wanted)
+    is_new = all(len(one["replica_nodes"]) != factor for one in placed)
+    return factor if is_valid and is_new and factor <= replicas_count(call) else None
+
+
+async def _store_factor(call: Call, name: str, factor: int) -> None:
+    topic = TopicClient(call, name, is_authorized=True)
+    await topic.put("update", {"kafka": {"hints": factor_hints(factor)}})
 
 
 async def list_partition_reassignments(call: Call) -> Fields:

@@ -1,7 +1,8 @@
 """Present the node's defaults for new topics as Kafka's static broker configs.
 
 A topic copies the defaults when it is created, whereas a Kafka topic follows its broker. A limit that
-differs from the current default is therefore described as the topic's own.
+differs from the current default is therefore described as the topic's own, and the absence of a limit
+as Kafka's built-in default.
 """
 
 import math
@@ -26,21 +27,28 @@ def inherited_defaults(call: Call, configs: Mapping[str, str | None]) -> dict[st
     return configured_defaults(call) if configs.get("cleanup.policy") in (None, "delete") else {}
 
 
-def own_configs(call: Call, settings: Fields) -> dict[str, str]:
-    """Return the configs that a client has set on a topic, or that differ from its defaults."""
-    configs, hints = overrides_of(settings), settings.get("kafka", {}).get("hints", {})
-    for name, default in inherited_defaults(call, configs).items():
-        if configs.setdefault(name, "-1") == default and name not in hints:
-            del configs[name]
-    return configs
+def split_configs(call: Call, settings: Fields) -> tuple[dict[str, str], dict[str, str]]:
+    """Return a topic's own configs, and the configured defaults that apply to it."""
+    own, hints = overrides_of(settings), settings.get("kafka", {}).get("hints", {})
+    inherited = {name: text for name, text in inherited_defaults(call, own).items() if name in own}
+    for name, default in inherited.items():
+        if own[name] == default and name not in hints:
+            del own[name]
+    return own, inherited
 
 
 def settings_with_defaults(
     call: Call, overrides: Mapping[str, str], changes: Mapping[str, str | None]
 ) -> Fields:
-    """Like ``to_settings``, but a deleted config returns to the configured default."""
+    """Like ``to_settings``, but apply the configured defaults as a new topic would get them.
+
+    This affects a config that is deleted, or that is not set while the cleanup policy changes.
+    """
+    merged = {**overrides, **changes}
+    old, new = inherited_defaults(call, overrides), inherited_defaults(call, merged)
+    changes = {name: merged.get(name) for name in old.keys() ^ new.keys()} | dict(changes)
     body = to_settings(overrides, changes)
-    for name, default in inherited_defaults(call, {**overrides, **changes}).items():
+    for name, default in new.items():
         if name in changes and changes[name] is None:
             body["retention"] |= to_settings({}, {name: default})["retention"]
     return body

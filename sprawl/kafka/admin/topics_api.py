@@ -16,11 +16,16 @@ from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.topic_configs import supported_settings
-from sprawl.kafka.admin.topic_defaults import configured_defaults, settings_with_defaults
+from sprawl.kafka.admin.topic_defaults import (
+    configured_defaults,
+    inherited_defaults,
+    settings_with_defaults,
+)
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
+from sprawl.kafka.replication_factor import factor_hints
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_id_of, topic_name_of, topic_uuid
 from sprawl.limits import PARTITIONS_MAX
@@ -152,6 +157,11 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     if request.assignments:
         assignment = {one.partition_index: one.broker_ids for one in request.assignments}
         check_assignment(call, request.name, range(partitions), assignment)
+        factor = len(assignment[0])
+    # Hints cannot be stored while a member runs 0.2.0.
+    if factor != _USE_DEFAULT and "kafka" in settings:
+        settings["kafka"]["hints"] |= factor_hints(factor)
+        replicas = factor
     topic_id = await topic.put(
         "create", settings | {"partitions": partitions, "partitioner": "murmur2"}
     )
@@ -161,7 +171,7 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     return created | {
         "num_partitions": partitions,
         "replication_factor": replicas,
-        "configs": topic_entries(call, configs, replicas),
+        "configs": topic_entries(configs, inherited_defaults(call, configs), replicas),
     }
 
 

@@ -32,6 +32,10 @@ async def complete_fetch(
     fetch: KafkaFetch,
 ) -> KafkaFetchResponse:
     """Return the response once it has enough data or its wait has expired."""
+    if fetch.delay_ms:
+        await asyncio.sleep(fetch.delay_ms / 1000)
+        if fetch.omits_records:
+            return fetch.respond(connection, services.broker.view.now_ns())
     if (rack := fetch.rack) and (candidates := replicas.candidates(rack)):
         fetch.select_replicas(connection, candidates, time.monotonic_ns())
     if not fetch.is_ready():

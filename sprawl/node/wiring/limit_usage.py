@@ -45,6 +45,18 @@ def register_limits(
         "Delete unused topics. A deleted topic counts until its grace period ends.",
     )
     register(
+        "partition_quota_percent",
+        partial(broker.topics.quotas.highest_percent, "partitions"),
+        "Delete unused topics of that user, or raise its --partitions.",
+        maximum=100,
+    )
+    register(
+        "storage_quota_percent",
+        partial(broker.topics.quotas.highest_percent, "stored_bytes"),
+        "Shorten the retention of that user's topics, or raise its --stored-bytes.",
+        maximum=100,
+    )
+    register(
         "ttl_history_max",
         partial(_ttl_history_usage, engine),
         "Stop changing the topic's ttl_s. Give its messages a ttl_s of their own.",

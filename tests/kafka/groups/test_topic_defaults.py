@@ -1,11 +1,13 @@
 """New topics get the node's default retention, however they are created."""
 
+from itertools import chain, permutations, product
+
 import pytest
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 
 from sprawl._native import Engine
 from sprawl.delivery.state.redrive_topics import redrive_topics
-from tests.support.kafka.deployment import deploy, eventually, result, unique
+from tests.support.kafka.deployment import deploy, eventually, result, unique, wait_for_balance
 from tests.support.kafka.nodes import connect
 from tests.support.kafka.wire import METADATA
 
@@ -15,12 +17,14 @@ AGE_S, BYTES = 7 * 86_400, 65_536
 SETTINGS = {"defaultRetentionAge": "7d", "defaultRetentionBytes": "64KiB"}
 TOPIC, STATIC_BROKER, DEFAULT = 1, 4, 5
 INHERITED = (str(AGE_S * 1000), STATIC_BROKER)
-ALTER_CONFIGS = 33
+ALTER_CONFIGS, DESCRIBE_CONFIGS, INCREMENTAL_ALTER_CONFIGS, REASSIGN = 33, 32, 44, 45
 
 
 @pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.long)])
 def configured(request, tmp_path_factory):
     with deploy(tmp_path_factory.mktemp("defaults"), request.param, **SETTINGS) as deployment:
+        if request.param > 1:
+            wait_for_balance(deployment)
         yield deployment
 
 
@@ -99,6 +103,48 @@ def test_deleting_a_config_restores_the_default(configured):
     assert (limits(configured, topic), described(configured, topic)) == ((AGE_S, BYTES), INHERITED)
 
 
+@pytest.mark.parametrize("api", [ALTER_CONFIGS, INCREMENTAL_ALTER_CONFIGS])
+def test_configs_read_back_as_written_after_every_policy_change(configured, api):
+    resource = {"resource_type": 2, "resource_name": (topic := configured.topic())}
+    policies = chain(*permutations([None, "delete", "compact", "compact,delete", ""], 2))
+    current = {}
+    with connect(configured.nodes[-1]) as wire:
+        for age_ms, policy in product([None, "60000"], policies):
+            given = {"cleanup.policy": policy, "retention.ms": age_ms}
+            wanted = {name: text for name, text in given.items() if text is not None}
+            changed = [name for name in given if given[name] != current.get(name)]
+            configs = [
+                {"name": name, "value": given[name], "config_operation": int(name not in wanted)}
+                for name in (wanted if api == ALTER_CONFIGS else changed)
+            ]
+            wire.call(api, 1, {"resources": [resource | {"configs": configs}]})
+            (found,) = wire.call(DESCRIBE_CONFIGS, 4, {"resources": [resource]}).results
+            current = {one.name: one.value for one in found.configs if one.config_source == TOPIC}
+            assert current == wanted
+            age_s, size = (AGE_S, BYTES) if policy in (None, "delete") else (0, 0)
+            assert limits(configured, topic) == (60 if age_ms and policy != "" else age_s, size)
+
+
+def test_the_replication_factor_reads_back_as_written(configured):
+    topic, copies = configured.topic(4, replication_factor=1), min(len(configured.nodes), 3)
+    with connect(configured.nodes[-1]) as wire:
+        brokers = [one.node_id for one in wire.metadata(topic).brokers]
+        for factor in range(1, copies + 1):
+            if factor > 1:
+                moves = [{"partition_index": at, "replicas": brokers[:factor]} for at in range(4)]
+                response = wire.call(
+                    REASSIGN, 0, {"topics": [{"name": topic, "partitions": moves}]}
+                )
+                assert not any(one.error_code for one in response.responses[0].partitions)
+            for one in wire.metadata(topic).topics[0].partitions:
+                assert len(one.replica_nodes) == factor
+                assert {one.leader_id} <= set(one.isr_nodes) <= set(one.replica_nodes)
+            assert described(configured, topic, config="min.insync.replicas")[0] == str(
+                min(factor, 2)
+            )
+            assert configured.get(f"/v1/topics/{topic}")["config"]["replicas"] == copies
+
+
 def test_existing_topics_do_not_change(tmp_path):
     with deploy(tmp_path, 1) as sprawl:
         (node,) = sprawl.nodes
@@ -111,7 +157,7 @@ def test_existing_topics_do_not_change(tmp_path):
         with connect(node) as wire:
             request = {"resources": [{"resource_type": 2, "resource_name": "old", "configs": []}]}
             assert wire.call(ALTER_CONFIGS, 2, request).responses[0].error_code == 0
-        assert (limits(sprawl, "old"), described(sprawl, "old")) == ((0, 0), ("-1", TOPIC))
+        assert (limits(sprawl, "old"), described(sprawl, "old")) == ((0, 0), ("-1", DEFAULT))
         assert described(sprawl, "new") == (INHERITED[0], TOPIC)
 
 

@@ -215,14 +215,14 @@ class PlainEngine:
             "tiers": {"memory": in_memory},
         }
 
-    def topic_entry(self, name: str) -> tuple[str, str, int, int] | None:
+    def topic_entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
         if (held := self.topics.get(name)) is None:
             return None
-        return name, held.topic_id, held.created_ns, int(str(held.config["partitions"]))
+        return name, held.topic_id, held.created_ns, int(str(held.config["partitions"])), None
 
     def topic_entries(
         self, after: tuple[int, int] | None, limit: int
-    ) -> tuple[list[tuple[str, str, int, int]], tuple[int, int] | None]:
+    ) -> tuple[list[tuple[str, str, int, int, int | None]], tuple[int, int] | None]:
         page, after = self.topics_page("", after, limit)
         return [entry for one in page if (entry := self.topic_entry(one["name"]))], after
 

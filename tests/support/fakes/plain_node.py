@@ -120,6 +120,8 @@ class PlainConnection:
     def is_closing(self) -> bool:
         return self.is_closed
 
+    is_output_throttled = False
+
     @property
     def is_paused(self) -> bool:
         return not self.may_write.is_set()

@@ -56,6 +56,9 @@ pub(super) struct Session {
     pub(super) charged: Option<u64>,
     /// Whether the last request is a publish of unknown size.
     pub(super) is_uploading: bool,
+    /// The grant of a read whose response may be unsent. It outlasts pipelined requests, which could
+    /// otherwise exempt that response from the read quota.
+    pub(super) read_grant: Option<Arc<Grant>>,
     /// Whether the grant was replaced. The next request is then authenticated again, which closes the
     /// forwarding streams that carry the previous rights.
     is_replaced: bool,
@@ -64,7 +67,7 @@ pub(super) struct Session {
 impl Session {
     /// Records the credential that the driver is about to authenticate.
     pub(super) fn begin(&mut self, credential: Credential, number: u64) {
-        *self = Self { credential, presented: number, ..Self::default() };
+        *self = Self { credential, presented: number, read_grant: self.read_grant.take(), ..Self::default() };
     }
 
     /// Returns true if the verdict applies to request `number` with this credential.

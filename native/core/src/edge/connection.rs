@@ -298,6 +298,23 @@ impl Connection {
         }
     }
 
+    /// Charges output to the read quota, if it follows a read. Returns how long to pause a stream.
+    #[must_use]
+    pub fn charge_read(&self, bytes: u64, now_ns: i64) -> i64 {
+        let Some(session) = &self.session else { return 0 };
+        // The quota may have changed since the read began.
+        let grant = session.read_grant.as_deref().map(|old| session.local_grant().unwrap_or(old));
+        grant.map_or(0, |grant| grant.charge_read(bytes, now_ns))
+    }
+
+    /// Stops charging output to the read quota if no response is outstanding.
+    pub fn end_metered_read(&mut self) {
+        let is_idle = self.is_between_requests() && !self.holds() && self.pipeline.is_none();
+        if let Some(session) = self.session.as_mut().filter(|_| is_idle) {
+            session.read_grant = None;
+        }
+    }
+
     /// Returns true if no request that has passed the access checks can still send or receive messages.
     #[must_use]
     pub fn is_between_requests(&self) -> bool {

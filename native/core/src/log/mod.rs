@@ -42,6 +42,7 @@ mod retention;
 mod setup;
 mod storage;
 mod topic_admin;
+mod topic_quotas;
 mod topics;
 mod transactions;
 mod verified_entries;
@@ -99,6 +100,7 @@ pub use topics::internal::{
 pub use topics::kafka_config::KafkaConfig;
 pub use topics::mirror::Mirror;
 pub use topics::new_record::{Expect, NewRecord, Options};
+pub use topics::quota_table::Footprint;
 pub use topics::record::TopicRecord;
 pub use topics::record_kinds::{LEASES, PROGRESS, PROGRESS_PAGE, RECORD_KINDS, SHARD_PROGRESS};
 pub use topics::ttl_history::{expiry_ns, given_ttl_s};

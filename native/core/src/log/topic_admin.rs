@@ -87,6 +87,7 @@ impl Log {
             }
         };
         let count = config.as_ref().map_or(1, |c| c.partitions);
+        self.admit_partitions(name, count, &[])?;
         let at = self.storage.topics.next_index();
         let handles = self.storage.add_partitions(at, name, 0..count);
         let handles = if let [one] = handles[..] {
@@ -141,6 +142,7 @@ impl Log {
                 format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);
             return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
         }
+        self.admit_partitions(name, config.partitions, &[])?;
         if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
             self.admit_compaction(index, config, now_ns)?;
         }
@@ -268,6 +270,7 @@ impl Log {
     pub fn undelete(&mut self, name: &[u8], topic_id: Option<u64>, may_rename: bool) -> Result<u32, Problem> {
         let index = self.storage.find_deleted(name, topic_id, &self.replication)?;
         let name = self.choose_name(name, self.storage.topics.get(index).id, may_rename)?;
+        self.admit_partitions(&name, self.storage.topics.get(index).config().partitions, &[])?;
         self.storage.note_change(index, &self.replication);
         self.storage.topics.rename(index, &name);
         self.storage.topics.mark_live(index);

@@ -38,6 +38,8 @@ pub struct TopicMetadata<'a> {
     pub created_ns: i64,
     /// The number of partitions.
     pub partitions_count: u32,
+    /// The most replicas to list, if the topic was created with a lower replication factor.
+    pub replicas_max: Option<u8>,
     /// Whether to report -1 as the leader epoch.
     pub omits_epochs: bool,
 }
@@ -57,6 +59,16 @@ pub struct PartitionMetadata {
     pub in_sync: Vec<i32>,
     /// The replicas that are not online.
     pub offline: Vec<i32>,
+}
+
+impl PartitionMetadata {
+    /// Keeps `count` replicas, preferring the leader and then those that are in sync.
+    fn limit_replicas(&mut self, count: usize) {
+        self.replicas.sort_by_key(|id| (*id != self.leader, !self.in_sync.contains(id)));
+        self.replicas.truncate(count);
+        self.in_sync.retain(|id| self.replicas.contains(id));
+        self.offline.retain(|id| self.replicas.contains(id));
+    }
 }
 
 /// A slot table and the state of its members.
@@ -99,6 +111,9 @@ impl Placement<'_> {
         }
         if out.in_sync.is_empty() {
             out.in_sync.extend(last_in_sync);
+        }
+        if let Some(count) = topic.replicas_max {
+            out.limit_replicas(count.into());
         }
     }
 }

@@ -327,7 +327,12 @@ impl Connection {
     /// Encodes the response to a Fetch that [`Connection::receive`] returned. Afterwards,
     /// [`Fetch::wants`] predicts the reads of the client's next request.
     pub fn respond(&mut self, edge: &mut Edge, fetch: &mut Fetch, now_ns: i64) -> FetchResponse {
-        fetch.respond(edge, &mut self.consumer, now_ns)
+        let response = fetch.respond(edge, &mut self.consumer, now_ns);
+        if let Some(grant) = self.caller.grant.as_ref().filter(|_| !fetch.omits_records()) {
+            // The next Fetch waits for any excess.
+            let _ = grant.charge_read(response.size() as u64, now_ns);
+        }
+        response
     }
 
     /// Frees the buffers and budgets of a closed connection.
@@ -447,7 +452,7 @@ impl Connection {
                 fields.begin_body(version, FETCH_FIRST_FLEXIBLE)?;
                 match Fetch::parse(edge, &mut fields, correlation_id, &mut self.caller, &mut self.consumer) {
                     Err(TOO_MANY_ITEMS) => Some(Step::Reject(oversized(TOO_MANY_ITEMS.into()))),
-                    fetch => Some(self.begin_fetch(edge, fetch?, size)),
+                    fetch => Some(self.begin_fetch(edge, fetch?, size, now_ns)),
                 }
             }
             _ => {
@@ -470,7 +475,10 @@ impl Connection {
         (self.started_ns, self.is_admitted, self.needed) = (None, false, 0);
     }
 
-    fn begin_fetch(&mut self, edge: &mut Edge, mut fetch: Fetch, size: usize) -> Step {
+    fn begin_fetch(&mut self, edge: &mut Edge, mut fetch: Fetch, size: usize, now_ns: i64) -> Step {
+        if let Some(grant) = &self.caller.grant {
+            fetch.apply_quota(grant, now_ns);
+        }
         if !self.memory.try_reserve_fetch(edge, self.client(), size) {
             fetch.wait_ms = fetch.wait_ms.min(UNRESERVED_FETCH_WAIT_MS);
         }

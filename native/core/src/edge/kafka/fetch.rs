@@ -15,7 +15,7 @@ use super::gap_marker::write_gap_marker;
 use super::partition::{batch_reader, resolve_name};
 use super::produce::Caller;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
-use crate::access::Denial;
+use crate::access::{Denial, Grant};
 use crate::edge::read::page::{Page, Want};
 use crate::edge::read::read_plan::{PlannedPage, ReadPlan};
 use crate::edge::read::reader::Reader;
@@ -34,6 +34,10 @@ const GAP_MARKER_VERSION: i16 = 11;
 const RACK_VERSION: i16 = 11;
 /// The bytes that a transaction marker counts towards a request's minimum size, as in Kafka.
 const MARKER_BYTES: usize = 78;
+/// The longest delay for the read quota. It is well below the request timeouts of clients.
+const THROTTLE_MS_MAX: i64 = 5_000;
+/// The delay of a response that has no records because of the read quota.
+const EMPTY_THROTTLE_MS: i64 = 1_000;
 
 /// The state that a connection keeps between Fetch requests.
 #[derive(Default)]
@@ -166,6 +170,8 @@ pub struct Fetch {
     pub rack: String,
     bytes_min: usize,
     bytes_max: usize,
+    /// The time until the read quota allows a response with records.
+    throttle_ms: i64,
     topics: Vec<Topic<Partition>>,
 }
 
@@ -208,8 +214,33 @@ impl Fetch {
             rack,
             bytes_min,
             bytes_max,
+            throttle_ms: 0,
             topics,
         })
+    }
+
+    /// Limits the response to half a second of the read quota, and determines its delay.
+    pub(super) fn apply_quota(&mut self, grant: &Grant, now_ns: i64) {
+        if grant.read_bytes_per_s > 0 {
+            self.bytes_max = self.bytes_max.min((grant.read_bytes_per_s / 2) as usize);
+            self.throttle_ms = grant.charge_read(0, now_ns) / 1_000_000;
+        }
+    }
+
+    /// Returns how long the driver must delay the request for the read quota.
+    #[must_use]
+    pub fn delay_ms(&self) -> i64 {
+        if self.omits_records() {
+            EMPTY_THROTTLE_MS
+        } else {
+            self.throttle_ms
+        }
+    }
+
+    /// Returns true if the read quota is overdrawn for longer than the client would wait.
+    #[must_use]
+    pub fn omits_records(&self) -> bool {
+        self.throttle_ms > THROTTLE_MS_MAX
     }
 
     /// Sorts the partitions so that those that were served longest ago come first. A response may not
@@ -396,7 +427,7 @@ impl Fetch {
         let frame = out.encoded.reserve_length();
         out.encoded.put_i32(self.correlation_id);
         out.encoded.end_struct(format);
-        out.encoded.put_i32(0); // throttle time
+        out.encoded.put_i32(self.delay_ms() as i32);
         if format.version >= 7 {
             out.encoded.put_i16(self.session_id.err().map_or(0, |code| code as i16));
             out.encoded.put_i32(session_id);
@@ -407,6 +438,7 @@ impl Fetch {
             isolation: self.isolation,
             positions,
             bytes_max,
+            omits_records: self.omits_records(),
             record_bytes: 0,
             now_ns,
         };
@@ -472,6 +504,7 @@ struct PartitionWriter<'a> {
     isolation: Isolation,
     positions: &'a mut Positions,
     bytes_max: usize,
+    omits_records: bool,
     /// The bytes of all batches written so far.
     record_bytes: usize,
     now_ns: i64,
@@ -547,7 +580,7 @@ impl PartitionWriter<'_> {
         position: ReadPosition,
         out: &mut FetchResponse,
     ) -> Result<ReadPosition, ErrorCode> {
-        if partition.preferred_replica.is_some() {
+        if self.omits_records || partition.preferred_replica.is_some() {
             return Ok(position);
         }
         let local = edge.log.partition(position.handle);

@@ -83,6 +83,10 @@ pub(super) fn select_replica(
     position: ReadPosition,
     candidates: &[ReplicaCandidate],
 ) -> Option<i32> {
+    if edge.log.topics().get(position.topic).requested_replicas().is_some() {
+        // Metadata may omit the follower, and clients use only the replicas that it lists.
+        return None;
+    }
     let slot = edge.log.partition(position.handle).slot;
     let with_lag =
         |it: &ReplicaCandidate| Some((edge.log.replication.replica_lag(slot, it.peer)?, it.broker_id));

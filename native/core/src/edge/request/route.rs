@@ -50,6 +50,15 @@ pub(crate) fn is_long_poll(head: &Head<'_>) -> bool {
     is_pull(head) || strip_verb(head.path, "receive").is_some_and(|path| path.ends_with("/replies"))
 }
 
+/// Returns true if the response can contain messages, and so counts against the read quota.
+pub(crate) fn reads_messages(head: &Head<'_>) -> bool {
+    let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
+    // Tests the first and third segments, which name collections. The others are user-defined.
+    let names_messages =
+        || path.split('/').skip(1).step_by(2).any(|it| matches!(it, "messages" | "dead-letters"));
+    is_long_poll(head) || (head.method == Method::Get && names_messages())
+}
+
 /// Returns the first supported format in an `Accept` header, or JSON if there is none.
 pub(crate) fn wanted_form(accept: &[u8]) -> Form {
     for part in accept.split(|b| *b == b',') {

@@ -7,7 +7,9 @@
 use crate::access::{Denial, Grant};
 use crate::edge::auth_state::{Credential, Denied, Session, Verdict};
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
-use crate::edge::request::route::{is_media_type, is_pull, is_transaction, FastRoute, IMPORT};
+use crate::edge::request::route::{
+    is_media_type, is_pull, is_transaction, reads_messages, FastRoute, IMPORT,
+};
 use crate::edge::request::slow_path::Request;
 use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
@@ -15,6 +17,7 @@ use crate::json::publish::parse_legacy;
 use crate::limits::BODY_BYTES_MAX;
 use crate::log::Log;
 use crate::problem::{Code, Problem};
+use std::sync::Arc;
 
 /// Returns `None` if the request may proceed. `received` is the input after its head.
 ///
@@ -160,6 +163,12 @@ fn admit(
         Some(FastRoute::Fetch(_)) => false,
         None => is_transaction(head),
     };
+    if !publishes && matches!(session.verdict, Verdict::Granted(_)) && reads_messages(head) {
+        if session.charged != Some(number) {
+            grant.admit_read(now_ns)?;
+        }
+        session.read_grant = Some(Arc::clone(grant));
+    }
     if session.charged != Some(number) && matches!(session.verdict, Verdict::Granted(_)) {
         // A longer body is either rejected or streamed, so it is charged as it arrives.
         let is_unbounded = head.framing == Framing::Chunked || length > BODY_BYTES_MAX as u64;

@@ -91,6 +91,7 @@ impl Storage {
             let detail = format!("{size} bytes exceed a quarter of the memory tier of {memory_max} bytes");
             return Err(Problem::new(Code::TooLarge, detail));
         }
+        self.topics.quotas.admit_publish(topic, uses_reserve)?;
         self.admit_to_disk(topic, handle, size, uses_reserve, replication)?;
         let Some(config) = self.topics.get(topic).config.as_deref() else { return Ok(()) };
         if value_bytes > config.message_bytes_max {

@@ -10,6 +10,7 @@ pub(super) mod kafka_config;
 pub(super) mod mirror;
 mod name_index;
 pub(super) mod new_record;
+pub(super) mod quota_table;
 pub(super) mod record;
 pub(super) mod record_kinds;
 pub(super) mod ttl_history;
@@ -21,6 +22,7 @@ use hashbrown::HashTable;
 use internal::StateRecord;
 use name_index::NameIndex;
 use new_record::{NewRecord, Options};
+use quota_table::{literal_prefix, Footprint, QuotaTable};
 use record::TopicRecord;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -68,6 +70,17 @@ impl Topic {
         self.config.as_deref().cloned().unwrap_or_default()
     }
 
+    /// Returns the replication factor that a Kafka client requested, if it is below the real one.
+    #[must_use]
+    pub fn requested_replicas(&self) -> Option<u8> {
+        let text = self.config.as_deref()?.kafka.as_ref()?.hints.get("replication.factor")?;
+        match text.as_str() {
+            "1" => Some(1),
+            "2" => Some(2),
+            _ => None,
+        }
+    }
+
     /// Returns whether the topic was deleted and then purged, so that it cannot be undeleted.
     #[must_use]
     pub fn is_purged(&self) -> bool {
@@ -94,6 +107,8 @@ pub type Creation = (i64, u64);
 /// must also keep the topic id.
 #[derive(Default)]
 pub struct Topics {
+    /// The quotas that the topics count against.
+    pub quotas: QuotaTable,
     entries: Vec<Topic>,
     free: Vec<u32>,
     by_name: HashTable<u32>,
@@ -164,6 +179,7 @@ impl Topics {
 
     /// The topic at an index, to change.
     pub fn get_mut(&mut self, index: u32) -> &mut Topic {
+        self.quotas.mark_stale(index);
         &mut self.entries[index as usize]
     }
 
@@ -197,6 +213,16 @@ impl Topics {
         self.by_slot.range((slot, 0)..=(slot, u32::MAX)).map(|(_, index)| *index)
     }
 
+    /// Sets a user's quota on the topics that match `patterns`.
+    pub fn set_quota(&mut self, user: &str, patterns: &[String], limit: Footprint) {
+        if self.quotas.put(user, patterns, limit) {
+            let found = patterns.iter().flat_map(|pattern| self.known_with_prefix(literal_prefix(pattern)));
+            for index in found.collect::<Vec<_>>() {
+                self.quotas.add_topic(index, &self.entries[index as usize].name);
+            }
+        }
+    }
+
     /// Adds a live topic; its name and id must be new.
     pub fn insert(&mut self, topic: Topic) -> u32 {
         debug_assert!(self.find_id(topic.id).is_none());
@@ -204,6 +230,7 @@ impl Topics {
         let (hash, id) = (name_hash(&topic.name), topic.id);
         self.by_creation.insert((topic.created_ns, id));
         self.by_slot.insert((slot_of(&topic.name, 0), at));
+        self.quotas.add_topic(at, &topic.name);
         if topic.has_restored_name() {
             self.restored.insert(at);
         }
@@ -226,6 +253,7 @@ impl Topics {
     /// Marks a topic as deleted and frees its name. Its id and partitions remain until
     /// [`Topics::purge`].
     pub fn mark_deleted(&mut self, index: u32, now_ns: i64) {
+        self.quotas.mark_stale(index);
         let hash = name_hash(&self.entries[index as usize].name);
         if let Ok(slot) = self.by_name.find_entry(hash, |&at| at == index) {
             slot.remove();
@@ -262,6 +290,7 @@ impl Topics {
     /// Makes a deleted topic live. Recovery applies records in id order, so until it ends another
     /// topic may still have the same name.
     pub fn mark_live(&mut self, index: u32) {
+        self.quotas.mark_stale(index);
         let hash = name_hash(&self.entries[index as usize].name);
         self.entries[index as usize].deleted_ns = 0;
         let entries = &self.entries;
@@ -280,6 +309,7 @@ impl Topics {
             self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
             self.mirrors.remove(&index);
             self.free.push(index);
+            self.quotas.remove_topic(index);
         }
         let topic = &mut self.entries[index as usize];
         topic.id = 0;

@@ -1,0 +1,60 @@
+//! Measures topics for the partition and storage quotas. See `docs/design/quotas.md`.
+
+use super::topics::name_hash;
+use super::topics::quota_table::Footprint;
+use super::Log;
+use crate::problem::Problem;
+
+/// The partitions that each periodic measurement visits besides those of changed topics. This
+/// detects retention, compaction and leader changes in idle topics.
+const SWEEP_PARTITIONS: u64 = 8_192;
+
+impl Log {
+    /// Updates the usage of the quotas. Call this periodically.
+    pub fn sweep_quota_usage(&mut self) {
+        self.storage.topics.quotas.mark_next_stale(SWEEP_PARTITIONS);
+        self.measure_stale_topics();
+    }
+
+    /// Updates the usage of the quotas whose topics have changed.
+    pub fn measure_stale_topics(&mut self) {
+        let (topics, partitions) = (&mut self.storage.topics, &self.storage.partitions);
+        while let Some(index) = topics.quotas.pop_stale() {
+            let topic = topics.get(index);
+            let handles = topic.handles.as_slice();
+            let led = handles.iter().filter(|handle| self.replication.leadership.leads(**handle, partitions));
+            let footprint = Footprint {
+                partitions: if topic.deleted_ns == 0 { handles.len() as u64 } else { 0 },
+                bytes: if topic.is_purged() { 0 } else { led.map(|handle| partitions[*handle].bytes).sum() },
+            };
+            topics.quotas.record(index, footprint);
+        }
+    }
+
+    /// Checks that a topic may have `count` partitions, once other topics have those in `reserved`.
+    ///
+    /// # Errors
+    /// `too_many_requests`.
+    pub fn admit_partitions(
+        &mut self,
+        name: &[u8],
+        count: u32,
+        reserved: &[(String, u32)],
+    ) -> Result<(), Problem> {
+        if !self.storage.topics.quotas.limits_partitions(name) {
+            return Ok(());
+        }
+        self.measure_stale_topics();
+        let topics = &self.storage.topics;
+        let added = |name: &[u8], count: u32| {
+            let current =
+                topics.find(name, name_hash(name)).map_or(0, |at| topics.get(at).handles.as_slice().len());
+            u64::from(count).saturating_sub(current as u64)
+        };
+        let reserved: Vec<_> = reserved
+            .iter()
+            .map(|(other, count)| (other.as_bytes(), added(other.as_bytes(), *count)))
+            .collect();
+        topics.quotas.admit_partitions(name, added(name, count), &reserved)
+    }
+}

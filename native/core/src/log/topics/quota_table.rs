@@ -1,0 +1,245 @@
+//! The partition and storage quotas of users, and the topics that count against each.
+//!
+//! A quota's usage is the sum of its topics' last measurements. A topic that changes is marked as
+//! stale, so no check has to visit the others. `log::topic_quotas` takes the measurements.
+
+use crate::access::pattern_covers;
+use crate::ids::original_name;
+use crate::problem::{Code, Problem};
+use hashbrown::{HashMap, HashSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Dead letters may exceed a storage quota by one part in this many, so that a full queue can drain.
+const RESERVE_DIVISOR: u64 = 10;
+
+type User = Arc<str>;
+
+/// A number of partitions and of stored bytes. As a limit, 0 is unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Footprint {
+    /// The partitions of live topics.
+    pub partitions: u64,
+    /// The bytes of one copy, in all tiers.
+    pub bytes: u64,
+}
+
+struct Quota {
+    patterns: Vec<String>,
+    limit: Footprint,
+    topics: HashSet<u32>,
+    /// All partitions, and the bytes of those that this node leads.
+    used: Footprint,
+    /// The bytes that other leaders have reported.
+    remote_bytes: u64,
+}
+
+impl Quota {
+    fn covers(&self, name: &[u8]) -> bool {
+        self.patterns.iter().any(|pattern| pattern_covers(pattern.as_bytes(), original_name(name)))
+    }
+}
+
+#[derive(Default)]
+struct TrackedTopic {
+    users: Vec<User>,
+    measured: Footprint,
+    is_stale: bool,
+}
+
+/// The quotas by user name.
+#[derive(Default)]
+pub struct QuotaTable {
+    quotas: HashMap<User, Quota>,
+    /// The users by the literal prefix of each of their patterns.
+    by_prefix: HashMap<Box<[u8]>, Vec<User>>,
+    topics: BTreeMap<u32, TrackedTopic>,
+    stale: Vec<u32>,
+    /// The topic index at which [`QuotaTable::mark_next_stale`] continues.
+    sweep_index: u32,
+}
+
+/// Returns the part of a pattern before its first wildcard.
+pub(crate) fn literal_prefix(pattern: &str) -> &[u8] {
+    pattern.split(['*', '>']).next().unwrap_or_default().as_bytes()
+}
+
+impl QuotaTable {
+    /// Adds or changes a quota. Returns true if the caller must add its existing topics.
+    pub(crate) fn put(&mut self, user: &str, patterns: &[String], limit: Footprint) -> bool {
+        if let Some(quota) = self.quotas.get_mut(user).filter(|quota| quota.patterns == patterns) {
+            quota.limit = limit;
+            return false;
+        }
+        self.remove(user);
+        let user = User::from(user);
+        for pattern in patterns {
+            self.by_prefix.entry(literal_prefix(pattern).into()).or_default().push(Arc::clone(&user));
+        }
+        let (patterns, topics, used) = (patterns.to_vec(), HashSet::new(), Footprint::default());
+        self.quotas.insert(user, Quota { patterns, limit, topics, used, remote_bytes: 0 });
+        true
+    }
+
+    /// Removes a user's quota, if there is one.
+    pub fn remove(&mut self, user: &str) {
+        let Some(quota) = self.quotas.remove(user) else { return };
+        for prefix in quota.patterns.iter().map(|pattern| literal_prefix(pattern)) {
+            let Some(users) = self.by_prefix.get_mut(prefix) else { continue };
+            users.retain(|other| **other != *user);
+            if users.is_empty() {
+                self.by_prefix.remove(prefix);
+            }
+        }
+        for index in quota.topics {
+            let Some(topic) = self.topics.get_mut(&index) else { continue };
+            topic.users.retain(|other| **other != *user);
+            if topic.users.is_empty() {
+                self.topics.remove(&index);
+            }
+        }
+    }
+
+    /// Iterates over the quotas that a topic name counts against. A quota may be repeated.
+    fn covering<'a>(&'a self, name: &'a [u8]) -> impl Iterator<Item = (&'a User, &'a Quota)> {
+        let prefixes = (0..=name.len()).take_while(|_| !self.quotas.is_empty()).map(|end| &name[..end]);
+        let users = prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten();
+        users.map(|user| (user, &self.quotas[user])).filter(|(_, quota)| quota.covers(name))
+    }
+
+    /// Makes a topic count against every quota that covers it.
+    pub(super) fn add_topic(&mut self, index: u32, name: &[u8]) {
+        let users: Vec<User> = self.covering(name).map(|(user, _)| Arc::clone(user)).collect();
+        for user in users {
+            self.record(index, Footprint::default());
+            if self.quotas.get_mut(&user).is_some_and(|quota| quota.topics.insert(index)) {
+                self.topics.entry(index).or_default().users.push(user);
+            }
+            self.mark_stale(index);
+        }
+    }
+
+    pub(super) fn remove_topic(&mut self, index: u32) {
+        self.record(index, Footprint::default());
+        for user in self.topics.remove(&index).unwrap_or_default().users {
+            if let Some(quota) = self.quotas.get_mut(&user) {
+                quota.topics.remove(&index);
+            }
+        }
+    }
+
+    pub(super) fn mark_stale(&mut self, index: u32) {
+        if self.topics.get_mut(&index).is_some_and(|topic| !std::mem::replace(&mut topic.is_stale, true)) {
+            self.stale.push(index);
+        }
+    }
+
+    /// Marks the next topics in turn as stale, up to about `partitions_max` partitions.
+    pub(crate) fn mark_next_stale(&mut self, partitions_max: u64) {
+        let mut partitions = 0;
+        while partitions < partitions_max {
+            let Some((&index, topic)) = self.topics.range(self.sweep_index..).next() else {
+                self.sweep_index = 0;
+                return;
+            };
+            partitions += topic.measured.partitions.max(1);
+            self.sweep_index = index + 1;
+            self.mark_stale(index);
+        }
+    }
+
+    /// Returns a topic that must be measured and passed to [`QuotaTable::record`].
+    pub(crate) fn pop_stale(&mut self) -> Option<u32> {
+        self.stale.pop()
+    }
+
+    /// Replaces a topic's measurement.
+    pub(crate) fn record(&mut self, index: u32, new: Footprint) {
+        let Some(topic) = self.topics.get_mut(&index) else { return };
+        let old = std::mem::replace(&mut topic.measured, new);
+        topic.is_stale = false;
+        for user in &topic.users {
+            if let Some(Quota { used, .. }) = self.quotas.get_mut(user) {
+                used.partitions = used.partitions + new.partitions - old.partitions;
+                used.bytes = used.bytes + new.bytes - old.bytes;
+            }
+        }
+    }
+
+    /// Iterates over the users that store anything in partitions that this node leads.
+    pub fn local_bytes(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.quotas.iter().map(|(user, quota)| (&**user, quota.used.bytes)).filter(|(_, bytes)| *bytes > 0)
+    }
+
+    /// Sets the bytes that each user stores in partitions with other leaders.
+    pub fn set_remote_bytes(&mut self, bytes_of: impl Fn(&str) -> u64) {
+        for (user, quota) in &mut self.quotas {
+            quota.remote_bytes = bytes_of(user);
+        }
+    }
+
+    /// Returns a user's usage in the whole cluster.
+    #[must_use]
+    pub fn usage(&self, user: &str) -> Option<Footprint> {
+        let Quota { used, remote_bytes, .. } = self.quotas.get(user)?;
+        Some(Footprint { bytes: used.bytes.saturating_add(*remote_bytes), ..*used })
+    }
+
+    /// Returns true if a partition quota covers the topic name.
+    #[must_use]
+    pub fn limits_partitions(&self, name: &[u8]) -> bool {
+        self.covering(name).any(|(_, quota)| quota.limit.partitions > 0)
+    }
+
+    /// Checks that a topic may gain `added` partitions, after other topics gain those in `reserved`.
+    pub(crate) fn admit_partitions(
+        &self,
+        name: &[u8],
+        added: u64,
+        reserved: &[(&[u8], u64)],
+    ) -> Result<(), Problem> {
+        for (user, quota) in self.covering(name) {
+            let reserved = reserved.iter().filter(|(other, _)| quota.covers(other)).map(|(_, count)| count);
+            let (used, limit) = (quota.used.partitions + reserved.sum::<u64>(), quota.limit.partitions);
+            if limit > 0 && added > 0 && used + added > limit {
+                let name = String::from_utf8_lossy(name);
+                let detail = format!(
+                    "the topics of '{user}' use {used} of its quota of {limit} partitions, and topic {name} \
+                     needs {added} more; delete a topic or raise the quota"
+                );
+                return Err(Problem::new(Code::TooManyRequests, detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects a publish to a topic whose storage quota is used up.
+    #[inline]
+    pub(crate) fn admit_publish(&mut self, index: u32, uses_reserve: bool) -> Result<(), Problem> {
+        if self.topics.is_empty() {
+            return Ok(());
+        }
+        self.check_stored_bytes(index, uses_reserve)
+    }
+
+    #[inline(never)]
+    fn check_stored_bytes(&mut self, index: u32, uses_reserve: bool) -> Result<(), Problem> {
+        let Some(topic) = self.topics.get_mut(&index) else { return Ok(()) };
+        if !std::mem::replace(&mut topic.is_stale, true) {
+            self.stale.push(index);
+        }
+        for user in &topic.users {
+            let quota = &self.quotas[user];
+            let (used, limit) = (quota.used.bytes.saturating_add(quota.remote_bytes), quota.limit.bytes);
+            let reserve = if uses_reserve { limit / RESERVE_DIVISOR } else { 0 };
+            if limit > 0 && used >= limit.saturating_add(reserve) {
+                let detail = format!(
+                    "the topics of '{user}' store {used} bytes, and its quota is {limit}; shorten their retention, \
+                     raise the quota, or run `sprawlctl topic purge NAME`. A deleted topic counts until it is purged"
+                );
+                return Err(Problem::new(Code::StorageFull, detail));
+            }
+        }
+        Ok(())
+    }
+}

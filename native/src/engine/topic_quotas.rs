@@ -1,0 +1,43 @@
+//! Sets and measures the partition and storage quotas of users.
+use super::Engine;
+use crate::errors::to_py;
+use pyo3::prelude::*;
+use sprawl_core::log::Footprint;
+use std::collections::HashMap;
+
+#[pymethods]
+impl Engine {
+    fn quota_put(&self, user: &str, patterns: Vec<String>, partitions: u64, stored_bytes: u64) {
+        let limit = Footprint { partitions, bytes: stored_bytes };
+        self.lock().edge.log.storage.topics.set_quota(user, &patterns, limit);
+    }
+
+    fn quota_remove(&self, user: &str) {
+        self.lock().edge.log.storage.topics.quotas.remove(user);
+    }
+
+    fn quota_usage(&self, user: &str) -> Option<(u64, u64)> {
+        let log = &mut self.lock().edge.log;
+        log.measure_stale_topics();
+        log.topics().quotas.usage(user).map(|used| (used.partitions, used.bytes))
+    }
+
+    fn quota_measure_bytes(&self) -> HashMap<String, u64> {
+        let log = &mut self.lock().edge.log;
+        log.sweep_quota_usage();
+        log.topics().quotas.local_bytes().map(|(user, bytes)| (user.to_owned(), bytes)).collect()
+    }
+
+    fn quota_set_remote_bytes(&self, by_user: HashMap<String, u64>) {
+        let quotas = &mut self.lock().edge.log.storage.topics.quotas;
+        quotas.set_remote_bytes(|user| by_user.get(user).copied().unwrap_or(0));
+    }
+
+    fn quota_limits_partitions(&self, topic: &str) -> bool {
+        self.lock().edge.log.topics().quotas.limits_partitions(topic.as_bytes())
+    }
+
+    fn quota_admit_partitions(&self, topic: &str, count: u32, reserved: Vec<(String, u32)>) -> PyResult<()> {
+        self.lock().edge.log.admit_partitions(topic.as_bytes(), count, &reserved).map_err(to_py)
+    }
+}

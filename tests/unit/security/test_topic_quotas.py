@@ -1,0 +1,77 @@
+"""Which topics count against a quota, and the engine's running totals."""
+
+import random
+from contextlib import suppress
+
+import pytest
+
+from sprawl._native import Engine, pattern_covers
+from sprawl.errors import Conflict, NotFound, RateLimited
+from sprawl.security.acls import AclBinding, Operation, PatternType, Permission, ResourceType
+from sprawl.security.principal import Principal, Quotas
+from sprawl.security.rules import Rule, check_rule
+from sprawl.security.topic_quotas import TopicQuotaIndex, topic_quota
+from sprawl.security.users import Rights, UserRecord
+
+QUOTAS = Quotas(partitions=5)
+
+
+@pytest.mark.parametrize(
+    ("pattern_type", "name", "operation", "patterns"),
+    [
+        (PatternType.PREFIXED, "a.", Operation.CREATE, ("a.>",)),
+        (PatternType.PREFIXED, "a-", Operation.ALL, ("a-*",)),
+        (PatternType.LITERAL, "a", Operation.CREATE, ("a",)),
+        (PatternType.LITERAL, "*", Operation.CREATE, (">",)),
+        (PatternType.LITERAL, "a.*", Operation.CREATE, ()),
+        (PatternType.LITERAL, "a", Operation.WRITE, ()),
+    ],
+)
+def test_topics_that_an_acl_lets_a_user_create(pattern_type, name, operation, patterns):
+    binding = AclBinding(ResourceType.TOPIC, pattern_type, name, operation, Permission.ALLOW)
+    assert topic_quota(UserRecord("a", acls=(binding,), quotas=QUOTAS)).patterns == patterns
+
+
+def test_the_auth_file_takes_precedence():
+    index, seen = TopicQuotaIndex(), {}
+    index.put_user("a", UserRecord("a", Rights(manage=("a",)), quotas=QUOTAS))
+    index.use_file([UserRecord("a"), UserRecord("b", Rights(manage=("b",)), quotas=QUOTAS)])
+    index.watch(seen.__setitem__)
+    assert seen == {"a": None, "b": (("b",), 5, 0)}
+    index.use_file([])
+    assert seen == {"a": (("a",), 5, 0), "b": None}
+
+
+def test_a_quota_cannot_depend_on_a_claim():
+    with pytest.raises(ValueError, match="without claims"):
+        check_rule(Rule("jwt", Principal("sub=*", manage=("a.{sub}.>",), quotas=QUOTAS)))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_partition_totals_equal_a_recount(seed):
+    sizes = {"memory_bytes_max": 1 << 24, "chunk_bytes": 1 << 16, "dedup_keys_max": 8}
+    engine, rng = Engine(**sizes, topics_max=1000, seed=1, node_id="n"), random.Random(seed)
+    names, quotas = [f"{team}.{kind}" for team in ("a", "ab", "b") for kind in "xyz"], {}
+
+    def recount(user):
+        covered = (one for one in names if any(pattern_covers(it, one) for it in quotas[user]))
+        return sum((engine.topic_id_and_partitions(one) or (0, 0))[1] for one in covered)
+
+    for _ in range(400):
+        user, name = rng.choice("uvw"), rng.choice(names)
+        if rng.random() < 0.2:
+            quotas[user] = rng.sample(["a.>", "a*", "*.x", "b.y", ">"], 2)
+            engine.quota_put(user, quotas[user], 9, 0)
+        elif rng.random() < 0.1 and quotas.pop(user, None):
+            engine.quota_remove(user)
+        before = {one: recount(one) for one in quotas}
+        with suppress(Conflict, NotFound, RateLimited):
+            match rng.randrange(4):
+                case 0:
+                    engine.topic_delete(name, 1)
+                case 1:
+                    engine.topic_undelete(name)
+                case _:
+                    engine.topic_put(name, {"partitions": rng.randint(1, 4)})
+        for one, count in before.items():
+            assert engine.quota_usage(one)[0] == recount(one) <= max(count, 9)
