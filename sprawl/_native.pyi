@@ -19,10 +19,9 @@ from sprawl.native_types import (
     DeliveryGap,
     DeliverySummary,
     Extent,
-    KafkaOffsets,
+    IndexedPartition,
     KafkaPartition,
     KafkaPendingSearch,
-    KafkaSearchStep,
     LastBatch,
     ListingStep,
     LogEntry,
@@ -36,6 +35,7 @@ from sprawl.native_types import (
     RecordState,
     ReplicaPosition,
     ResizedBatch,
+    TimestampScanStep,
 )
 
 __version__: str
@@ -3156,6 +3156,12 @@ class SegmentManifest:
         ``rows_max`` records or ``bytes_max`` bytes, and at least one row group.
         """
 
+    def time_spans(self, footer: bytes) -> list[tuple[tuple[int, int], int, int, int]]:
+        """Return (partition id, first offset, end offset, largest timestamp) per row group.
+
+        ``footer`` is the file from ``footer_at`` on. If it is corrupt, the timestamps are 2**63 - 1.
+        """
+
     def row_groups(
         self, topic_id: int, partition: int, offset: int, since_ns: int = 0
     ) -> list[tuple[int, int, int]]:
@@ -3417,7 +3423,7 @@ class ListOffsetsRequest:
     ) -> None:
         """Store the result of a search, unless the leader or its epoch has changed meanwhile."""
 
-    def fail_search(self, key: tuple[int, int], error_code: int) -> None:
+    def fail_search(self, engine: object, key: tuple[int, int], error_code: int) -> None:
         """Store the error of a search."""
 
     def encode_response(self) -> bytes:
@@ -3443,36 +3449,47 @@ class KafkaEpochSearch:
         """Supply the page that ``want`` requested."""
 
 @final
-class KafkaOffsetSearch:
-    """Scans one partition for the first record whose timestamp is at least a given one."""
+class LogTimestamps:
+    """The engine's part of the time index. ``engine`` must be an ``Engine``."""
 
-    def __new__(
-        cls,
-        engine: object,
-        topic: str,
-        partition: int,
+    def __new__(cls, engine: object) -> LogTimestamps: ...
+    def partition(self, partition_id: tuple[int, int]) -> IndexedPartition | None:
+        """Return a partition's state, or None if this node does not store it."""
+
+    def start_offset(self, partition_id: tuple[int, int]) -> int:
+        """Return the log start offset, or 0 if this node does not store the partition."""
+
+    def take_due(self) -> list[tuple[int, int]]:
+        """Take the partitions whose closed spans should be stored."""
+
+    def release_spans(self, partition_id: tuple[int, int], end: int) -> None:
+        """Forget the closed spans up to the offset ``end``."""
+
+    def scan(
+        self,
+        partition_id: tuple[int, int],
+        offsets: tuple[int, int],
         timestamp_ms: int,
-        offsets: tuple[int, int] | None = None,
-        *,
-        is_read_committed: bool = False,
-    ) -> KafkaOffsetSearch:
-        """Start in a range of offsets, or at that append time. ``engine`` must be an ``Engine``."""
+        is_read_committed: bool,
+        page: Page | None,
+        now_ns: int,
+    ) -> TimestampScanStep | ReadRequest | None:
+        """Scan the first of ``offsets``, up to a record with at least ``timestamp_ms``.
 
-    @staticmethod
-    def partition_offsets(
-        engine: object, topic: str, partition: int, *, is_read_committed: bool = False
-    ) -> KafkaOffsets:
-        """Return the offsets of a partition, or an error code."""
+        Return the request for ``page`` if that is needed, or None if the offsets are not local.
+        """
 
-    def step(self, now_ns: int) -> KafkaSearchStep:
-        """Do bounded work."""
+    def expiring_partitions(self) -> list[tuple[int, int]]:
+        """List the partitions that have a ``cutoff``."""
 
-    @property
-    def want(self) -> ReadRequest | None:
-        """The page that the next step needs."""
+    def cutoff(self, partition_id: tuple[int, int]) -> tuple[int, int, int] | None:
+        """Return the age limit, its cutoff, and the cutoff without any downtime, in milliseconds.
 
-    def feed(self, page: Page) -> None:
-        """Supply that page."""
+        Return None unless this node may remove some of the partition's records by record time.
+        """
+
+    def remove_older_than(self, partition_id: tuple[int, int], offset: int, cutoff_ms: int) -> None:
+        """Raise the log start offset, unless the cutoff has fallen below ``cutoff_ms``."""
 
 def erase_entry(
     entry: bytes, start_offset: int, expired: Sequence[tuple[int, int]]

@@ -14,7 +14,7 @@ class ReadRequest(NamedTuple):
     partition: int
     offset: int
     since_ns: int
-    """The append time to start at, or 0 to start at ``offset``."""
+    """The append time to start at, or 0 to start at ``offset``. A record time is negated."""
     end: int
     """The offset to stop at. For a local read, this is the first offset in memory."""
     records: int
@@ -294,17 +294,6 @@ class ProduceVerification(NamedTuple):
     """The topic id, number and slot of each partition."""
 
 
-class KafkaOffsets(NamedTuple):
-    """The offsets of a partition, for a search by timestamp."""
-
-    error_code: int
-    history: tuple[int, int]
-    """The topic id and leader epoch."""
-    earliest: int
-    latest: int
-    """The high watermark or the last stable offset."""
-
-
 class KafkaPartition(NamedTuple):
     """The leader and replicas of a partition, under their names in a Metadata response."""
 
@@ -328,13 +317,31 @@ class KafkaPendingSearch(NamedTuple):
     """None asks for the largest timestamp."""
 
 
-class KafkaSearchStep(NamedTuple):
+class IndexedPartition(NamedTuple):
+    """The state of a local partition, for a search by timestamp."""
+
+    id: tuple[int, int]
+    slot: int
+    epoch: int
+    is_leader: bool
+    start: int
+    cloud_end: int
+    last_stable: int
+    end: int
+    """The high watermark."""
+    recent_spans: list[tuple[int, int, int]]
+    """The adjacent spans that the leader has not stored yet. The last one is still open."""
+
+
+class TimestampScanStep(NamedTuple):
     """The result of one step of a search by timestamp."""
 
-    error_code: int
     end: int
     """The next offset to scan."""
-    read_bytes: int
+    cost: int
+    """The work done, in bytes."""
+    bound_ms: int
+    """The largest timestamp, including those of aborted and expired records."""
     largest: tuple[int, int]
-    """The step's largest timestamp, and its offset."""
-    is_done: bool
+    """The largest timestamp of a readable record and its first offset, or -1 for both."""
+    is_corrupt: bool

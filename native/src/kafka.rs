@@ -2,9 +2,7 @@
 use crate::access::Grant;
 use crate::codec::released;
 use crate::engine::Engine;
-use crate::named_tuples::{
-    KafkaOffsets, KafkaSearchStep, OversizedRequest, ProduceVerification, ReadRequest,
-};
+use crate::named_tuples::{OversizedRequest, ProduceVerification, ReadRequest};
 use crate::read_plan::{PageSet, ReadPlan};
 use crate::reader::{read_request, Page};
 use crate::slice::Slice;
@@ -15,7 +13,6 @@ use pyo3::IntoPyObjectExt;
 use sprawl_core::access::Denial;
 use sprawl_core::edge::kafka::{self, ErrorCode, Step};
 use sprawl_core::edge::rate_limits::Address;
-use sprawl_core::log::Isolation;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
@@ -265,96 +262,6 @@ impl KafkaFetchResponse {
             let sent = socket.map_or(0, |socket| write_available(socket, response.buffers()));
             Slice { inner: response.into_rest(sent) }
         })
-    }
-}
-
-fn isolation(is_read_committed: bool) -> Isolation {
-    if is_read_committed {
-        Isolation::ReadCommitted
-    } else {
-        Isolation::ReadUncommitted
-    }
-}
-
-#[pyclass(module = "sprawl._native")]
-pub struct KafkaOffsetSearch {
-    engine: Py<Engine>,
-    inner: Result<kafka::OffsetSearch, ErrorCode>,
-}
-
-#[pymethods]
-impl KafkaOffsetSearch {
-    #[new]
-    #[pyo3(signature = (engine, topic, partition, timestamp_ms, offsets=None, *, is_read_committed=false))]
-    fn new(
-        engine: Py<Engine>,
-        topic: &str,
-        partition: i32,
-        timestamp_ms: i64,
-        offsets: Option<(u64, u64)>,
-        is_read_committed: bool,
-    ) -> Self {
-        let inner = kafka::OffsetSearch::new(
-            &mut engine.get().lock().edge,
-            topic,
-            partition,
-            timestamp_ms,
-            offsets,
-            isolation(is_read_committed),
-        );
-        Self { engine, inner }
-    }
-
-    #[staticmethod]
-    #[pyo3(signature = (engine, topic, partition, *, is_read_committed=false))]
-    fn partition_offsets(
-        engine: &Engine,
-        topic: &str,
-        partition: i32,
-        is_read_committed: bool,
-    ) -> KafkaOffsets {
-        match kafka::PartitionOffsets::new(
-            &mut engine.lock().edge,
-            topic,
-            partition,
-            isolation(is_read_committed),
-        ) {
-            Ok(it) => {
-                KafkaOffsets { error_code: 0, history: it.history, earliest: it.earliest, latest: it.latest }
-            }
-            Err(code) => KafkaOffsets { error_code: code as i16, ..KafkaOffsets::default() },
-        }
-    }
-
-    fn step(&mut self, now_ns: i64) -> KafkaSearchStep {
-        let edge = &mut self.engine.get().lock().edge;
-        match self.inner.as_mut().map_err(|code| *code).and_then(|search| search.step(edge, now_ns)) {
-            Ok(it) => KafkaSearchStep {
-                error_code: 0,
-                end: it.end,
-                read_bytes: it.bytes,
-                largest: it.largest,
-                is_done: it.is_done,
-            },
-            Err(code) => KafkaSearchStep {
-                error_code: code as i16,
-                end: 0,
-                read_bytes: 0,
-                largest: (-1, -1),
-                is_done: true,
-            },
-        }
-    }
-
-    #[getter]
-    fn want(&self) -> Option<ReadRequest> {
-        self.inner.as_ref().ok()?.reader.want(&self.engine.get().lock().edge.log).as_ref().map(read_request)
-    }
-
-    fn feed(&mut self, page: &Page) {
-        if let Ok(search) = &mut self.inner {
-            search.reader.feed(&self.engine.get().lock().edge.log, Arc::clone(&page.inner));
-        }
     }
 }
 

@@ -43,8 +43,8 @@ impl ListOffsetsRequest {
         self.0.complete_search(&mut engine.lock().edge, key, timestamp_ms, offset);
     }
 
-    fn fail_search(&mut self, key: (usize, usize), error_code: i16) {
-        self.0.fail_search(key, error_code);
+    fn fail_search(&mut self, engine: &Engine, key: (usize, usize), error_code: i16) {
+        self.0.fail_search(&mut engine.lock().edge, key, error_code);
     }
 
     fn encode_response(&self) -> Vec<u8> {

@@ -68,13 +68,11 @@ mod _native {
     #[pymodule_export]
     use super::dispatcher::Dispatcher;
     #[pymodule_export]
-    use super::engine::{Engine, KeySearch, LogRecovery, LogTransactions};
+    use super::engine::{Engine, KeySearch, LogRecovery, LogTimestamps, LogTransactions};
     #[pymodule_export]
     use super::journal::{CommitWriter, JournalFile};
     #[pymodule_export]
-    use super::kafka::{
-        KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse, KafkaOffsetSearch,
-    };
+    use super::kafka::{KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse};
     #[pymodule_export]
     use super::kafka_list_offsets::ListOffsetsRequest;
     #[pymodule_export]

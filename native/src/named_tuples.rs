@@ -264,14 +264,6 @@ named_tuples! {
         partitions: Vec<(u64, u16, u16)>,
     }
 
-    #[derive(Default)]
-    KafkaOffsets {
-        error_code: i16,
-        history: (u64, u32),
-        earliest: u64,
-        latest: u64,
-    }
-
     KafkaPartition {
         error_code: i16,
         partition_index: u32,
@@ -289,11 +281,23 @@ named_tuples! {
         timestamp_ms: Option<i64>,
     }
 
-    KafkaSearchStep {
-        error_code: i16,
+    IndexedPartition {
+        id: (u64, u16),
+        slot: u16,
+        epoch: u32,
+        is_leader: bool,
+        start: u64,
+        cloud_end: u64,
+        last_stable: u64,
         end: u64,
-        read_bytes: usize,
+        recent_spans: Vec<(u64, u64, i64)>,
+    }
+
+    TimestampScanStep {
+        end: u64,
+        cost: usize,
+        bound_ms: i64,
         largest: (i64, i64),
-        is_done: bool,
+        is_corrupt: bool,
     }
 }

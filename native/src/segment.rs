@@ -269,6 +269,10 @@ impl SegmentManifest {
         self.inner.locate(&seek, rows_max, bytes_max).map(|found| (found.at, found.length))
     }
 
+    fn time_spans(&self, py: Python<'_>, footer: &[u8]) -> Vec<segment::RowGroupSpan> {
+        py.detach(|| self.inner.time_spans(footer))
+    }
+
     #[pyo3(signature = (topic_id, partition, offset, since_ns = 0))]
     fn row_groups(&self, topic_id: u64, partition: u16, offset: u64, since_ns: i64) -> Vec<(u64, u64, u64)> {
         let groups = self.inner.row_groups(&Seek { topic_id, partition, offset, since_ns, end: u64::MAX });

@@ -45,6 +45,7 @@ from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.tiers import NO_TIERS, Tiers
+from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.acknowledged import AcknowledgedRetention
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
@@ -143,6 +144,9 @@ class LocalBroker:
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
         )
+        self.timestamps: Final = Timestamps(
+            engine, self.delivery, self.disk_waits, tiers.lookups, view.now_ns
+        )
         self.pulls: Final = Pulls(self.delivery, self.disk_waits, engine.mark)
         self.acks: Final = Acks(self.delivery, self.disk_waits, engine.mark)
         self.redrives: Final = RedriveManager(self.delivery, engine, self.disk_waits, router, spawn)
@@ -236,6 +240,8 @@ class LocalBroker:
             self._spawn("broker.group-expiry", group_expiry.run()),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
+            self._spawn("broker.time-index", self.timestamps.run_indexing()),
+            self._spawn("broker.record-time-retention", self.timestamps.run_retention()),
         ]
         if self.users is not None:
             self._tasks.append(self._spawn("auth.users", self.users.cache.run()))

@@ -7,6 +7,7 @@ from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.stats import CloudStats, TransactionWrites
+from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.page_reader import PageReader
 from sprawl.log.stats import DiskStats
 from sprawl.native_types import PartitionTransaction, ReadRequest
@@ -97,6 +98,7 @@ class Tiers(NamedTuple):
     compact_bucket: Callable[[str], Awaitable[PassProgress]] | None = None
     keys_indexed_since_ns: Callable[[], Awaitable[int]] | None = None
     bucket_warnings: Callable[[], Awaitable[list[str]]] | None = None
+    lookups: LogLookups | None = None
 
 
 NO_TIERS: Final = Tiers()

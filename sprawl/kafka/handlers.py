@@ -12,7 +12,6 @@ from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.metadata import describe_cluster, metadata
 from sprawl.kafka.reads.offsets import decode_list_offsets, list_offsets, offset_for_leader_epoch
-from sprawl.kafka.reads.time_index import TimeIndexes
 from sprawl.kafka.transactions import admin_api as transaction_admin_api
 from sprawl.kafka.transactions import producer_api
 
@@ -24,7 +23,7 @@ def build_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
         # From version 13, Produce and Fetch need topic ids, which Metadata from 0.2.0 lacks.
         Api(0, 0, 13, None, version_max_in_upgrade=12),
         Api(1, 4, 18, None, version_max_in_upgrade=12),  # Fetch
-        Api(2, 1, 10, partial(list_offsets, TimeIndexes()), decode=decode_list_offsets),
+        Api(2, 1, 10, list_offsets, decode=decode_list_offsets),
         Api(3, 0, 13, metadata),
         Api(17, 0, 1, sasl.handshake, is_public=True),
         Api(23, 2, 4, offset_for_leader_epoch),

@@ -14,6 +14,7 @@ mod requests;
 mod retention;
 mod stats;
 mod throttle;
+mod timestamps;
 mod topic_config;
 mod topic_quotas;
 mod topics;
@@ -22,6 +23,7 @@ mod windows;
 
 pub use keys::KeySearch;
 pub use recovery::LogRecovery;
+pub use timestamps::LogTimestamps;
 pub use transactions::LogTransactions;
 
 use crate::errors::to_py;

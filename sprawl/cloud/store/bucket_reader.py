@@ -98,6 +98,11 @@ class Bucket:
         """Download a whole object."""
         return self._object_store.get(self._prefix + key, _deadline(self._clock))
 
+    def read_range(self, key: str, start: int, length: int) -> bytes:
+        """Download part of an object."""
+        deadline = _deadline(self._clock)
+        return self._object_store.get(self._prefix + key, deadline, start=start, length=length)
+
     def has(self, key: str) -> bool:
         """Return whether an object exists now. Unlike a listing, the result is not stale."""
         try:

@@ -35,6 +35,7 @@ from sprawl.cloud.tools.listing import (
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offsets
 from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
+from sprawl.cloud.tools.restore_time_index import TimeIndexBuilder
 from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
 from sprawl.errors import LogDamaged, ObjectDamaged
@@ -125,7 +126,8 @@ def restore_states(
 
     segments = list_segments(bucket, skip, progress).segments
     topics = {one.build: one.topics for one in segments if one.topics is not None}
-    for cover, manifest in _valid_manifests(bucket, segments, skip, progress):
+    time_index = TimeIndexBuilder(bucket)
+    for cover, manifest in time_index.add_all(_valid_manifests(bucket, segments, skip, progress)):
         if cover not in topics:
             unfinished.add(cover)
         elif totals.add(cover, manifest):
@@ -133,6 +135,8 @@ def restore_states(
             states.put_manifest(manifest)
         else:
             skip(manifest.key, "the manifests of its build contradict each other")
+    for pages in time_index.states(totals.ends):
+        states.put(pages)
     found.unfinished_builds, found.partitions = len(unfinished), len(totals.starts)
     progress.start("Restoring topics, transactions and subscriptions")
     offset_history = read_offset_history(totals.metadata.subscriptions)

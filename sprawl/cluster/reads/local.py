@@ -67,6 +67,9 @@ class LocalPartitions:
         return results
 
     async def _offset_at(self, target: Target) -> int:
+        if target.at_ns < 0:
+            request = ReadRequest(*target.key, offset=0, since_ns=target.at_ns, end=0, records=1)
+            return (await self._load_page(request)).first_record
         searched_end = None
         while isinstance(
             found := self._native.offset_at(target.key, target.at_ns, searched_end), tuple

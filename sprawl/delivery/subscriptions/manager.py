@@ -120,7 +120,7 @@ class Subscriptions:
         The leases in those records stay valid if ``is_graceful_restart`` is set.
         """
         self._engine: Final = engine
-        self._records: Final = records
+        self.records: Final = records
         self._idle_expiry: Final = IdleExpiry(engine)
         self.now_ns: Final = now_ns
         self.broker: Broker | None = None
@@ -332,7 +332,7 @@ class Subscriptions:
         """Pause or resume delivery. Existing leases are unaffected. Raises NotFound."""
         live = self.table.get(name)
         live.is_paused = is_paused
-        self._records.write(live.slot, *live.config_record())
+        self.records.write(live.slot, *live.config_record())
         live.wake_unblocked_consumers()
 
     def seek(
@@ -364,7 +364,7 @@ class Subscriptions:
 
     def _record_seek(self, live: LiveSubscription, start: str | Offsets) -> None:
         live.positioned = LastSeek(0 if start == "earliest" else self.now_ns())
-        self._records.write(live.slot, *live.config_record())
+        self.records.write(live.slot, *live.config_record())
 
     def delete(self, name: str) -> None:
         """Delete a subscription and drop its leases. Raises NotFound."""
@@ -378,7 +378,7 @@ class Subscriptions:
         self.table.remove(live)
         live.close_as_deleted()
         # Delete the configuration first, so that a crash cannot leave it without its progress.
-        self._records.write(live.slot, config_key(live.number), None)
+        self.records.write(live.slot, config_key(live.number), None)
         if not live.revision:
             live.native.forget(self.now_ns())
         self._delete_redrive_topics(live.slot, live.number)
@@ -387,9 +387,9 @@ class Subscriptions:
         """Delete an invalid configuration record. Its progress is removed later, as an orphan."""
         self.require_local_slot(name)
         slot = slot_of_subscription(name)
-        self._records.write(slot, config_key(number), None)
+        self.records.write(slot, config_key(number), None)
         # In a replicated log, the retention hold stays until the deletion is committed.
-        if not self._records.is_replicated:
+        if not self.records.is_replicated:
             self.table.invalid.remove(number)
         self._delete_redrive_topics(slot, number)
 
@@ -475,7 +475,7 @@ class Subscriptions:
         record = live.config_record()
         write_progress([live.native], True, self.now_ns())
         # Write the configuration last, so that a crash cannot leave it without its progress.
-        self._records.write(live.slot, *record)
+        self.records.write(live.slot, *record)
         if live.config.hold_retention:
             # Replicas ignored the progress that preceded the configuration.
             live.native.mark_all_dirty()
@@ -516,7 +516,7 @@ class Subscriptions:
         if has_new:
             besides = None if known is None else self._native_without_progress(known)
             starts.native.write_starts(revision, besides, self.now_ns())
-        self._records.write(live.slot, *record)
+        self.records.write(live.slot, *record)
         if known is not None:
             self.loader.save_shard(known)
         return live
@@ -530,7 +530,7 @@ class Subscriptions:
         backlogs = self.metrics.sum_backlogs(self.table.loaded_subscriptions)
         while True:
             # A standalone node keeps its log empty until the first subscription or group.
-            if self.table.by_name or self._records.has_markers:
+            if self.table.by_name or self.records.has_markers:
                 self.keyring.renew_keys()
             self._delete_idle_subscriptions(self.now_ns())
             # Without subscriptions, the jobs cost less than an iteration of the event loop.

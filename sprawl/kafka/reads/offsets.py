@@ -8,15 +8,13 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
-from sprawl._native import KafkaEpochSearch, KafkaOffsetSearch, ListOffsetsRequest
+from sprawl._native import KafkaEpochSearch, ListOffsetsRequest
 from sprawl.broker.pacing import paced
+from sprawl.broker.timestamps.search import ScanBudget
 from sprawl.errors import Unavailable
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.leader_epochs import is_foreign_epoch, leader_epoch
-from sprawl.kafka.reads.time_index import TimeIndexes
-from sprawl.kafka.reads.time_search import ScanBudget, TimeSearch
-from sprawl.kafka.rejection import Rejected
 from sprawl.native_types import KafkaPendingSearch
 from sprawl.security import rights
 from sprawl.security.acls import Operation
@@ -30,7 +28,7 @@ def decode_list_offsets(frame: bytes) -> ListOffsetsRequest:
         raise ProtocolError(str(error)) from None
 
 
-async def list_offsets(indexes: TimeIndexes, call: Call) -> bytes:
+async def list_offsets(call: Call) -> bytes:
     """Check the caller's rights and search by timestamp. Native code finds all other offsets."""
     request: ListOffsetsRequest = call.request
     names = () if rights.is_admin(call.principal) else dict.fromkeys(request.topic_names())
@@ -38,31 +36,23 @@ async def list_offsets(indexes: TimeIndexes, call: Call) -> bytes:
     budget = ScanBudget()
     async for search in paced(request.resolve(call.node.engine, denied)):
         try:
-            timestamp_ms, offset = await _search(call, search, indexes, budget)
-        except Rejected as error:
-            request.fail_search(search.key, error.code)
+            timestamp_ms, offset = await _search(call, search, budget)
+        except Unavailable:
+            request.fail_search(call.node.engine, search.key, ErrorCode.kafka_storage_error)
         else:
             request.complete_search(call.node.engine, search.key, timestamp_ms, offset)
     return request.encode_response()
 
 
-async def _search(
-    call: Call, wanted: KafkaPendingSearch, indexes: TimeIndexes, budget: ScanBudget
-) -> tuple[int, int]:
-    """Return a timestamp and an offset, or -1 for both if no record matches. Raises Rejected."""
-    topic, partition = wanted.topic, wanted.partition
-    is_read_committed = call.request.is_read_committed
-    offsets = KafkaOffsetSearch.partition_offsets(
-        call.node.engine, topic, partition, is_read_committed=is_read_committed
-    )
-    if offsets.error_code:
-        raise Rejected(ErrorCode(offsets.error_code))
-    with indexes.use((offsets.history, partition, is_read_committed)) as index:
-        index.trim(offsets.earliest)
-        search = TimeSearch(call.node, topic, partition, offsets.latest, index, is_read_committed)
-        if wanted.timestamp_ms is None:
-            return await search.find_largest()
-        return await search.find_first(wanted.timestamp_ms, budget)
+async def _search(call: Call, wanted: KafkaPendingSearch, budget: ScanBudget) -> tuple[int, int]:
+    """Return a timestamp and an offset, or -1 for both if no record matches. Raises Unavailable."""
+    if (topic := call.node.engine.topic_id_and_partitions(wanted.topic)) is None:
+        raise Unavailable(f"topic {wanted.topic!r} was deleted")
+    partition_id = topic[0], wanted.partition
+    search = call.node.timestamps.open_search(partition_id, call.request.is_read_committed)
+    if wanted.timestamp_ms is None:
+        return await search.find_largest()
+    return await search.find_first(wanted.timestamp_ms, budget)
 
 
 async def offset_for_leader_epoch(call: Call) -> Fields:

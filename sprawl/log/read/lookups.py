@@ -5,11 +5,12 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl._native import find_key_entries, key_hash
+from sprawl._native import Replicas, find_key_entries, key_hash
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.publisher_ids import find_publisher_id, publisher_ids_since_ns
-from sprawl.log.checkpoint.records import load_subscriptions
+from sprawl.log.checkpoint.records import load_subscriptions, slot_state_prefix
+from sprawl.log.checkpoint.time_index import PartitionId, find_obsolete_pages
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
 from sprawl.log.index.windows import KeyMatches
 from sprawl.log.open_log import OpenLog
@@ -143,6 +144,20 @@ class LogLookups:
             record = max(offset, batch.base), 1, batch.length, _END_OF_TIME_NS
             expiry_ns = self._engine.stored_expiry((topic_id, partition), record, ttls)
             yield MessageTimes(batch.append_ns, max(expiry_ns or 0, 0))
+
+    async def slot_record(self, slot: int, key: bytes) -> bytes | None:
+        """Return a committed ``$sys.subscriptions`` record. A standalone node finds only sealed ones."""
+        for _, value in Replicas(self._engine).unsealed_in([slot], [key]):
+            return value
+        return await self._run_in_pool(
+            partial(self._store.state.get, slot_state_prefix(slot) + key)
+        )
+
+    async def obsolete_time_index_pages(
+        self, start_of: Callable[[int, PartitionId], int]
+    ) -> dict[int, list[bytes]]:
+        """Run ``find_obsolete_pages``. ``start_of`` is called on a pool thread."""
+        return await self._run_in_pool(partial(find_obsolete_pages, self._store.state, start_of))
 
     async def checkpointed_subscriptions(
         self, prefixes: Sequence[bytes] = (b"",)

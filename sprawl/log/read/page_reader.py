@@ -38,6 +38,9 @@ ReadDisk = Callable[[ReadRequest | RecordRead, Callable[[Page | LoadedRecords | 
 ReadCloud = Callable[[CloudReadRequest, PageCallback], None]
 """Starts reading a page from the cloud tier."""
 
+ResolveStart = Callable[[ReadRequest], Coroutine[None, None, Page | None]]
+"""Finds the offset at which a read by record time starts."""
+
 
 class PageReader:
     """Reads pages of messages that were evicted from memory, from disk, peers or the cloud."""
@@ -60,6 +63,7 @@ class PageReader:
         self._batch_repair = batch_repair
         self._loop = asyncio.get_running_loop()
         self._read_cloud: ReadCloud | None = None
+        self._resolve_start: ResolveStart | None = None
         self._tasks: set[asyncio.Task[_Result]] = set()
         self._last_fetch_error = ""
         self._loader = DiskLoader(log.store.payloads, log.windows)
@@ -69,6 +73,10 @@ class PageReader:
     def use_cloud(self, read_cloud: ReadCloud) -> None:
         """Set the function that reads pages from the cloud tier."""
         self._read_cloud = read_cloud
+
+    def use_time_index(self, resolve_start: ResolveStart) -> None:
+        """Set the function that serves the requests with a record time."""
+        self._resolve_start = resolve_start
 
     def cancel(self) -> None:
         """Cancel the reads that are waiting for a peer or for an index rebuild."""
@@ -82,6 +90,9 @@ class PageReader:
 
         ``done`` is called on the event loop with the page, or with None if the read fails.
         """
+        if request.since_ns < 0 and self._resolve_start is not None:
+            self._continue_in_task(request, self._resolve_start(request), done)
+            return
 
         # A future keeps its callbacks. If this one referred to the future, each page would stay in
         # memory until the next garbage collection.

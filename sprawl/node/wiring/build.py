@@ -173,12 +173,15 @@ def _wire_components(
             None if cloud is None else cloud.reclaimer.request_full_pass,
             None if disk is None or cloud is None else disk.lookups.keys_indexed_since_ns,
             bucket_warnings=None if cloud is None else partial(_bucket_warnings, cloud),
+            lookups=None if disk is None else disk.lookups,
         ),
         peers=cluster,
         partitions=partitions,
         predictor=predictor,
         authenticator=authenticator,
     )
+    if disk is not None:
+        disk.reader.use_time_index(broker.timestamps.resolve_start)
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
     cluster.capacity = None if predictor is None else predictor.capacity

@@ -35,6 +35,8 @@ pub struct Verified {
     pub is_extended: bool,
     /// Bytes of the largest payload.
     pub value_bytes_max: usize,
+    /// The largest timestamp of its records, which the header may misstate.
+    pub max_timestamp_ms: i64,
     /// Whether the records are compressed.
     pub is_compressed: bool,
 }
@@ -101,7 +103,8 @@ fn verify_contents(
     scratch: &mut Vec<u8>,
     rules: Rules,
 ) -> Result<Verified, BatchError> {
-    let mut summary = Summary { may_extend: rules != Rules::Http, ..Summary::default() };
+    let mut summary =
+        Summary { may_extend: rules != Rules::Http, timestamp_delta_max: i64::MIN, ..Summary::default() };
     summary.exceeds(check_count(header.records_count.max(0) as usize, 57))?;
     check_fields(&header, rules)?;
     let body = &batch[HEADER_LEN..];
@@ -123,6 +126,7 @@ fn verify_contents(
         is_plain: !summary.has_reserved && !summary.has_delays,
         is_extended: summary.is_extended,
         value_bytes_max: summary.value_bytes_max,
+        max_timestamp_ms: header.base_timestamp_ms.saturating_add(summary.timestamp_delta_max),
         is_compressed: codec != Codec::None,
     })
 }
@@ -175,6 +179,7 @@ struct Summary {
     ttl_s_min: Option<u32>,
     ttl_count: u32,
     value_bytes_max: usize,
+    timestamp_delta_max: i64,
     has_reserved: bool,
     has_keys: bool,
     has_delays: bool,
@@ -207,6 +212,7 @@ impl Summary {
                 format!("timestamp delta {delta} leaves the range of 64 bits"),
             ));
         }
+        self.timestamp_delta_max = self.timestamp_delta_max.max(parts.timestamp_delta);
         let value = parts.value.map_or(0, <[u8]>::len);
         if value > PAYLOAD_BYTES_MAX {
             return Err(BatchError::above(

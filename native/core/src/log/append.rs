@@ -418,6 +418,9 @@ impl Log {
         if IS_TRANSACTIONAL {
             self.storage.partitions[handle].apply_visible_transactions();
         }
+        if !uses_append_time {
+            self.storage.partitions[handle].open_span.include(verified.max_timestamp_ms);
+        }
         if !keys.is_empty() {
             self.storage.dedup.track_keyed_batch(total, &self.storage.memory);
         }
@@ -583,6 +586,11 @@ impl Log {
             write(&mut out[ENVELOPE_LEN..], i32::try_from(epoch).unwrap_or(i32::MAX));
             envelope.seal(out);
             records = envelope.stored_count(&out[ENVELOPE_LEN..]);
+            if flags & FLAG_CONTROL == 0 {
+                let header = batch::Header::parse(&out[ENVELOPE_LEN..]).ok().flatten();
+                let header = header.expect("a stored batch has a header");
+                self.time_spans.track(&mut self.storage.partitions[handle], &envelope, &header);
+            }
         });
         let partition = &mut self.storage.partitions[handle];
         if flags & FLAG_CONTROL == 0 {

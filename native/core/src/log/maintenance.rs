@@ -115,6 +115,8 @@ impl Log {
             let handles = self.storage.topics.get(topic).handles.as_slice().to_vec();
             for handle in handles {
                 debug_assert_eq!(self.storage.partitions[handle].pending, NOT_PENDING);
+                let id = (self.storage.topics.get(topic).id, self.storage.partitions[handle].number);
+                self.time_spans.release(id, u64::MAX);
                 self.storage.delete_start_record(handle, &mut self.replication);
                 self.storage.partitions.counters.retired_records +=
                     self.storage.trim_evicted(handle, &mut self.replication);

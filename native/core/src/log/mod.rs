@@ -22,6 +22,7 @@
 //! | [`Replication`] | `replication` | Slot leaders, replica progress and the metadata broadcast |
 //! | [`Retention`] | `retention` | Topics with limits, holds and removal plans |
 //! | [`RemotePartitions`] | `remote_reads` | Offsets that other nodes reported |
+//! | [`TimeSpans`] | `time_spans` | The timestamps that the time index lacks |
 //! | [`Activity`] | `activity` | Write rates by slot and topic |
 
 mod activity;
@@ -41,6 +42,7 @@ mod replication;
 mod retention;
 mod setup;
 mod storage;
+pub mod time_spans;
 mod topic_admin;
 mod topic_quotas;
 mod topics;
@@ -89,6 +91,7 @@ pub use replication::subscription_records::WritePosition;
 pub use replication::Replication;
 pub use retention::compaction::CompactedPartition;
 pub use retention::limits::OverLimitPartition;
+pub use retention::record_time::TimestampCutoff;
 pub use retention::Retention;
 pub use setup::Setup;
 pub use storage::Storage;
@@ -117,6 +120,7 @@ use crate::slot_table::SlotTable;
 use append::OpenBatch;
 use disk::CommitProgress;
 use std::sync::Arc;
+use time_spans::TimeSpans;
 
 /// The log of one node.
 pub struct Log {
@@ -130,6 +134,8 @@ pub struct Log {
     pub remote: RemotePartitions,
     /// Write rates, for metrics and balancing.
     pub activity: Activity,
+    /// The timestamps that are not in the time index yet.
+    pub time_spans: TimeSpans,
     /// Recent lookups of topics by name.
     pub routes: RouteCache,
     /// The settings of the topics that this node creates.
@@ -150,6 +156,7 @@ impl Log {
             retention: Retention::default(),
             remote: RemotePartitions::default(),
             activity: Activity::default(),
+            time_spans: TimeSpans::default(),
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             topic_defaults: TopicDefaults::default(),
             pending: Vec::new(),

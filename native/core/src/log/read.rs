@@ -3,7 +3,8 @@
 use super::disk::durability_level::Level;
 use super::replication::Replication;
 use super::storage::Storage;
-use super::Log;
+use super::{Isolation, Log};
+use crate::batch;
 
 /// Where a read begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +15,7 @@ pub enum Start {
     Latest,
     /// This offset.
     Offset(u64),
-    /// The first record appended at or after this time, ns since the Unix epoch.
+    /// The first record at or after this time, ns since the Unix epoch. See [`Log::uses_record_time`].
     Time(i64),
 }
 
@@ -36,8 +37,45 @@ impl Log {
             Start::Latest if partition.has_transactions() => partition.visible,
             Start::Latest => self.storage.latest(handle, &self.replication),
             Start::Offset(offset) => offset,
+            Start::Time(ns) if self.uses_record_time(partition.topic) && !self.storage.disk.has_disk() => {
+                self.first_stamped_since(handle, ns)
+            }
             Start::Time(ns) => self.storage.first_since(handle, ns, &self.replication),
         }
+    }
+
+    /// Returns whether a topic's age limit and start times refer to record timestamps, not append times.
+    #[must_use]
+    pub fn uses_record_time(&self, topic: u32) -> bool {
+        self.topics().get(topic).config.as_deref().is_some_and(|config| config.uses_record_time)
+    }
+
+    /// Returns the `since_ns` of the read that resolves a start time, or 0 if [`Log::resolve`] suffices.
+    #[must_use]
+    pub fn time_to_look_up(&self, handle: u32, ns: i64) -> i64 {
+        if self.uses_record_time(self.partition(handle).topic) && self.storage.disk.has_disk() {
+            return -ns.max(1);
+        }
+        self.partitions().time_on_disk(handle, ns, &self.storage.memory, &self.storage.disk)
+    }
+
+    /// Searches the batch headers for a record time. A node without a disk tier cannot defer a read.
+    fn first_stamped_since(&self, handle: u32, ns: i64) -> u64 {
+        let (start, timestamp_ms) = (self.partition(handle).start_offset(), super::clock::millis(ns));
+        let mut inflated = Vec::new();
+        self.partitions()
+            .batches_up_to_end(handle, start, Isolation::ReadUncommitted, &self.storage.memory)
+            .find_map(|stored| {
+                // Some producers leave the largest timestamp at -1.
+                batch::Header::parse(stored.bytes)
+                    .ok()?
+                    .filter(|it| !(0..timestamp_ms).contains(&it.max_timestamp_ms))?;
+                let mut records = batch::records(stored.bytes, &mut inflated).ok()?.flatten();
+                records
+                    .find(|it| it.timestamp_ms >= timestamp_ms && it.offset as u64 >= start)
+                    .map(|it| it.offset as u64)
+            })
+            .unwrap_or_else(|| self.storage.latest(handle, &self.replication))
     }
 
     /// Registers (`true`) or unregisters (`false`) a reader waiting for new records in a partition.

@@ -20,6 +20,7 @@ mod removal;
 mod schema;
 #[cfg(test)]
 mod tests;
+mod time_spans;
 mod value_column;
 mod write;
 mod writer_properties;
@@ -28,6 +29,7 @@ pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
 pub use read::{page, ColdPage};
 pub use removal::{GroupUsage, Removal, Removals};
+pub use time_spans::RowGroupSpan;
 pub use write::merge::{Merge, MergeTarget};
 pub use write::rewrite::{rewrite, ObsoleteOffsets};
 pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};

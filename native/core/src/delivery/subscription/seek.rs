@@ -33,11 +33,8 @@ impl Subscription {
             // Deleted topics were not validated above and may end before the offset.
             let is_deleted = log.topics().is_deleted(source.topic, source.topic_id);
             let next = if is_deleted { next.min(source.end(log)) } else { next };
-            let since_ns = if let Start::Time(ns) = start {
-                log.partitions().time_on_disk(source.handle, ns, &log.storage.memory, &log.storage.disk)
-            } else {
-                0
-            };
+            let since_ns =
+                if let Start::Time(ns) = start { log.time_to_look_up(source.handle, ns) } else { 0 };
             let next = if since_ns == 0 { next } else { log.partition(source.handle).retained_start };
             source.progress.seek(next, since_ns);
             source.unwritten = Unwritten::Settled;

@@ -1,16 +1,15 @@
 //! Parses ListOffsets, looks up the start and end offsets of partitions, and encodes the response.
 //!
-//! The driver checks the caller's rights and runs the searches by timestamp (`offset_search.rs`),
-//! which may read from lower tiers.
+//! The driver checks the caller's rights and runs the searches by timestamp, which
+//! may read from lower tiers.
 
 use super::epochs::{Epochs, NO_EPOCH};
 use super::error::ErrorCode;
-use super::offset_search::PartitionOffsets;
 use super::partition::led_partition;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic};
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
-use crate::log::Isolation;
+use crate::log::{Isolation, Start};
 use std::collections::HashMap;
 
 const FIRST_FLEXIBLE: i16 = 6;
@@ -92,12 +91,13 @@ impl Partition {
             return Err(ErrorCode::UnsupportedVersion);
         }
         let (position, epochs) = self.locate(edge, topic)?;
-        let offsets = PartitionOffsets::at(&mut edge.log, position, isolation);
+        let earliest = edge.log.resolve(position.handle, Start::Earliest);
+        let local = edge.log.partition(position.handle);
         let offset = match self.timestamp_ms {
-            LATEST => offsets.latest as i64,
-            EARLIEST => offsets.earliest as i64,
-            EARLIEST_LOCAL => offsets.earliest.max(offsets.cloud_end) as i64,
-            LATEST_TIERED => offsets.cloud_end as i64 - 1,
+            LATEST => isolation.end(local).max(earliest) as i64,
+            EARLIEST => earliest as i64,
+            EARLIEST_LOCAL => earliest.max(local.cloud_end()) as i64,
+            LATEST_TIERED => local.cloud_end() as i64 - 1,
             _ => return Ok(None),
         };
         Ok(Some(Outcome::found(-1, offset, epochs)))
@@ -190,9 +190,12 @@ impl ListOffsets {
         };
     }
 
-    /// Stores the Kafka error code of a failed search.
-    pub fn fail_search(&mut self, key: (usize, usize), error_code: i16) {
-        self.topics[key.0].1[key.1].outcome = Outcome::failed(error_code);
+    /// Stores the Kafka error code of a failed search, unless a change of the leader or the topic explains it.
+    pub fn fail_search(&mut self, edge: &mut Edge, key: (usize, usize), error_code: i16) {
+        let (topic, partitions) = &mut self.topics[key.0];
+        let partition = &mut partitions[key.1];
+        let cause = partition.locate(edge, &topic.name).err();
+        partition.outcome = Outcome::failed(cause.map_or(error_code, |code| code as i16));
     }
 
     /// Encodes the body of the response.

@@ -13,3 +13,4 @@ pub mod query_params;
 pub mod read_plan;
 pub mod reader;
 pub mod reader_partition;
+pub mod timestamp_scan;

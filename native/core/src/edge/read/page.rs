@@ -22,6 +22,7 @@ pub struct Want {
     /// First offset wanted.
     pub offset: u64,
     /// Skip records appended before this Unix time. 0 disables the condition.
+    /// A negative value is a negated record time. Its page is empty, and ends at the first match.
     pub since_ns: i64,
     /// The first offset that is still in memory.
     pub end: u64,

@@ -367,6 +367,9 @@ pub(crate) fn begin_at(log: &mut Log, position: &mut ReadPosition, start: Start)
             (Start::Offset(offset), _) => (offset, 0),
             (Start::Latest, Some(offsets)) => (offsets.last_stable, 0),
             (Start::Latest, None) => (0, log.now_ns().max(1)),
+            (Start::Time(ns), _) if log.uses_record_time(position.topic) => {
+                (log.extent(position.handle).start_offset, -ns.max(1))
+            }
             (Start::Time(ns), Some(offsets))
                 if offsets.newest_ns < ns && offsets.last_stable == offsets.end =>
             {
@@ -378,8 +381,7 @@ pub(crate) fn begin_at(log: &mut Log, position: &mut ReadPosition, start: Start)
     }
     position.next = log.resolve(position.handle, start);
     if let Start::Time(ns) = start {
-        position.since_ns =
-            log.partitions().time_on_disk(position.handle, ns, &log.storage.memory, &log.storage.disk);
+        position.since_ns = log.time_to_look_up(position.handle, ns);
         position.next = if position.since_ns == 0 {
             position.next
         } else {

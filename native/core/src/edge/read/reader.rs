@@ -413,7 +413,7 @@ impl Reader {
             if page.partition_id() == (position.topic_id, position.number) && position.since_ns != 0 {
                 let partition = log.partition(position.handle);
                 position.next = page.first_record().max(partition.start_offset());
-                if position.next >= partition.memory_start() {
+                if position.since_ns > 0 && position.next >= partition.memory_start() {
                     position.next =
                         log.storage.first_since(position.handle, position.since_ns, &log.replication);
                 }

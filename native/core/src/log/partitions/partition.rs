@@ -1,6 +1,7 @@
 //! Per-partition state: offsets, tier totals and the index of in-memory batches.
 
 use crate::log::dedup::producers::Producers;
+use crate::log::time_spans::OpenSpan;
 use crate::log::transactions::PartitionTransactions;
 use crate::memory_ring::Position;
 use std::collections::VecDeque;
@@ -245,6 +246,8 @@ pub struct Partition {
     pub on_disk: TierTotals,
     /// Its records that are only in the cloud. Boxed because most partitions have none.
     pub cloud: Option<Box<CloudPrefix>>,
+    /// The timestamps of the batches that this node has appended last.
+    pub open_span: OpenSpan,
     /// Its batches in the ring.
     pub index: Index,
     /// Producer sequence state, allocated on first use.
@@ -313,6 +316,7 @@ impl Partition {
             newest_ns: 0,
             on_disk: TierTotals::default(),
             cloud: None,
+            open_span: OpenSpan::default(),
             index: Index::Empty,
             producers: None,
             transactions: None,

@@ -23,9 +23,13 @@ impl Log {
     /// replicated log, this takes effect when the new start offset commits.
     pub fn remove_acknowledged(&mut self, topic_id: u64, number: u16, offset: u64) {
         let Some(handle) = self.storage.topics.find_partition(topic_id, number) else { return };
-        if !self.removes_acknowledged(self.storage.partitions[handle].topic) {
-            return;
+        if self.removes_acknowledged(self.storage.partitions[handle].topic) {
+            self.remove_prefix(handle, offset);
         }
+    }
+
+    /// Raises a partition's start offset to `offset`, or to the first record that must be kept.
+    pub(super) fn remove_prefix(&mut self, handle: u32, offset: u64) {
         self.seal_partition(handle);
         let offset = offset.min(self.removable_end(handle));
         let (storage, replication) = (&mut self.storage, &mut self.replication);
@@ -54,7 +58,7 @@ impl Log {
 
     /// Returns the offset below which this node may remove a partition's records. It is 0 if another
     /// node decides, or if this node may have missed a subscription or a change of the topic.
-    fn removable_end(&self, handle: u32) -> u64 {
+    pub(super) fn removable_end(&self, handle: u32) -> u64 {
         let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
         let (partition, replication) = (&partitions[handle], &self.replication);
         let decides =

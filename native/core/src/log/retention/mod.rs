@@ -11,6 +11,7 @@ pub(super) mod compaction;
 pub(super) mod holds;
 pub(super) mod limits;
 pub(super) mod plan;
+pub(super) mod record_time;
 mod segments;
 
 use super::partitions::cloud_range::CloudRange;

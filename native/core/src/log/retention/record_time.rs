@@ -1,0 +1,60 @@
+//! Retention by record time. `sprawl/broker/timestamps/retention.py` finds the offsets.
+
+use crate::log::clock::{millis, seconds};
+use crate::log::topics::config::CleanupPolicy;
+use crate::log::Log;
+
+/// The timestamps below which a partition's records exceed its age limit.
+pub struct TimestampCutoff {
+    /// The age limit.
+    pub age_ms: i64,
+    /// The cutoff if the clock is correct. Recent downtime does not count towards the age.
+    pub cutoff_ms: i64,
+    /// The cutoff if every downtime was a jump of the clock.
+    pub safe_cutoff_ms: i64,
+}
+
+impl Log {
+    /// Returns the topic id and number of each partition that has a [`Log::timestamp_cutoff`].
+    pub fn record_time_partitions(&self) -> impl Iterator<Item = (u64, u16)> + '_ {
+        let topics = self.retention.topics.iter().filter(|topic| self.uses_record_time(**topic));
+        topics.map(|topic| self.topics().get(*topic)).flat_map(move |topic| {
+            let handles = topic.handles.as_slice().iter();
+            handles
+                .filter(move |handle| self.timestamp_cutoff(**handle).is_some())
+                .map(move |handle| (topic.id, self.partition(*handle).number))
+        })
+    }
+
+    /// Returns `None` unless a partition expires by record time, and has records that this node may remove.
+    #[must_use]
+    pub fn timestamp_cutoff(&self, handle: u32) -> Option<TimestampCutoff> {
+        let (partition, clock) = (self.partition(handle), &self.storage.clock);
+        let topic = self.topics().get(partition.topic);
+        let config = topic.config.as_deref().filter(|_| topic.deleted_ns == 0)?;
+        if !self.uses_record_time(partition.topic)
+            || config.retention_age_s == 0
+            || config.cleanup_policy == CleanupPolicy::Compact
+            || partition.start_offset() >= self.removable_end(handle)
+        {
+            return None;
+        }
+        let age_ns = seconds(config.retention_age_s);
+        let plain_ns = clock.now_ns().saturating_sub(age_ns);
+        let cutoff_ns =
+            clock.downtime.kept_since(clock.now_ns(), age_ns).min(plain_ns.saturating_sub(clock.lead_ns));
+        let downtime_ns = clock.downtime.spans().iter().map(|(start_ns, end_ns)| end_ns - start_ns).sum();
+        Some(TimestampCutoff {
+            age_ms: millis(age_ns),
+            cutoff_ms: millis(cutoff_ns),
+            safe_cutoff_ms: millis(cutoff_ns.min(plain_ns.saturating_sub(downtime_ns))),
+        })
+    }
+
+    /// Removes the records below `offset`, which are older than `cutoff_ms`, if that still exceeds the limit.
+    pub fn remove_older_than(&mut self, handle: u32, offset: u64, cutoff_ms: i64) {
+        if self.timestamp_cutoff(handle).is_some_and(|current| cutoff_ms <= current.cutoff_ms) {
+            self.remove_prefix(handle, offset);
+        }
+    }
+}

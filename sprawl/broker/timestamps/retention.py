@@ -1,0 +1,87 @@
+"""Apply the age limits of the topics that use record time.
+
+Retention by append time also applies to them. It removes records without a timestamp, and those
+that are stamped in the future.
+"""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from sprawl._native import LogTimestamps
+from sprawl.broker.pacing import paced
+from sprawl.broker.timestamps.search import ScanBudget, TimeSearch
+from sprawl.errors import Unavailable
+from sprawl.log.checkpoint.time_index import NO_TIMESTAMP, PartitionId
+
+# A check may read a page from the bucket. It waits for 1% of the age limit, or at most as long as
+# Kafka's `log.retention.check.interval.ms`.
+_DELAY_MS_MAX: Final = 300_000
+_DELAY_SHARE: Final = 100
+
+
+class RecordTimeRetention:
+    """Raises the start offset of each led partition to its first record within the age limit."""
+
+    def __init__(
+        self, native: LogTimestamps, open_search: Callable[[PartitionId], TimeSearch]
+    ) -> None:
+        self._native: Final = native
+        self._open_search: Final = open_search
+        # The start offset that each partition should have, and the cutoff up to which that holds.
+        self._next_checks: dict[PartitionId, tuple[int, int]] = {}
+
+    async def remove_expired(self) -> None:
+        """Check the partitions that are due. One that cannot be read delays no other."""
+        partitions = self._native.expiring_partitions()
+        self._next_checks = {one: self._next_checks.get(one, (-1, 0)) for one in partitions}
+        async for partition_id in paced(partitions):
+            try:
+                await self._check(partition_id)
+            except Unavailable:
+                continue
+
+    async def _check(self, partition_id: PartitionId) -> None:
+        partition = self._native.partition(partition_id)
+        if partition is None or (limit := self._native.cutoff(partition_id)) is None:
+            return
+        age_ms, clock_cutoff_ms, cutoff_ms = limit
+        delay_ms = min(age_ms // _DELAY_SHARE, _DELAY_MS_MAX)
+        expected_start, due_ms = self._next_checks[partition_id]
+        if clock_cutoff_ms <= 0:
+            return
+        if partition.start == expected_start and clock_cutoff_ms <= due_ms:
+            return
+        # Records count even if their TTL has ended, because that may be due to a wrong clock.
+        search = replace(self._open_search(partition_id), now_ns=lambda: 0)
+        if clock_cutoff_ms - cutoff_ms > delay_ms:
+            # Downtime may have been a jump of the clock. Newer records prove that the time has passed.
+            largest_ms, _ = await search.find_largest()
+            cutoff_ms = min(clock_cutoff_ms, max(cutoff_ms, largest_ms - age_ms))
+        offset, kept_ms = await _find_first_kept(search, max(0, cutoff_ms))
+        if offset > partition.start:
+            self._native.remove_older_than(partition_id, offset, cutoff_ms)
+            search.disk_waits.schedule_tick()
+        due_ms = 0 if kept_ms is None else max(kept_ms, clock_cutoff_ms + delay_ms)
+        self._next_checks[partition_id] = offset, due_ms
+
+
+async def _find_first_kept(search: TimeSearch, cutoff_ms: int) -> tuple[int, int | None]:
+    """Return the offset below which all records are older than ``cutoff_ms``.
+
+    Also return the timestamp of the record there, or None if the search should continue soon.
+    """
+    budget = ScanBudget()
+    async for leaf in search.index.by_offset(*search.offsets, NO_TIMESTAMP):
+        if leaf.bound_ms == NO_TIMESTAMP:
+            return leaf.start, NO_TIMESTAMP
+        if leaf.bound_ms < cutoff_ms:
+            continue
+        async for start, step in search.scan(leaf, cutoff_ms, budget):
+            if step.is_corrupt or step.bound_ms == NO_TIMESTAMP:
+                return start, NO_TIMESTAMP
+            if step.largest[0] >= cutoff_ms:
+                return step.largest[1], step.largest[0]
+            if budget.bytes_left <= 0:
+                return step.end, None
+    return search.offsets[1], None
