@@ -10,7 +10,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.timestamps.index import TimeIndex
 from sprawl.errors import Unavailable
 from sprawl.limits import MIB
-from sprawl.log.checkpoint.time_index import EMPTY, UNKNOWN, Span
+from sprawl.log.checkpoint.time_index import EMPTY, UNKNOWN, Span, summarize
 from sprawl.native_types import ReadRequest, TimestampScanStep
 
 NO_RECORD: Final = (-1, -1)
@@ -20,6 +20,7 @@ NO_RECORD: Final = (-1, -1)
 _SPAN_COST: Final = MIB
 # How far a producer's clock may be ahead without a seek by append time passing its records.
 _CLOCK_SKEW_MS: Final = 1_000
+_COALESCED_LEAVES_MAX: Final = 1_024
 
 
 @dataclass(slots=True)
@@ -51,7 +52,7 @@ class TimeSearch:
         Corrupt offsets that may hide the match are returned instead, so that no reader skips them.
         """
         corrupt = range(-1, -1)
-        async for leaf in self.index.by_offset(*self.offsets, timestamp_ms):
+        async for leaf in _coalesce(self.index.by_offset(*self.offsets, timestamp_ms)):
             async for start, step in self._scan_within(leaf, timestamp_ms, budget):
                 if step.is_corrupt and leaf.bound_ms != UNKNOWN:
                     return timestamp_ms, start
@@ -102,7 +103,9 @@ class TimeSearch:
                 cost += step.cost + extra_cost
                 scanned = Span(scanned.start, step.end, max(scanned.bound_ms, step.bound_ms))
                 if cost >= _SPAN_COST or step.end == leaf.end:
-                    await self._store(scanned, is_durable=cost >= _SPAN_COST)
+                    # A search of a small partition writes nothing.
+                    is_durable = cost >= _SPAN_COST or leaf.bound_ms != UNKNOWN
+                    await self._store(scanned, is_durable=is_durable)
                     cost, scanned = 0, Span(step.end, step.end, EMPTY)
             yield start, step
 
@@ -139,3 +142,19 @@ class TimeSearch:
     async def _store(self, span: Span, *, is_durable: bool) -> None:
         if span.start < span.end <= self.index.recent_start:
             await self.index.update([span], is_durable=is_durable)
+
+
+async def _coalesce(leaves: AsyncIterator[Span]) -> AsyncIterator[Span]:
+    """Join adjacent leaves in growing groups, so that those which compaction emptied take few reads."""
+    group: list[Span] = []
+    size = 1
+    async for leaf in leaves:
+        if group and (leaf.start != group[-1].end or leaf.bound_ms == UNKNOWN):
+            yield summarize(group)
+            group = []
+        group.append(leaf)
+        if len(group) == size or leaf.bound_ms == UNKNOWN:
+            yield summarize(group)
+            group, size = [], min(2 * size, _COALESCED_LEAVES_MAX)
+    if group:
+        yield summarize(group)

@@ -40,8 +40,8 @@ _U16 = Annotated[int, Meta(ge=0, lt=2**16)]
 _U32 = Annotated[int, Meta(ge=0, lt=2**32)]
 _I63 = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
-Position = tuple[tuple[_U64, _U16], _I63, _I63]
-"""A seek target: (topic id, partition), next offset, and an unresolved append time or 0."""
+Position = tuple[tuple[_U64, _U16], _I63, Annotated[int, Meta(gt=-(2**63), le=2**63 - 1)]]
+"""A seek target: (topic id, partition), next offset, and an unresolved ``ReadRequest.since_ns``."""
 
 CursorEntry = tuple[_U64, _U16, _U32, _U64]
 """Topic id, partition, stamp and next offset."""

@@ -13,6 +13,7 @@ from tests.support.cloud.compacted_topic import cloud, upload
 from tests.support.cloud.tier import minio_place
 from tests.support.kafka.extended_records import fetch_all, raw_batch
 from tests.support.kafka.nodes import address, connect, http
+from tests.support.kafka.timestamps import DAY_MS, MAX_TIMESTAMP, found, stamped
 from tests.support.kafka.wire import batch, batches
 from tests.support.nodes.cluster import nodes
 from tests.support.polling import until
@@ -20,22 +21,9 @@ from tests.support.ports import free_port
 
 __all__ = ["cloud", "minio_place", "nodes"]  # fixtures
 
-DAY_MS = 86_400_000
-MAX_TIMESTAMP = -3
-
 
 def now_ms():
     return time.time_ns() // 1_000_000
-
-
-def stamped(timestamps, size=1, **options):
-    return raw_batch([(None, bytes(size), [])] * len(timestamps), timestamps, **options)
-
-
-def found(wire, topic, wanted):
-    result = wire.offset(topic, wanted, 10)
-    assert not result.error_code
-    return result.offset, result.timestamp
 
 
 def kafka_config(node, topic, **config):
