@@ -76,11 +76,12 @@ class TimeSearch:
         return best_ms, best_offset
 
     async def scan(
-        self, leaf: Span, timestamp_ms: int, budget: ScanBudget
+        self, leaf: Span, timestamp_ms: int, budget: ScanBudget, *, is_durable: bool = False
     ) -> AsyncIterator[tuple[int, TimestampScanStep]]:
         """Yield each step through a leaf with its first offset, until one reaches ``timestamp_ms``.
 
-        The work is charged to ``budget``, which the caller checks.
+        The work is charged to ``budget``, which the caller checks. Without ``is_durable``, the
+        bound of a few unindexed records is only cached.
         """
         page, cost, scanned = None, 0, Span(leaf.start, leaf.start, EMPTY)
         while (start := scanned.end) < leaf.end:
@@ -103,8 +104,7 @@ class TimeSearch:
                 cost += step.cost + extra_cost
                 scanned = Span(scanned.start, step.end, max(scanned.bound_ms, step.bound_ms))
                 if cost >= _SPAN_COST or step.end == leaf.end:
-                    # A search of a small partition writes nothing.
-                    is_durable = cost >= _SPAN_COST or leaf.bound_ms != UNKNOWN
+                    is_durable |= cost >= _SPAN_COST or leaf.bound_ms != UNKNOWN
                     await self._store(scanned, is_durable=is_durable)
                     cost, scanned = 0, Span(step.end, step.end, EMPTY)
             yield start, step

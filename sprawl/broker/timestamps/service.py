@@ -79,7 +79,7 @@ class Timestamps:
 
     async def run_indexing(self) -> None:
         """Store new spans and delete obsolete pages, until cancelled."""
-        await jobs.every("broker.time-index", _INTERVAL_S, self._update_indexes)
+        await jobs.every("broker.time-index", _INTERVAL_S, self.update_indexes)
 
     async def run_retention(self) -> None:
         """Apply age limits by record time, until cancelled."""
@@ -88,7 +88,8 @@ class Timestamps:
             "broker.record-time-retention", _INTERVAL_S, retention.remove_expired, pause_factor=10
         )
 
-    async def _update_indexes(self) -> None:
+    async def update_indexes(self) -> None:
+        """Run one step of the indexing job."""
         async for partition_id in paced(self._native.take_due()):
             with suppress(Unavailable):
                 await self._store_closed_spans(self.open_search(partition_id).index)
@@ -138,6 +139,6 @@ async def _backfill(search: TimeSearch, budget: ScanBudget) -> None:
     ):
         # The history that an earlier release has uploaded is downloaded only for a search.
         start = leaf.start if leaf.start > partition.start else max(leaf.start, partition.cloud_end)
-        async for _ in search.scan(leaf._replace(start=start), UNKNOWN, budget):
+        async for _ in search.scan(leaf._replace(start=start), UNKNOWN, budget, is_durable=True):
             if budget.bytes_left <= 0:
                 return

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import httpx
 import pytest
+from msgspec import msgpack
 
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.subscriptions import pull, subscribe
@@ -144,8 +145,27 @@ def test_searches_after_compaction_and_a_purge(nodes):
         http(node, "POST", "/store/compact")
         until(lambda: found(wire, TOPIC, 0) == (12, 50), "compaction keeps the last record")
         assert (found(wire, TOPIC, 51), found(wire, TOPIC, MAX_TIMESTAMP)) == ((-1, -1), (12, 50))
-        http(node, "POST", f"/v1/topics/{TOPIC}:purge")
+        http(node, "POST", f"/v1/topics/{TOPIC}:purge", json={})
         assert found(wire, TOPIC, 0) == found(wire, TOPIC, MAX_TIMESTAMP) == (-1, -1)
+
+
+def test_a_mirror_with_offset_gaps_expires_by_record_time(nodes):
+    node = nodes.start("a")
+    put(node, TOPIC, mirror={"cluster_id": "source", "topic_id": "1"})
+    days = {100: 30, 103: 9, 5_000: 2, 5_002: 20}
+    records = [(at, NOW_MS - age * DAY_MS, None, b"x", None) for at, age in days.items()]
+    body = msgpack.encode((0, 100, 6_000, 4, records))
+    headers = {"Content-Type": "application/vnd.sprawl.import+msgpack"}
+    http(node, "POST", f"/v1/topics/{TOPIC}/messages?partition=0", content=body, headers=headers)
+    node.kill()
+    node.start()
+    with connect(node) as wire:
+        assert found(wire, TOPIC, NOW_MS - 25 * DAY_MS) == records[1][:2]
+        assert found(wire, TOPIC, MAX_TIMESTAMP) == records[2][:2]
+        page = http(node, "GET", f"/v1/topics/{TOPIC}/messages?from=-10d")
+        assert [one["offset"] for one in page["messages"]] == [103, 5_000, 5_002]
+        put(node, TOPIC, retention={"age_s": 7 * 86_400})
+        until(lambda: wire.offset(TOPIC, -2).offset == 5_000, "retention applies")
 
 
 def test_a_node_without_a_disk(nodes):

@@ -102,8 +102,9 @@ async def test_every_kind_survives_every_copy(nodes, worker, place, tmp_path):
     options = {"bind_port": 7946, "node_id": "", "version": "1", "fault": pytest.fail}
     await asyncio.to_thread(restore_directory, bucket, str(target), clock=clock, **options)
     with open_store(target) as store:
-        # This restore also consumes the history, with which it rewinds offsets.
-        assert lost_kinds(store, records) == {"PENDING_OFFSET", "OFFSET_HISTORY"}
+        # This restore also consumes the history, with which it rewinds offsets, and rebuilds
+        # the time index.
+        assert lost_kinds(store, records) == {"PENDING_OFFSET", "OFFSET_HISTORY", "TIME_INDEX"}
 
 
 @pytest.mark.parametrize("key", [b"Z" * 18, b"Z" * 19, b"o" * 18, b"o", b""])

@@ -103,6 +103,27 @@ async def test_pages_below_the_start_offset_are_obsolete(tmp_path):
     assert obsolete == {5: [*list(pages[8])[:2], *pages[9]]}
 
 
+async def test_unindexed_offsets_are_searched_and_then_backfilled(tmp_path):
+    storage = Storage(tmp_path, 1)
+    storage.open()
+    first_ms = storage.now_ns // 10**6 + 1_000
+    await storage.publish("t", 20)
+    await storage.restart()
+    engine, delivery = storage.engine, Mock(**{"table.slots": range(4_096)})
+    disk = Mock(page=storage.tier.reader.page)
+    timestamps = Timestamps(engine, delivery, disk, storage.tier.lookups, lambda: storage.now_ns)
+    search = timestamps.open_search((engine.topic_id_and_partitions("t")[0], 0))
+    for budget in (ScanBudget(0), ScanBudget()):
+        assert await search.find_first(first_ms + 12_000, budget) == (first_ms + 12_000, 12)
+    assert await bounds(search.index, 20) == [UNKNOWN] * 20
+    storage.now_ns += DAY_MS * 10**6
+    await storage.publish("t", 1)
+    await timestamps.update_indexes()
+    await storage.tier.stop()
+    assert await bounds(search.index, 20) == [first_ms + 19_000] * 20
+    delivery.records.write_all.assert_called_once()
+
+
 class MemoryLog:
     """One partition in an engine without a disk tier."""
 
