@@ -108,7 +108,9 @@ async def test_unindexed_offsets_are_searched_and_then_backfilled(tmp_path):
     storage.open()
     first_ms = storage.now_ns // 10**6 + 1_000
     await storage.publish("t", 20)
-    await storage.restart()
+    await storage.tier.stop()
+    storage = Storage(tmp_path, 2, now_ns=storage.now_ns)
+    storage.open()
     engine, delivery = storage.engine, Mock(**{"table.slots": range(4_096)})
     disk = Mock(page=storage.tier.reader.page)
     timestamps = Timestamps(engine, delivery, disk, storage.tier.lookups, lambda: storage.now_ns)
