@@ -10,5 +10,5 @@ Publishing to and reading from a topic are implemented in Rust, behind ``engine.
 requests for these two operations never enter Python; see ``messages.publish``.
 
 ``diagnosis`` explains stuck subscriptions, ``loss_warnings`` checks changes of settings, and
-``activity`` has recent rates.
+``activity`` has recent rates. ``mirrors`` promotes and monitors mirror topics.
 """

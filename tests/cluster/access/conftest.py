@@ -25,6 +25,7 @@ PRINCIPALS = (
     Principal("consumer", read=ORDERS),
     Principal("owner", read=ORDERS, subscriptions=("team-*",)),
     Principal("app", read=ORDERS, publish=ORDERS, monitor=True),
+    Principal("copier", read=ORDERS, publish=ORDERS, manage=ORDERS),
     Principal("outsider", read=("other.>",), publish=("other.>",), subscriptions=("*",)),
     Principal("few-requests", publish=ORDERS, quotas=Quotas(requests_per_s=2)),
     Principal("few-bytes", publish=ORDERS, quotas=Quotas(publish_bytes_per_s=100)),
