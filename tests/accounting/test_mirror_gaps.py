@@ -13,11 +13,13 @@ from tests.support.api.backups import create_backup, restore_and_start, sprawlct
 from tests.support.api.imports import IMPORT, SOURCE, import_body, record
 from tests.support.api.topic_reads import BATCH
 from tests.support.cloud.merging import merge_segments
+from tests.support.kafka.nodes import connect
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
+OFFSET_FETCH = 9
 TOPIC = "/v1/topics/copy"
 # Each partition's start offset, its records per import, and the gaps that can precede a record.
 SHAPES = [
@@ -280,6 +282,9 @@ def test_kafka_producers_wait_for_the_promotion(nodes, size):
             assert response.json()["code"] == "not_mirror"
         assert producer.flush(DEADLINE_S) == 0
         assert offsets == dict(enumerate(mirror.ends))
-        with closing(Consumer(mirror.kafka_config() | {"group.id": "a/b"})) as consumer:
-            (found,) = consumer.committed([TopicPartition("copy", 1)], DEADLINE_S)
-        assert (found.offset, found.metadata, found.leader_epoch) == (mirror.ends[1], "m", None)
+        coordinator = deployment.call("GET", "/v1/consumer-groups/a%2Fb")["coordinator"]
+        with connect(next(node for node in deployment.nodes if node.name == coordinator)) as wire:
+            (topic,) = wire.call(OFFSET_FETCH, 5, {"group_id": "a/b", "topics": None}).topics
+        (found,) = topic.partitions
+        assert found.committed_offset == mirror.ends[1]
+        assert (found.metadata, found.committed_leader_epoch) == ("m", -1)

@@ -46,8 +46,11 @@ impl Subscription {
     /// Hidden offsets are passed first, because their removal is not a gap.
     #[inline]
     pub(super) fn settle_below_start(&mut self, log: &Log, at: u32) -> bool {
+        let mut has_passed_gap = false;
         if self.sources[at as usize].skip_hidden(log) {
-            self.schedule(at, Unwritten::Nothing);
+            // Persist a mirror's progress: the bucket has no hidden offsets below the start offset.
+            has_passed_gap = log.topics().get(self.sources[at as usize].topic).active_mirror().is_some();
+            self.schedule(at, if has_passed_gap { Unwritten::Delivered } else { Unwritten::Nothing });
         }
         let source = &mut self.sources[at as usize];
         let (mut floor, start_offset) =
@@ -73,7 +76,7 @@ impl Subscription {
                 self.schedule(at, Unwritten::Delivered);
             }
         }
-        purged_until.is_some() || floor < start_offset
+        has_passed_gap || purged_until.is_some() || floor < start_offset
     }
 
     /// Settles the removed records that can be found without a scan, in the partitions with these

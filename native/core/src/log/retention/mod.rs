@@ -131,7 +131,14 @@ impl Retention {
         replication: &mut Replication,
     ) {
         let config = storage.topics.get(storage.partitions[handle].topic).config.as_deref();
-        if config.is_some_and(|config| config.retention_bytes > 0 || config.retention_count > 0) {
+        // Without replication, an import sets the start offset before its entries are visible.
+        let is_start_pending =
+            || storage.partitions[handle].retained_start < storage.partitions[handle].committed_start;
+        if config.is_some_and(|config| {
+            config.retention_bytes > 0
+                || config.retention_count > 0
+                || (config.mirror.is_some() && is_start_pending())
+        }) {
             self.retire_in_memory(handle, storage.clock.now_ns(), storage, replication);
         }
     }

@@ -1,6 +1,7 @@
 //! Edge cases of the log. Randomized tests are in `tests/integration/log.rs`.
 
 pub(super) mod cloud_totals;
+mod imports;
 mod oldest_record;
 
 use super::*;
