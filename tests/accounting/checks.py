@@ -99,6 +99,8 @@ def _backlog_bounds(
         least -= sum(map(subscription.may_be_uncounted, active))
         if most or subscription.was_reloaded:
             most += sum(one.message.is_hole and not one.is_copy for one in deliveries)
+            gaps = max((one.message.batch_gaps for one in deliveries), default=0)
+            least, most = least - gaps, most + gaps
     return least, most
 
 

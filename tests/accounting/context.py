@@ -5,9 +5,11 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import pairwise
 from typing import Any, TypeVar
 
 from sprawl.client.replies import REPLY_HEADER
+from sprawl.limits import BATCH_RECORDS_MAX
 from tests.accounting.checks import PENDING_STATES
 from tests.accounting.deployment import Deployment
 from tests.accounting.model import (
@@ -100,6 +102,9 @@ class Context:
             records.append((offset, time.time_ns() // 1_000_000, key, payload, None))
             message_id = f"{topic.id}-{partition}-{offset}"
             self.model.publish(Message(message_id, payload, topic, partition, offset, key))
+        gaps = [after[0] - before[0] - 1 for before, after in pairwise(records)]
+        for message in topic.messages[len(topic.messages) - len(records) :]:
+            message.batch_gaps = sum(gap for gap in gaps if gap < BATCH_RECORDS_MAX)
         topic.imported_ends[partition] = end = end + self.random.choice(_GAPS)
         self.log(f"{topic.name}/{partition} from {start} to {end}: {records}")
         path = f"/v1/topics/{topic.name}/messages?partition={partition}"

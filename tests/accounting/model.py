@@ -50,6 +50,8 @@ class Message:
     removed_by: Cause | None = None
     reply_to: str | None = None
     """The header that makes it a request."""
+    batch_gaps: int = 0
+    """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
 
     def __str__(self) -> str:
         return f"{self.payload} ({self.id})"
@@ -304,6 +306,9 @@ class Model:
         for subscription, delivery in self.deliveries_of(message):
             if cause == "purge":
                 subscription.lost.deferred = 0
+            if cause == "retention":
+                subscription.lost.least -= message.batch_gaps
+                subscription.lost.most += message.batch_gaps
             if subscription.may_repeat(delivery):
                 subscription.lost.add(cause, is_certain=False)
             if message.ordering_key is not None and (
