@@ -42,7 +42,7 @@ from sprawl.kafka.transactions.errors import (
 )
 from sprawl.limits import OFFSET_METADATA_BYTES_MAX
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import Operation, ResourceType
 
 _Errors = dict[tuple[str, int], ErrorCode]
 _Commits = dict[str, dict[int, Commit]]
@@ -123,6 +123,13 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
         require_enabled(call.node)
         require_valid_id(request.transactional_id)
         require_usable(coordinator, call, name)
+        # As in Kafka, a topic that ACLs forbid is reported even if the verification fails.
+        errors.update(
+            ((topic, one.partition_index), ErrorCode.topic_authorization_failed)
+            for topic, fields in topics
+            if rights.acls_deny(call.principal, ResourceType.TOPIC, topic, Operation.READ)
+            for one in fields.partitions
+        )
         verification = VerifyParticipants(
             Producer(request.producer_id, request.producer_epoch),
             Participants(groups=(name,)),

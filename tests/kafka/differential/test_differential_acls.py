@@ -79,7 +79,7 @@ def requests(it, rng):
         "join_group": {"session_timeout": timedelta(milliseconds=1)},
         "add_offsets_to_txn": {"group_id": it.name},
         "create_acls": {"creations": [acls.creation("bob", "allow read cluster misnamed")]},
-        "delete_acls": {"filters": [acls.ANY_ACL | {"principal_filter": "User:nobody"}]},
+        "delete_acls": {"filters": [acls.ANY_ACL | {"principal_filter": "User:unknown"}]},
     }
     records = DefaultRecordBatchBuilder(2, 0, 1, 1 << 40, 0, 0, 1 << 20)
     records.append(0, None, None, b"x", [])
