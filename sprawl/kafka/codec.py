@@ -108,8 +108,8 @@ def encode_response(
 def encode_frame(schema: Any, header: Mapping[str, Any], body: Mapping[str, Any] | bytes) -> bytes:
     """Encode a message with its length prefix. The body may be encoded already."""
     data = _layout_of(schema.__header_schema__).encode(header)
-    data += body if isinstance(body, bytes) else encode_struct(schema, body)
-    return len(data).to_bytes(4) + data
+    encoded = body if isinstance(body, bytes) else encode_struct(schema, body)
+    return b"".join(((len(data) + len(encoded)).to_bytes(4), data, encoded))
 
 
 def encode_struct(struct: Any, values: Mapping[str, Any]) -> bytes:

@@ -103,7 +103,9 @@ class Sessions:
             self._next_scan_s = time.time() + SESSION_SCAN_S
             sessions = self._sessions.items()
             self._expiring = {key for key, one in sessions if self._expires_soon(one.principal)}
+            await asyncio.sleep(0)
             self._drop_idle_accounts()
+            await asyncio.sleep(0)
         await self._recheck()
 
     def _expires_soon(self, principal: Principal) -> bool:

@@ -1,5 +1,6 @@
 """Handle DescribeAcls, CreateAcls and DeleteAcls. Each binding is stored in its user's record."""
 
+import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -71,7 +72,12 @@ async def encode_description(version: int, found: Iterable[tuple[str, list[AclBi
     async for _ in paced(range(count)):
         key, items = entries.popitem()
         resources += fill_last_array(resource, key, 1 + repeats.pop(key, 0), items)
-    return fill_last_array(response, encode_struct(response, _SUCCESS), count, resources)
+    # Each copy of a large response gets its own event loop iteration.
+    await asyncio.sleep(0)
+    body = fill_last_array(response, encode_struct(response, _SUCCESS), count, resources)
+    del entries, resources
+    await asyncio.sleep(0)
+    return body
 
 
 async def create_acls(call: Call) -> Fields:

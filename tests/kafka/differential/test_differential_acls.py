@@ -3,6 +3,7 @@
 import random
 from collections import defaultdict
 from contextlib import contextmanager
+from dataclasses import asdict
 from datetime import timedelta
 
 import pytest
@@ -51,7 +52,10 @@ class Resources(Client):
             self.call("find_coordinator", 3, {"key": name, "key_type": key_type})
         join = self.consumer_join() | {"member_id": "first"}
         until(lambda: self.call("consumer_group_heartbeat", 1, join).assignment.topic_partitions)
-        self.call("init_producer_id", 4, {"transactional_id": name, "transaction_timeout": TIMEOUT})
+        opened = {"transactional_id": name, "transaction_timeout": TIMEOUT, "group_id": "other"}
+        self.call(
+            "add_offsets_to_txn", 3, opened | asdict(self.call("init_producer_id", 4, opened))
+        )
         # Requests with these identities fail only after their authorization, and change nothing.
         self.member = {"group_id": name, "member_id": "unknown", "generation_id": 1}
         producer = {"transactional_id": name, "producer_id": 1 << 40, "producer_epoch": 0}
@@ -98,7 +102,8 @@ def requests(it, rng):
         resources = [{"resource_type": resource_type, "resource_name": name}]
         for api in ("describe_configs", "incremental_alter_configs"):
             yield f"{api}:{kind}", 1, {"resources": resources, "validate_only": True}
-    for api in sorted(EXAMPLES, key="delete_topics".__eq__):
+    # These end the open transaction, without which kio cannot decode a start time, and the topic.
+    for api in sorted(EXAMPLES, key=lambda api: api in ("init_producer_id", "delete_topics")):
         fields = EXAMPLES[api].build(it) | with_operations | changes.get(api, {})
         version = rng.choice(EXAMPLES[api].versions)
         if api == "delete_topics" and version >= 6:
