@@ -86,7 +86,7 @@ class CloudTier:
         self._connection: Final = connection
         self._maintenance: Final = Maintenance(connection, preparation, run, age_s)
         self._uploads: Final = Uploads(connection, self._maintenance.janitor)
-        missing = MissingSegments(log)
+        missing = MissingSegments(log, self._maintenance.read_repair.request)
         self.reads: Final = CloudReader(
             remote,
             connection.prefix,
@@ -113,6 +113,7 @@ class CloudTier:
         self.slots: Final = connection.slots
         self.janitor: Final = self._maintenance.janitor
         self.merger: Final = self._maintenance.merger
+        self.read_repair: Final = self._maintenance.read_repair
         self.reclaimer: Final = self._maintenance.reclaimer
         self.revisions: Final = self._maintenance.revisions
         self.rewriter: Final = self._maintenance.rewriter

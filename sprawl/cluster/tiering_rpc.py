@@ -112,6 +112,10 @@ class Cloud(Protocol):
     def reclaimer(self) -> Handler:
         """Runs full passes over the bucket, or prepares this node's slots for one."""
 
+    @property
+    def read_repair(self) -> Handler:
+        """On the coordinator, repeats a segment replacement that a slot has missed."""
+
     async def flush(self) -> None:
         """Schedule everything in the local log for immediate upload."""
 
@@ -196,6 +200,10 @@ class _Reclaim(msgspec.Struct, array_like=True, tag=13):
     body: bytes
 
 
+class _RepairSegment(msgspec.Struct, array_like=True, tag=14):
+    body: bytes
+
+
 _Request = (
     _CallLeader
     | _GetWatermarks
@@ -210,6 +218,7 @@ _Request = (
     | _Flush
     | _FlushMetadata
     | _Reclaim
+    | _RepairSegment
 )
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
@@ -361,6 +370,10 @@ class TieringRpc:
         """Send the coordinator an encoded request to compact a segment."""
         await self._call_coordinator(_Revise(body))
 
+    async def repair_segment(self, body: bytes) -> bytes:
+        """Send the coordinator an encoded request to replace a missing segment."""
+        return _decode_response(await self._call_coordinator(_RepairSegment(body)), bytes)
+
     async def reclaim(self, node_id: str, body: bytes) -> bytes:
         """Send a peer an encoded request about a full pass over the bucket."""
         return _decode_response(await self._call(node_id, _Reclaim(body)), bytes)
@@ -448,7 +461,11 @@ class TieringRpc:
         return [_unknown_status(why)] if self._has_disk else []
 
 
-def _handler_of(cloud: Cloud, request: _CallLeader | _Revise | _Reclaim) -> Handler:
+def _handler_of(
+    cloud: Cloud, request: _CallLeader | _Revise | _Reclaim | _RepairSegment
+) -> Handler:
+    if isinstance(request, _RepairSegment):
+        return cloud.read_repair
     if isinstance(request, _CallLeader):
         return cloud.slots
     return cloud.revisions if isinstance(request, _Revise) else cloud.reclaimer
@@ -470,7 +487,7 @@ def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object
             result = cloud.early_uploader.handle_request(lasts)
         case _SyncOwnership(body):
             result = cloud.fencing.handle_sync(body)
-        case _CallLeader() | _Revise() | _Reclaim():
+        case _CallLeader() | _Revise() | _Reclaim() | _RepairSegment():
             result = _handler_of(cloud, request).handle(request.body)
         case _Flush():
             result = cloud.flush()

@@ -65,6 +65,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "cloud.permits": Job(RETRY_EXPECTED, "commits or discards abandoned uploads", backoff_s_max=0),
     "cloud.prepare-compaction": Job(RETRY_EXPECTED, "prepares for `tier compact`", backoff_s_max=0),
     "cloud.probe": Job(RETRY_EXPECTED, "checks the connection to the bucket"),
+    "cloud.read-repair": Job(RETRY, "repeats the segment replacements that a slot has missed"),
     "cloud.receipts": Job(RETRY, "uploads the receipts of transactions"),
     "cloud.reclaim": Job(RETRY_EXPECTED, "rewrites segments without removed messages"),
     "cloud.recovery-point": Job(RETRY, "advances the bucket's transaction recovery point"),

@@ -221,7 +221,7 @@ class DiskTier(OpenLog):
         if is_due and self.checkpointer.submit_time():
             self._time_saved_at_ns = self.clock.monotonic_ns()
         previous_day, self._day = self._day, self.now_ns() // (86_400 * SECOND_NS)
-        # A window that spans midnight would leave the new day with a second segment for good.
+        # A window that spans midnight would add a segment to the new day that is never merged.
         ends_day = self._limits.cloud_age_s is not None and previous_day not in (None, self._day)
         if self.sealer.seal_if_older(0 if ends_day else self._limits.seal_age_s):
             # Chunks are evicted whole. Under light traffic an open chunk would pin old messages.

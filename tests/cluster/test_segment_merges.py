@@ -2,12 +2,17 @@
 
 import json
 import secrets
+import shutil
 from functools import cached_property
+from pathlib import Path
 
+import httpx
 import pytest
 
+from bench.peers.process import accepts
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX, is_merge_record_key
 from sprawl.cloud.tools.verify import verify
+from tests.cluster.lost_nodes import force, lose, until_replicated
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, call
 from tests.support.api.compaction import read
@@ -15,6 +20,7 @@ from tests.support.api.tiers import post, publish_lines, tiers
 from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.payloads import open_bucket, stored_payloads
 from tests.support.cloud.tier import cloud, minio_place, restored, settings_of
+from tests.support.nodes.cluster import until_all_vote
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.nodes.variants.merging import STEPS
@@ -157,3 +163,35 @@ def test_a_restore_takes_one_set_and_finishes_the_merge(nodes, cloud, count, ste
     node.start()
     assert observe() == before
     deployment.assert_finishes_merge()
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+def test_a_lagging_survivor_reports_no_gap_for_merged_offsets(nodes, cloud):
+    # The janitor's search is off, as it is for all but a few days of a long history.
+    deployment = Deployment(nodes, 3, cloud | {"NO_SCHEDULED_REPAIRS": "1"})
+    until_all_vote(deployment.nodes)
+    for _ in range(2):
+        deployment.upload()
+    (survivor := deployment.nodes.pop()).stop()
+    merge_segments(deployment.nodes)
+    for node in deployment.nodes:
+        node.kill()
+    folder = Path(cloud["MINIO_ENDPOINT"].removeprefix("file://"))
+    shutil.rmtree(next(folder.glob("*/sprawl/*/_sprawl/trash")))
+
+    survivor.spawn()
+    until(lambda: accepts(httpx.URL(survivor.url).port))
+    lose(deployment.nodes, survivor)
+    for node in deployment.nodes:
+        force(survivor, node.name)
+    until_replicated([survivor])
+    # The new node copies the stale references, and has to ask the coordinator for the repair.
+    joined = nodes.make("joined", survivor, **deployment.settings)
+    joined.program = survivor.program
+    joined.start()
+    until_replicated([survivor, joined])
+    assert "repeating the merge" not in survivor.log.read_text()
+    for node in (joined, survivor):
+        deployment.assert_serves(node)
+        assert "corrupt segment" not in node.log.read_text()
+    assert "repeating the merge" in survivor.log.read_text()

@@ -121,6 +121,13 @@ class Revisions:
             async with self._recorder.exclusive(epoch):
                 await self._recover(epoch, is_full=is_full)
 
+    async def recover_day(self, day: str, epoch: int) -> None:
+        """Point every slot to the newest revisions of a day's segments. Raises SprawlError."""
+        await self._recorder.require_all_leaders(epoch)
+        async with self._recorder.exclusive(epoch):
+            self.invalidate([day])
+            await self._recover(epoch)
+
     async def _recover(self, epoch: int | None, *, is_full: bool = False) -> None:
         if epoch == self._recovered_epoch and not is_full:
             return

@@ -12,7 +12,7 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import rfc3339
-from sprawl.cloud.commit.recorder import Recorder, object_names_of
+from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.fencing.history import (
     missing_history_error,
@@ -26,12 +26,15 @@ from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
+from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
+    MANIFESTS_PREFIX,
     TOPICS_PREFIX,
     build_name,
     cluster_prefix,
     first_part,
     is_merge_record_key,
+    object_name,
 )
 from sprawl.cloud.store.merge_record import decode_merge_record
 from sprawl.errors import (
@@ -51,6 +54,7 @@ from sprawl.log.catalogue.bucket_identity import (
     new_history,
     takeover_state,
 )
+from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -332,38 +336,49 @@ class BucketSession:
         ``ends`` has each slot's last local (epoch, sequence). It is empty for a restored log, which
         references each upload for all of its slots or for none. Incomplete uploads are ignored.
         """
-        objects = await self._prefix.objects()
         if not ends:
-            self._checked_builds |= await asyncio.to_thread(
-                object_names_of, self._catalogue.segment_keys()
-            )
-        for key in filter(is_merge_record_key, (info.key for info in objects)):
-            # A restore takes either the inputs or the outputs, which have the same messages.
-            if not ends and (encoded := await self._prefix.get(key)):
+            self._checked_builds |= await asyncio.to_thread(self._catalogue.build_names)
+        complete = {object_name(info.key) for info in await self._prefix.objects(TOPICS_PREFIX)}
+        if not (unchecked := complete - self._checked_builds - {""}):
+            return
+        keys_by_build: dict[str, dict[str, str]] = {}
+        for info in await self._prefix.objects(MANIFESTS_PREFIX):
+            if not is_merge_record_key(key := info.key):
+                if build := parse_manifest_key(key):
+                    keys_by_build.setdefault(build[0], {})[original_key(key)] = key
+            elif not ends and (encoded := await self._prefix.get(key)):
+                # A restore takes either the inputs or the outputs, which have the same messages.
                 record = decode_merge_record(key, encoded)
                 if record.build in self._checked_builds:
-                    self._checked_builds |= record.input_builds
-        sizes = {info.key: info.size_bytes for info in objects}
-        manifests = {
-            build[0]: key for key in sizes if (build := parse_manifest_key(key)) is not None
-        }
-        complete = {key.rpartition("/")[2] for key in sizes if key.startswith(TOPICS_PREFIX)}
-        for name in sorted((complete & manifests.keys()) - self._checked_builds):
-            data = bytes(await self._object_store.get(self._prefix.path + manifests[name]))
+                    unchecked -= record.input_builds
+        await map_concurrently(
+            lambda name: self._check_build(name, [*keys_by_build[name].values()], ends),
+            sorted(unchecked & keys_by_build.keys()),
+        )
+
+    async def _check_build(self, name: str, manifest_keys: list[str], ends: SplitPositions) -> None:
+        # The restore of a release before 0.5.0 misses both the inputs and the outputs of a merge that
+        # commits while it lists the bucket. The watermarks of later uploads do not show that.
+        is_missed_merge = not ends and first_part(name) > 0
+        for key in manifest_keys if is_missed_merge else manifest_keys[-1:]:
             try:
-                manifest = SegmentManifest(data)
+                manifest = SegmentManifest(
+                    bytes(await self._object_store.get(self._prefix.path + key))
+                )
             except LogDamaged:
                 # Treat it as missing: the restore reported it, and the operator chose to skip it.
                 continue
-            exists = sizes.get(manifest.key) == manifest.size
-            if exists and await asyncio.to_thread(self._is_upload_ahead_of_log, manifest, ends):
+            is_ahead = await asyncio.to_thread(self._is_upload_ahead_of_log, manifest, ends)
+            if (is_ahead or (is_missed_merge and manifest.records)) and any(
+                info.size_bytes == manifest.size for info in await self._prefix.page(manifest.key)
+            ):
                 place = self._object_store.place
                 raise StartError(
                     f"bucket {place.bucket} at {place.url} has messages or acknowledgements that "
                     f"are not in this log (newest: {rfc3339(manifest.newest_ns)}); rebuild the "
                     "data directory from the bucket with sprawlctl tier restore"
                 )
-            self._checked_builds.add(name)
+        self._checked_builds.add(name)
 
     def _is_upload_ahead_of_log(self, manifest: SegmentManifest, ends: SplitPositions) -> bool:
         """Return whether an upload has entries beyond the local log and its recorded uploads.

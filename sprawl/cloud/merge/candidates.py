@@ -34,7 +34,7 @@ _Sizes = dict[str, tuple[int, int, int]]
 
 @dataclass(slots=True)
 class ListedBuild:
-    """What the leaders report about the segments that a build has in one day."""
+    """The keys and totals of a build's segments in one day."""
 
     name: str
     keys: list[str] = field(default_factory=list)
@@ -57,7 +57,7 @@ class Candidates:
         self._recorder: Final = recorder
         self._leaders: Final = recorder.leaders
         self._prefix: Final = recorder.prefix
-        # What the leaders have reported about the days that still get uploads.
+        # The reported segment sizes of the days that still get uploads.
         self._sizes_by_day: Final[dict[str, _Sizes]] = {}
 
     async def list_day(self, day: str, epoch: int, *, is_final: bool) -> list[ListedBuild]:

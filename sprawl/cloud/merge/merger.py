@@ -80,17 +80,13 @@ class Merger:
         async with self._lock:
             if (epoch := self._owner_epoch()) is None:
                 return
-            await self._repair.repair_scheduled(epoch, partial(self._require_writable, epoch))
+            await self._repair.repair_scheduled(epoch)
             state, now_ns = (epoch, self._recorder.commits_count), self._now_ns()
             if state == self._visited_state and now_ns < self._next_visit_ns:
                 return
             self._postponed = {name: ns for name, ns in self._postponed.items() if ns > now_ns}
             self._next_visit_ns = await self._visit_days(epoch)
             self._visited_state = state
-
-    def _require_writable(self, epoch: int) -> None:
-        if self._owner_epoch() != epoch:
-            raise Unavailable("this node may no longer write to the bucket", retry_after_s=1)
 
     async def _visit_days(self, epoch: int) -> int:
         """Return the time at which the next day is due."""
@@ -155,8 +151,9 @@ class Merger:
             merges = await asyncio.to_thread(select, is_final=True)
         done: set[str] = set()
         for merge in merges:
-            if await self._merge(merge, metadata.transaction_recovery_point_ns, epoch):
-                done.update(one.name for one in merge)
+            async with self._repair.lock:
+                if await self._merge(merge, metadata.transaction_recovery_point_ns, epoch):
+                    done.update(one.name for one in merge)
         return done | {one.name for one in builds if one.name in self._postponed}
 
     def _find_waiting(self, builds: Sequence[Build], covers: dict[int, int]) -> dict[str, int]:
@@ -174,7 +171,7 @@ class Merger:
 
     async def _merge(self, builds: Sequence[Build], recovery_point_ns: int, epoch: int) -> bool:
         """Merge builds. Otherwise postpone at least one of them, and return False."""
-        require_writable = partial(self._require_writable, epoch)
+        require_writable = partial(self._repair.require_writable, epoch)
         names, delay_ns = [one.name for one in builds], 0
         inputs = [one for build in builds for one in build.manifests]
         try:

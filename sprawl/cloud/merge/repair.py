@@ -5,9 +5,11 @@ the log also lacks a merge's last inputs, it assigns their offsets again. The ou
 trimmed: rewritten as a new build that ends where the log's inputs end.
 """
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -31,7 +33,7 @@ from sprawl.cloud.store.layout import (
     part_number,
 )
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
 from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -40,7 +42,17 @@ _log: Final = logging.getLogger("sprawl.log")
 class MergeRepair:
     """Points slots from the inputs of merges to their outputs, on the coordinator."""
 
-    def __init__(self, log: LocalLog, recorder: Recorder, committer: MergeCommitter) -> None:
+    def __init__(
+        self,
+        log: LocalLog,
+        recorder: Recorder,
+        committer: MergeCommitter,
+        *,
+        owner_epoch: Callable[[], int | None],
+    ) -> None:
+        self.lock: Final = asyncio.Lock()
+        """Held during a repair or a merge. The worker has only one merge plan."""
+        self._owner_epoch: Final = owner_epoch
         self._local_log: Final = log
         self._recorder: Final = recorder
         self._prefix: Final = recorder.prefix
@@ -63,8 +75,24 @@ class MergeRepair:
                     checked.add(build)
         return missed
 
-    async def repair_scheduled(self, epoch: int, require_writable: Callable[[], None]) -> None:
-        """Run the scheduled repairs. No merge may run meanwhile. Raises SprawlError."""
+    async def repair_day(self, day: str, epoch: int) -> bool:
+        """Repair a day now. Return False if that must be repeated. Raises SprawlError."""
+        async with self.lock:
+            self._pending_days.add(day)
+            await self._repair_pending(epoch)
+            return day not in self._pending_days
+
+    async def repair_scheduled(self, epoch: int) -> None:
+        """Run the scheduled repairs. Raises SprawlError."""
+        async with self.lock:
+            await self._repair_pending(epoch)
+
+    def require_writable(self, epoch: int) -> None:
+        """Raise Unavailable unless this node may still write merges in ``epoch``."""
+        if self._owner_epoch() != epoch:
+            raise Unavailable("this node may no longer write to the bucket", retry_after_s=1)
+
+    async def _repair_pending(self, epoch: int) -> None:
         if not (days := set(self._pending_days)):
             return
         async with self._recorder.maintenance(epoch):
@@ -79,7 +107,7 @@ class MergeRepair:
             missing = await self._missing_inputs(outputs[0], epoch)
             inputs = [key for key in missing if original_key(key) not in originals]
             try:
-                if inputs and not await self._repair(inputs, outputs, epoch, require_writable):
+                if inputs and not await self._repair(inputs, outputs, epoch):
                     days = days.difference(object_day(one.key) for one in outputs)
             except (LogDamaged, ObjectNotFound) as error:
                 _log.warning("cannot repeat the merge into %s: %s", outputs[0].key, error.detail)
@@ -125,11 +153,7 @@ class MergeRepair:
                 await self._committer.install(_keys_by_slot(parts), trimmed, epoch)
 
     async def _repair(
-        self,
-        inputs: Collection[str],
-        outputs: Sequence[SegmentManifest],
-        epoch: int,
-        require_writable: Callable[[], None],
+        self, inputs: Collection[str], outputs: Sequence[SegmentManifest], epoch: int
     ) -> bool:
         """Replace ``inputs``. Return False if ``outputs`` change meanwhile."""
         if not await self._committer.are_unchanged(outputs, epoch):
@@ -155,7 +179,7 @@ class MergeRepair:
             lagging,
             target=self._prefix,
             first_part=outputs[0].part[1],
-            require_writable=require_writable,
+            require_writable=partial(self.require_writable, epoch),
         )
         return not trimmed or await self._committer.commit(
             outputs, trimmed, epoch, stale_keys=_keys_by_slot(parts)

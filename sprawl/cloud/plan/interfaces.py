@@ -154,6 +154,9 @@ class Peers(Protocol):
     async def revise(self, body: bytes) -> None:
         """Call ``Revisions.handle`` on the coordinator."""
 
+    async def repair_segment(self, body: bytes) -> bytes:
+        """Call ``ReadRepair.handle`` on the coordinator."""
+
     async def reclaim(self, node_id: str, body: bytes) -> bytes:
         """Call ``Reclaimer.handle`` on a peer."""
 

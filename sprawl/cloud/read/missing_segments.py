@@ -1,6 +1,7 @@
 """Tell a segment that was replaced or has expired from one that is lost."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -11,27 +12,39 @@ from sprawl.log.read.pages import CloudReadRequest
 
 
 class MissingSegments:
-    """Compares a segment that a read did not find with the local log."""
+    """Compares a segment that a read did not find with the log. See ``ReadRepair.request``."""
 
-    def __init__(self, log: LocalLog) -> None:
+    def __init__(
+        self, log: LocalLog, request_repair: Callable[[SegmentManifest], Awaitable[bool]]
+    ) -> None:
+        self._request_repair: Final = request_repair
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._catalogue: Final = log.catalogue
         self._now_ns: Final = log.now_ns
 
     async def require_current(self, cold: CloudReadRequest) -> None:
-        """Raise Unavailable if a missing segment was replaced, so that the read is retried.
+        """Raise Unavailable if a missing segment was replaced, so that the read is retried."""
+        await self._apply_replacements()
+        if await asyncio.to_thread(self._is_referenced, cold):
+            if not await self._request_repair(SegmentManifest(cold.found.manifest_part)):
+                return
+            await self._apply_replacements()
+        raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
 
-        A replica applies a replacement only when it seals a window.
-        """
+    def _is_referenced(self, cold: CloudReadRequest) -> bool:
+        ((slot, *_),) = SegmentManifest(cold.found.manifest_part).covers
+        found = self._catalogue.find(slot, *cold.request.partition_id, cold.found.last, 0)
+        return found is not None and found.key == cold.found.key
+
+    async def _apply_replacements(self) -> None:
+        """Seal a replica's window, which applies the manifest records in it."""
         if not self._disk.is_replica:
             return
         try:
             await asyncio.wait_for(self._disk.seal_until_now(), CLOUD_MANIFEST_APPLY_S)
         except TimeoutError:
             raise Unavailable("this replica is still catching up", retry_after_s=1) from None
-        if not await asyncio.to_thread(self._catalogue.has_segment, cold.found.key):
-            raise Unavailable(f"{cold.found.key} has been replaced", retry_after_s=1)
 
     def skip_expired(self, cold: CloudReadRequest) -> bool:
         """Advance the log start offset past a missing range if it and all older data has expired.

@@ -64,7 +64,7 @@ class CloudReader:
 
     ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
     returns why the store is unusable, or "". ``skip_expired`` skips a missing range and returns
-    True if that range had expired. ``require_current`` raises if compaction has replaced its segment.
+    True if that range had expired. ``require_current`` raises if its segment has been replaced.
     ``load_hidden`` returns the offsets that a restore has hidden.
     """
 

@@ -35,6 +35,7 @@ TRASH_PREFIX: Final = "_sprawl/trash/"
 OWNER_PREFIX: Final = "_sprawl/owner/"
 OWNER_LIVENESS_PROBE_KEY: Final = OWNER_PREFIX + "probe"
 CONDITIONAL_PUT_KEY: Final = OWNER_PREFIX + "conditional-put"
+MERGED_BUILD_PREFIX: Final = "f" * 12
 
 _SEGMENT_KEY: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-"
@@ -44,8 +45,7 @@ _BUILD_OBJECT_KEY: Final = re.compile(
     r"(?:data|_sprawl/manifest|_sprawl/topics)/day=(?P<day>\d{4}-\d\d-\d\d)/"
     r"(?P<name>[0-9a-f]{32}(?:-\d{4}(?:r[0-9a-f]{24})?)?)(?:\.parquet)?"
 )
-_MERGED_BUILD_PREFIX: Final = "f" * 12
-_MERGED_BUILD_NAME: Final = re.compile(_MERGED_BUILD_PREFIX + r"(\d{4})[0-9a-f]{16}")
+_MERGED_BUILD_NAME: Final = re.compile(MERGED_BUILD_PREFIX + r"(\d{4})[0-9a-f]{16}")
 _RECEIPTS_KEY: Final = re.compile(RECEIPTS_PREFIX + r"[0-9a-f]{32}/(\d{20})-[0-9a-f]{32}")
 _LENGTH_PREFIX_STRUCT: Final = struct.Struct("<I")
 
@@ -100,7 +100,7 @@ def manifest_key(key: str) -> str:
 def new_merged_build_name(first_part: int) -> str:
     """Return a unique name for the output of a merge, whose part numbers start at ``first_part``."""
     assert first_part > 0, "the merge record takes the place of part 0"
-    return f"{_MERGED_BUILD_PREFIX}{first_part:04}{secrets.token_hex(8)}"
+    return f"{MERGED_BUILD_PREFIX}{first_part:04}{secrets.token_hex(8)}"
 
 
 def first_part(build: str) -> int:

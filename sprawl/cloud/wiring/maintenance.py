@@ -12,6 +12,7 @@ from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.cleanup.usage_meter import UsageMeter
 from sprawl.cloud.merge.committer import MergeCommitter
 from sprawl.cloud.merge.merger import Merger
+from sprawl.cloud.merge.read_repair import ReadRepair
 from sprawl.cloud.merge.repair import MergeRepair
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.prefix import Prefix
@@ -53,7 +54,16 @@ class Maintenance:
             now_ns=log.now_ns,
         )
         recorder.finish_merges = self._merge_committer.finish_interrupted
-        self._merge_repair: Final = MergeRepair(log, recorder, self._merge_committer)
+        self._merge_repair: Final = MergeRepair(
+            log, recorder, self._merge_committer, owner_epoch=self._epoch_if_may_merge
+        )
+        self.read_repair: Final = ReadRepair(
+            recorder,
+            membership,
+            merges=self._merge_repair,
+            revisions=self.revisions,
+            owner_epoch=self._epoch_if_may_merge,
+        )
         connection.fencing.prepare_fork = self._prepare_fork
         self.merger: Final = Merger(
             log,
@@ -77,6 +87,7 @@ class Maintenance:
         await asyncio.gather(
             self.reclaimer.run(),
             self.merger.run(),
+            self.read_repair.run(),
             self.janitor.trash.run(),
             jobs.every("cloud.replacements", POLL_INTERVAL_S, self._finish_replacements),
         )

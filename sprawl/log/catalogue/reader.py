@@ -68,6 +68,11 @@ class CatalogueReader:
         """Yield the segments in the order of one of their indexes, from the key ``start`` on."""
         return map(self._segment_in_row, self._tables.rows(table, start))
 
+    def next_segment_key(self, start: bytes) -> str | None:
+        """Return the first original segment key from ``start`` on, or None."""
+        row = next(self._tables.rows(schema.SEGMENTS_BY_KEY, start), None)
+        return None if row is None else row.partition(b"\0")[0].decode()
+
     def revisions(self, key: str) -> list[Segment]:
         """Return the revisions of the segment ``key`` that some slot refers to."""
         prefix = original_key(key).encode() + b"\0"

@@ -57,7 +57,7 @@ class Totals(Struct, array_like=True):
 
 
 class Usage(Struct, array_like=True, frozen=True):
-    """What has been removed from a segment, according to the slots on this node."""
+    """The removed data in a segment, according to the slots on this node."""
 
     reclaimable_bytes: int
     has_removed_rows: bool

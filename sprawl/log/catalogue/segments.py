@@ -176,25 +176,24 @@ class Catalogue:
                 return
             start = found[-1].key_row + b"\0"
 
-    def segment_keys(self) -> list[str]:
-        """Return the key of each segment's newest revision. This reads all segments."""
-        keys = sorted(segment.manifest.key for segment in self.segments())
-        return list({original_key(key): key for key in keys}.values())
-
-    def has_segment(self, key: str) -> bool:
-        """Return whether ``key`` is the newest revision of a committed segment."""
-        with self.reading() as reader:
-            return key == max((one.manifest.key for one in reader.revisions(key)), default=None)
-
     def days(self) -> list[str]:
         """Return the ``YYYY-MM-DD`` dates in the segments' keys, in ascending order."""
-        days, start = [], b""
-        with self.reading() as reader:
-            while segment := next(reader.segments(SEGMENTS_BY_KEY, start), None):
-                folder = segment.manifest.key.rpartition("/")[0]
-                days.append(folder.rpartition("=")[2])
-                start = folder.encode() + b"\xff"
-        return days
+        return [folder.rpartition("=")[2] for folder in self._key_prefixes("/")]
+
+    def build_names(self) -> set[str]:
+        """Return the names of the builds that have segments."""
+        return {prefix.rpartition("/")[2] for prefix in self._key_prefixes("-")}
+
+    def _key_prefixes(self, separator: str) -> list[str]:
+        """Return the distinct segment keys up to their last ``separator``, with one seek each."""
+        prefixes, start = list[str](), b""
+        while True:
+            with self.reading() as reader:
+                for _ in range(_ROWS_PER_READ):
+                    if (key := reader.next_segment_key(start)) is None:
+                        return prefixes
+                    prefixes.append(key.rpartition(separator)[0])
+                    start = prefixes[-1].encode() + b"\xff"
 
     # --- Manifest parts ---
 

@@ -147,7 +147,7 @@ async def test_segments_are_not_compacted_while_the_log_is_copied(
         server = BackupServer(source.engine, source.tier, cloud, list)
         for step in ("begin", "seal", "keep_alive"):
             await server.advance(BackupRequest(step, "session", node="n"))
-        (key,) = cloud.catalogue.segment_keys()
+        (key,) = (one.manifest.key for one in cloud.catalogue.segments())
         with pytest.raises(Unavailable, match="a backup is copying"):
             await cloud.revisions.replace(key, [], lambda: None)
         await server.advance(BackupRequest("abort", "session", node="n"))

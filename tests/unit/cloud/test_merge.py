@@ -2,9 +2,11 @@
 
 import asyncio
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 
 from sprawl._native import slot_of
 from sprawl.clock import SystemClock
@@ -89,7 +91,7 @@ def verified_rows(place, cluster_id="0" * 32):
 
 def contents(cloud, place):
     """Check that the log and the bucket agree, and return the numbers of segments and rows."""
-    names = {Path(key).name for key in cloud.catalogue.segment_keys()}
+    names = {Path(one.manifest.key).name for one in cloud.catalogue.segments()}
     assert names == {path.name for path in segments(place)}
     assert set(in_bucket(place).values()) <= {1}
     return len(names), verified_rows(place)
@@ -294,6 +296,52 @@ async def test_a_slot_without_the_last_input_keeps_the_others(
     expected = [4, 2 if "b" in topics else 3]
     assert [await readable_rows(cloud, topic) for topic in "ab"] == expected
     assert contents(cloud, place) == (1, sum(expected))
+
+
+async def request_repair(cloud, part):
+    while True:
+        with suppress(Unavailable):
+            return bool(await cloud.read_repair.handle(msgpack.encode([part.encode()])))
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("is_intact", [True, False])
+async def test_a_read_repairs_a_missed_merge_unless_its_output_is_corrupt(
+    storage, cloud, place, top, is_intact
+):
+    await merge_and_roll_back(storage, cloud, top, "a")
+    (output,) = segments(place)
+    output.write_bytes(output.read_bytes()[:: 1 if is_intact else -1])
+    _, part = next(cloud.catalogue.manifest_parts(slot_of("a", 0)))
+    assert await request_repair(cloud, part) == is_intact
+    assert await cloud.read_repair.request(part) == is_intact
+    if is_intact:
+        assert await readable_rows(cloud, "a") == 4
+
+
+async def test_a_read_repairs_a_missed_revision(storage, cloud):
+    await upload(storage, cloud, a=1, b=1)
+    key, part = next(cloud.catalogue.manifest_parts(slot_of("a", 0)))
+    assert not await cloud.read_repair.request(part)
+    storage.engine.topic_purge("b", [1])
+    await erase(cloud)
+    updates = overwriting_updates([(key, part.encode())], 0)
+    await storage.tier.committer.execute(lambda: cloud.catalogue.apply(updates))
+    assert await request_repair(cloud, part)
+    assert await cloud.read_repair.request(part)
+    assert await readable_rows(cloud, "a") == 1
+
+
+async def test_a_restored_log_that_lacks_a_merged_build_does_not_start(storage, cloud):
+    await upload_builds(storage, cloud)
+    await merge(storage, cloud)
+    merged = [key for key, _ in cloud.catalogue.manifest_parts()]
+    await upload_builds(storage, cloud, 1)
+    await cloud.session._require_bucket_not_ahead({})
+    cloud.session._checked_builds.clear()
+    await storage.tier.committer.execute(lambda: cloud.catalogue.remove_parts(merged))
+    with pytest.raises(StartError, match="tier restore"):
+        await cloud.session._require_bucket_not_ahead({})
 
 
 async def test_an_output_is_kept_for_a_slot_that_missed_its_merge(storage, cloud, top):

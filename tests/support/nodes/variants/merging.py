@@ -15,7 +15,7 @@ from unittest.mock import patch
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_leaders import SlotLeaders
 from sprawl.cloud.commit.slot_requests import Append
-from sprawl.cloud.merge import candidates, committer, merger, staging
+from sprawl.cloud.merge import candidates, committer, merger, repair, staging
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import is_merge_record_key
 from sprawl.cloud.store.prefix import Prefix
@@ -86,3 +86,5 @@ def install():
         await asyncio.gather(run(self), poll(self))
 
     CloudTier.run = run_and_poll
+    if "NO_SCHEDULED_REPAIRS" in os.environ:
+        repair.MergeRepair.schedule = lambda *_: asyncio.sleep(0, set())

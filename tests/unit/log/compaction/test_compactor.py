@@ -116,7 +116,8 @@ def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory
         for manifest in (old, new, old):
             [(_, records)] = slot_records(manifest.covers, [manifest])
             catalogue.apply(catalogue.plan(records, lambda places: dict.fromkeys(places, 0)))
-        assert catalogue.segment_keys() == [new.key]
+        assert max(one.manifest.key for one in catalogue.segments()) == new.key
+        assert catalogue.segments_count == 1
         ranges = list(catalogue.ranges(1, 9, 0))
     assert len(ranges) > 1
     for one in ranges:
