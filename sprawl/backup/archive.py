@@ -36,12 +36,14 @@ LMDB_FORMAT: Final = 1
 MANIFEST_NAME: Final = "backup.json"
 LMDB_FILE: Final = "log/data.mdb"
 STATES_FILE: Final = "log/states"
+CATALOGUE_PREFIX: Final = "log/catalogue-"
 ENTRIES_PREFIX: Final = "log/entries-"
 SUMMARY_PREFIX: Final = "log/summary-"
 OBJECTS_PREFIX: Final = "objects/"
 
 _MANIFEST_BYTES_MAX: Final = 256 * MIB
 _ENTRIES_FILE: Final = re.compile(ENTRIES_PREFIX + "[0-9]{20}")
+_CATALOGUE_FILE: Final = re.compile(CATALOGUE_PREFIX + "[0-9]{4}-[0-9]{2}-[0-9]{2}")
 _VERIFY_THREADS_COUNT: Final = 8
 _STAGING_NAME: Final = "incomplete"
 _VOLUME_FOLDER: Final = "lost+found"
@@ -86,6 +88,11 @@ class Manifest(_Versioned, frozen=True):
     def log_files(self) -> list[str]:
         """Return the names of the log's files."""
         return [name for name in self.files if not name.startswith(OBJECTS_PREFIX)]
+
+    @property
+    def state_files(self) -> list[str]:
+        """Return the names of the files with state records."""
+        return [STATES_FILE, *filter(_CATALOGUE_FILE.fullmatch, self.files)]
 
     @property
     def entry_files(self) -> list[str]:
@@ -221,7 +228,7 @@ def _expected_files(manifest: Manifest) -> set[str]:
         if _ENTRIES_FILE.fullmatch(name) and digest.size_bytes <= WINDOW_BYTES_MAX
     ]
     summaries = map(summary_name, entries) if manifest.format == FORMAT else ()
-    return {STATES_FILE, *entries, *summaries, *objects}
+    return {*manifest.state_files, *entries, *summaries, *objects}
 
 
 def _checksum(manifest: Manifest) -> str:

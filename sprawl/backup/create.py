@@ -17,6 +17,7 @@ from sprawl._native import SegmentManifest
 from sprawl.backup import archive
 from sprawl.backup.archive import Manifest
 from sprawl.backup.base import BaseBackup
+from sprawl.backup.catalogue_files import split_catalogue
 from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
 from sprawl.backup.objects import ObjectCopy
@@ -130,13 +131,16 @@ class _Backup:
                 report_corruption=self._report_corruption,
             )
         objects = self._copy_objects(started, log, base)
+        files = log.files | objects.files
+        if log.segments and log.format == archive.FORMAT:
+            files |= split_catalogue(self._folder, base)
         return Manifest(
             format=log.format,
             origin=started.origin,
             recovery_point=rfc3339(started.time_ns),
             is_replica=started.is_replica,
             end_lsn=log.end_lsn,
-            files=log.files | objects.files,
+            files=files,
             skipped=self._skipped_descriptions,
             trimmed=objects.trimmed if log.format == archive.FORMAT else UNSET,
         )

@@ -6,7 +6,7 @@ payloads. Each file of entries becomes one window. See docs/design/formats.md.
 
 import struct
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import islice, starmap
 from pathlib import Path
 from typing import Final
 
@@ -32,10 +32,14 @@ CONSISTENT_CUT_STATE: Final = b"consistent-cut"
 _STATE_HEADER: Final = struct.Struct("<HI")
 
 
+def encode_state(key: bytes, value: bytes) -> bytes:
+    """Encode a state record for ``read_states``."""
+    return _STATE_HEADER.pack(len(key), len(value)) + key + value
+
+
 def write_states(folder: Path, states: Iterable[tuple[bytes, bytes]]) -> Digest:
     """Write all state records below ``folder``, and return the file's digest."""
-    records = (_STATE_HEADER.pack(len(key), len(value)) + key + value for key, value in states)
-    return write_file(folder / STATES_FILE, records)
+    return write_file(folder / STATES_FILE, starmap(encode_state, states))
 
 
 def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progress) -> bool:
@@ -43,11 +47,11 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
 
     Return False if the backup may contain only a part of a committed transaction.
     """
-    states = read_states(backup / STATES_FILE)
+    states = (record for name in manifest.state_files for record in read_states(backup / name))
     while page := dict(islice(states, STATES_PUT_MAX)):
         store.environment.grow_map_if_needed()
         store.state.put(page)
-    progress.advance(manifest.files[STATES_FILE].size_bytes)
+    progress.advance(sum(manifest.files[name].size_bytes for name in manifest.state_files))
     lsn = store.start_lsn()
     merger = EntryMerger({slot: last for slot, last, _ in last_deleted_sequences(store.state)})
     for name in manifest.entry_files:

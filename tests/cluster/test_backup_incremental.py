@@ -95,7 +95,10 @@ def test_a_daily_backup_costs_about_one_day(nodes, tmp_path, has_bucket):
     call(node, "POST", "topics/a:purge", below=[3])
     received, _ = replace_backup(node, backup)
     assert has_bucket or received < 0.2 * DAY_BYTES
+    catalogue = {path: path.stat().st_ino for path in backup.glob("log/catalogue-*")}
     assert max(replace_backup(node, backup)) < 0.2 * DAY_BYTES
+    assert bool(catalogue) == has_bucket
+    assert all(path.stat().st_ino == inode for path, inode in catalogue.items())
     assert_restores(nodes, node, backup, *bucket_options(objects), **settings)
 
 
