@@ -305,7 +305,7 @@ class _Log:
     def slots(self) -> "_Log":
         return self
 
-    revisions = slots
+    revisions = reclaimer = read_repair = slots
 
     async def handle(self, body: bytes) -> bytes:
         assert all(0 <= slot < 4_096 for slot in decode_message(body, SlotRequest).epochs)

@@ -12,6 +12,7 @@ from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import MIB
+from sprawl.log.catalogue.engine_totals import count_cloud_totals
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.catalogue.schema import PartitionSummary
 from sprawl.log.catalogue.segments import Catalogue, CloudRange
@@ -122,28 +123,15 @@ class SegmentRewriter:
             if not partition.cloud_end or self._state_at_last_recount.get(partition.id) == version:
                 counted[partition.id] = version
                 continue
-            totals = await self._run_in_pool(partial(self._cloud_totals, partition))
-            if self._engine.recount_cloud(
-                partition.id, (partition.start_offset, partition.cloud_end), totals
-            ):
+            key = partition.slots[0], *partition.id
+            offsets = partition.start_offset, partition.cloud_end
+            totals = await self._run_in_pool(
+                partial(count_cloud_totals, self._catalogue, key, *offsets)
+            )
+            if self._engine.recount_cloud(partition.id, offsets, totals):
                 counted[partition.id] = version
         self._state_at_last_recount = counted
 
     def _summaries(self, partitions: Sequence[CompactedPartition]) -> list[PartitionSummary]:
         with self._catalogue.reading() as reader:
             return [reader.summary((one.slots[0], *one.id)) for one in partitions]
-
-    def _cloud_totals(self, partition: CompactedPartition) -> list[tuple[int, int, int]]:
-        """Sum a partition's cloud-only data as (expiry time, records, bytes)."""
-        totals: dict[int, tuple[int, int]] = {}
-        spans = self._catalogue.spans(partition.slots[0], *partition.id, partition.start_offset)
-        for span in spans:
-            first, end = (
-                max(span.first, partition.start_offset),
-                min(span.last + 1, partition.cloud_end),
-            )
-            if (inside := min(span.records, end - first)) > 0:
-                records, size = totals.get(span.expiry_ns, (0, 0))
-                size += span.log_bytes * inside // span.records
-                totals[span.expiry_ns] = records + inside, size
-        return [(expiry_ns, *total) for expiry_ns, total in totals.items()]

@@ -365,9 +365,10 @@ class Recorder:
         epoch = self.epoch
         topics = await self._list_keys(TOPICS_PREFIX, only_recent=only_recent)
         unknown = set(map(object_name, topics)) - self._open_builds.keys()
-        for prefix in {
-            f"{DATA_PREFIX}day={object_day(key)}" if only_recent else "" for key in topics
-        }:
+        if not only_recent:
+            unknown -= await asyncio.to_thread(self._catalogue.build_names)
+        days = {object_day(key) for key in topics} if unknown else ()
+        for prefix in {f"{DATA_PREFIX}day={day}" if only_recent else "" for day in days}:
             report = await self.leaders.collect(ListSegments(prefix), epoch)
             unknown -= object_names_of(report.segments)
         keys = await self._list_keys(MANIFESTS_PREFIX, only_recent=only_recent) if unknown else []

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -17,7 +18,12 @@ from sprawl.cloud.commit.slot_requests import ListSegments
 from sprawl.cloud.merge.selection import Build, describe_build
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.concurrency import map_concurrently
-from sprawl.cloud.store.layout import INVENTORY_PREFIX, build_name, object_day
+from sprawl.cloud.store.layout import (
+    INVENTORY_PREFIX,
+    build_name,
+    first_part,
+    object_day,
+)
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.checkpoint.records import last_deleted_sequence
@@ -28,6 +34,8 @@ _SIZE_LIMIT_CLASS: Final = 1
 _SHORT_RETENTION_S: Final = {_SIZE_LIMIT_CLASS: 86_400, 2: 86_400, 3: 8 * 86_400}
 # A leader reads every manifest part of the segments whose sizes it reports.
 _SEGMENTS_PER_REQUEST: Final = 256
+# An output with more segments in a day is too large to be merged again.
+_OUTPUT_SEGMENTS_MAX: Final = 16
 
 _Sizes = dict[str, tuple[int, int, int]]
 
@@ -61,11 +69,12 @@ class Candidates:
         self._sizes_by_day: Final[dict[str, _Sizes]] = {}
 
     async def list_day(self, day: str, epoch: int, *, is_final: bool) -> list[ListedBuild]:
-        """Return the builds with a segment in ``day``, oldest first."""
+        """Return the builds with a segment in ``day``, oldest first. Large outputs may be omitted."""
         try:
             keys = decode_inventory(await self._prefix.get(f"{INVENTORY_PREFIX}day={day}") or b"")
         except ObjectDamaged:
             keys = await self._recorder.inventory.referenced([day], epoch)
+        keys = await asyncio.to_thread(_without_large_outputs, keys)
         known = self._sizes_by_day.pop(day, {})
         sizes = {key: known[key] for key in keys if key in known}
         for prefix in _request_prefixes(keys, sizes) if len(keys) > 1 else ():
@@ -148,11 +157,20 @@ class Candidates:
         return {one.key: one for one in await map_concurrently(download, keys) if one is not None}
 
 
+def _without_large_outputs(keys: Sequence[str]) -> list[str]:
+    counts = Counter(builds := list(map(build_name, keys)))
+    large = {one for one in counts if counts[one] > _OUTPUT_SEGMENTS_MAX and first_part(one)}
+    return [key for key, build in zip(keys, builds, strict=True) if build not in large]
+
+
 def _request_prefixes(keys: Sequence[str], known: _Sizes) -> list[str]:
     """Return prefixes that match a day's unknown keys, a few each. Build names are random."""
     unknown = [key for key in keys if key not in known]
     if len(unknown) < len(known):
         return unknown
+    if all(first_part(build_name(key)) for key in unknown):
+        # The names of merged builds start with the same digits.
+        return sorted({key.rpartition("-")[0] for key in unknown})
     digits = max(0, math.ceil(math.log(len(keys) / _SEGMENTS_PER_REQUEST, 16)))
     return sorted({key[: key.rfind("/") + 1 + digits] for key in unknown})
 

@@ -12,6 +12,7 @@ import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final
 
 from sprawl._native import SegmentManifest, state_entries
@@ -183,10 +184,10 @@ class _StateWriter:
 
     def put_manifest(self, manifest: SegmentManifest) -> None:
         """Buffer a segment's entries of the catalogue, flushing when the buffer is full."""
-        lasts = {slot: last for slot, _, _, last in manifest.covers}
-        for slot, parts in manifest.slots(MANIFEST_PART_BYTES):
+        for slot, parts in filter(itemgetter(1), manifest.slots(MANIFEST_PART_BYTES)):
+            ((_, _, _, last),) = SegmentManifest(parts[0]).covers
             for number, part in enumerate(parts):
-                key = MANIFEST_PART_KEY.pack(slot, lasts[slot], manifest.part[0], number)
+                key = MANIFEST_PART_KEY.pack(slot, last, manifest.part[0], number)
                 self._buffered_parts.append((key, part, _RESTORED_WINDOW_END_LSN))
                 self._buffered_bytes += len(part)
         if self._buffered_bytes >= _PUT_BYTES_MAX:
@@ -228,19 +229,25 @@ class _UploadedRanges:
         """Last covered sequence of each slot."""
         self._parts_and_newest_ns_by_build: dict[str, tuple[int, int]] = {}
         """The segment count and newest append time of each build."""
+        # The build of the previous segment, and its slots that are newer than the metadata object.
+        self._current_build, self._newer_slots = "", set[int]()
 
     def add(self, cover: str, manifest: SegmentManifest) -> bool:
         """Add a segment of the upload named ``cover``.
 
         Return False if that upload's manifests disagree on its number of segments.
         """
+        if cover != self._current_build:
+            # All segments of a build have the same covers.
+            self._current_build, self._newer_slots = cover, set()
+            for slot, _, _, last in manifest.covers:
+                self.covered[slot] = max(self.covered.get(slot, 0), last)
+                if last > self.metadata.covers.get(slot, -1):
+                    self._newer_slots.add(slot)
         # A snapshot can omit the watermark of a slot that has only internal records in the build.
-        slots_with_rows = {span.slot for span in manifest.partitions}
-        for slot, _, _, last in manifest.covers:
-            # Include skipped segments, so that the takeover does not see them as unknown data.
-            self.covered[slot] = max(self.covered.get(slot, 0), last)
-            if slot in slots_with_rows and last > self.metadata.covers.get(slot, -1):
-                self.newer.add(cover)
+        spans = manifest.partitions
+        if not self._newer_slots.isdisjoint(span.slot for span in spans):
+            self.newer.add(cover)
         parts = manifest.part[1]
         known, newest_ns = self._parts_and_newest_ns_by_build.get(
             cover, (parts, manifest.newest_ns)
@@ -248,7 +255,7 @@ class _UploadedRanges:
         if known != parts:
             return False
         self._parts_and_newest_ns_by_build[cover] = parts, max(newest_ns, manifest.newest_ns)
-        for span in manifest.partitions:
+        for span in spans:
             place = span.partition_id
             self.starts[place] = min(self.starts.get(place, span.first), span.first)
             self.ends[place] = max(self.ends.get(place, 0), span.last + 1)

@@ -31,6 +31,33 @@ def load_cloud_totals(
             loader.load(summary, has_left_disk)
 
 
+def count_cloud_totals(
+    catalogue: Catalogue, partition: Partition, start: int, end: int
+) -> list[tuple[int, int, int]]:
+    """Sum a partition's offsets ``[start, end)`` as (expiry time, records, log bytes). Blocks."""
+    totals: dict[int, tuple[int, int]] = {}
+    with catalogue.reading() as reader:
+        summary = reader.summary(partition)
+        reader.rebase(partition, summary, start)
+        if summary.ttl_ranges_count:
+            spans = catalogue.spans(*partition, start)
+        else:
+            edges = {*islice(reader.ranges(partition, start), 1), *reader.ranges(partition, end)}
+            for row in edges:
+                summary.add(row, -1)
+            totals[0] = summary.records, summary.log_bytes
+            parts = [reader.manifest(reader.part_of(partition, r)) for r in edges if r.first < end]
+            spans = (span for part in parts for span in part.spans(*partition[1:]))
+    for span in spans:
+        if (inside := min(span.records, min(span.last + 1, end) - max(span.first, start))) > 0:
+            records, size = totals.get(span.expiry_ns, (0, 0))
+            totals[span.expiry_ns] = (
+                records + inside,
+                size + span.log_bytes * inside // span.records,
+            )
+    return [(expiry_ns, *total) for expiry_ns, total in totals.items()]
+
+
 class _PartitionLoader:
     def __init__(
         self, engine: Engine, reader: CatalogueReader, partition: Partition, local_lsn: int

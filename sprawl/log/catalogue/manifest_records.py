@@ -50,7 +50,9 @@ SlotSequence = tuple[int, int]
 """Slot and slot sequence."""
 
 # Follows the part number of a compacted segment: a counter, then a time that makes it unique.
-_KEY_REVISION_REGEX: Final = re.compile(r"(?<=-\d{4})r([0-9a-f]{8})[0-9a-f]{16}(?=(?:\.parquet)?$)")
+_KEY_REVISION_REGEX: Final = re.compile(
+    r"r(?<=-\d{4}r)([0-9a-f]{8})[0-9a-f]{16}(?=(?:\.parquet)?$)"
+)
 
 
 # The segment number in the keys of a replacement's records. They have the form of part keys.

@@ -16,7 +16,7 @@ from sprawl.cloud.commit.usage_tracking import (
 )
 from sprawl.errors import DiskFull
 from sprawl.log.catalogue.conversion import convert_manifest_states
-from sprawl.log.catalogue.engine_totals import load_cloud_totals
+from sprawl.log.catalogue.engine_totals import count_cloud_totals, load_cloud_totals
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
     next_revision_key,
@@ -88,6 +88,18 @@ def applied(store, records):
 def parts_of(manifest, segment_number):
     key = MANIFEST_PART_KEY.pack(SLOT, manifest.covers[0][3], segment_number, 0)
     return [(key, part) for part in dict(manifest.slots(10_000))[SLOT]]
+
+
+@pytest.mark.parametrize("ttl_uploads", [(), (4,)])
+def test_a_recount_reads_only_the_first_and_last_part(store, decompress, ttl_uploads):
+    history = History(10, ttl_uploads)
+    catalogue = applied(store, history.records)
+    assert len(catalogue.build_names()) == 10
+    for start, end in ((0, 30), (4, 23), (3, 24), (7, 8)):
+        decompress.reset_mock()
+        totals = count_cloud_totals(catalogue, (SLOT, history.id, 0), start, end)
+        assert sum(records for _, records, _ in totals) == end - start
+        assert ttl_uploads or decompress.call_count <= 2
 
 
 def test_lookups_and_startup_read_a_constant_number_of_parts(store, decompress):
