@@ -24,7 +24,10 @@ def main() -> None:
     parser.add_argument("--idle-topics", type=int, default=0)
     parser.add_argument("--delay-ms", type=float, default=50)
     parser.add_argument("--steps", nargs="*", choices=STEPS, default=STEPS)
-    parser.add_argument("--no-baseline", action="store_true", help="omit the run with one day")
+    parser.add_argument(
+        "--baseline-days", type=int, default=1, help="use 30 to compare the retention step"
+    )
+    parser.add_argument("--no-baseline", action="store_true", help="omit the short history")
     parser.add_argument("--check", action="store_true")
     parser.add_argument("--keep", type=Path, help="a new directory for the buckets and the nodes")
     parser.add_argument("--output", type=Path, help="a file for the results as JSON")
@@ -34,9 +37,10 @@ def main() -> None:
         idle_topics=options.idle_topics,
         bulk_bytes_per_day=int(options.bulk_gb * 1e9 / options.days),
     )
-    baseline = replace(history, is_real=True) if options.check else replace(history, days=1)
+    days = options.days if options.check else options.baseline_days
+    baseline = replace(history, days=days, is_real=options.check)
     results: dict[str, dict[str, float]] = {}
-    runs = {} if options.no_baseline else {"real" if options.check else "one_day": baseline}
+    runs = {} if options.no_baseline else {"real" if options.check else "baseline": baseline}
     for name, one in (runs | {"history": history}).items():
         with TemporaryDirectory(prefix="sprawl-bench-") as scratch:
             folder = Path(options.keep or scratch, name).absolute()

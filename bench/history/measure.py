@@ -67,12 +67,10 @@ class Measurement:
             node.stop()
 
     def _restore(self, directory: Path) -> None:
-        command = [str(Path(sys.executable).with_name("sprawlctl")), "tier", "restore"]
-        command += ["--path", str(directory), "--bindPort", self._node.cluster_port]
-        environment = os.environ | self._settings | {"SPRAWL_NODE_ID": self._node.name}
+        settings = self._settings | {"SPRAWL_NODE_ID": self._node.name}
         before_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         with self._timed("restore", []):
-            subprocess.run(command, env=environment, check=True, stdout=subprocess.DEVNULL)
+            restore(settings, directory, int(self._node.cluster_port))
         after_s = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         self._record("restore_cpu_s", after_s - before_s)
 
@@ -105,15 +103,19 @@ class Measurement:
                 self._upload_once(self._node)
 
     def _measure_retention(self) -> None:
-        """Let an age limit remove the oldest day, and include the next pass over the bucket."""
+        """Let an age limit remove the oldest day, and include the next pass over the bucket.
+
+        Setting the limit samples a topic's first 1,000 messages, which span 21 days of light traffic.
+        """
         node, before = self._node, _cloud_messages(self._node)
+        topics = range(self._history.topics)
         config = {"retention": {"age_s": (self._history.days - 1) * 86_400 + 1}}
         with self._timed("retention", [node]):
-            for number in range(self._history.topics):
+            for number in topics:
                 _request(node, "PUT", f"/v1/topics/t{number}", config)
             time.sleep(_OBSERVATION_S)
         self._record("retention_messages", before - _cloud_messages(node))
-        for number in range(self._history.topics):
+        for number in topics:
             _request(node, "PUT", f"/v1/topics/t{number}", {"retention": {"age_s": 0}})
 
     def _measure_cluster(self) -> None:
@@ -158,6 +160,13 @@ class Measurement:
     def _record(self, name: str, value: float) -> None:
         self.results[name] = value
         print(f"{self._history.days} days: {name} {value:.4g}", file=sys.stderr, flush=True)
+
+
+def restore(settings: dict[str, str], directory: Path, cluster_port: int) -> None:
+    """Create a data directory from the bucket in ``settings``."""
+    command = [str(Path(sys.executable).with_name("sprawlctl")), "tier", "restore"]
+    command += ["--path", str(directory), "--bindPort", str(cluster_port)]
+    subprocess.run(command, env=os.environ | settings, check=True, stdout=subprocess.DEVNULL)
 
 
 def _request(node: Node, method: str, path: str, body: object = None) -> Any:

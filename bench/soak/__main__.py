@@ -33,6 +33,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.soak", description=soak.__doc__)
     parser.add_argument("--minutes", type=float, default=FULL_RUN_MINUTES)
     parser.add_argument("--results", type=Path, help="default: perf/results, for a full hour")
+    parser.add_argument(
+        "--history-days", type=int, default=0, help="start from a generated directory bucket"
+    )
     options = parser.parse_args()
     if options.minutes < MINUTES_MIN:
         parser.error(f"--minutes is {options.minutes:g}, but must be at least {MINUTES_MIN}")
@@ -50,7 +53,7 @@ def main() -> int:
 
     logging.basicConfig(format="%(asctime)s %(message)s")
     exit_on_sigterm()
-    run = Soak(options.minutes * 60, save)
+    run = Soak(options.minutes * 60, save, options.history_days)
     run.run()
     result = run.result
     print(f"acknowledged: {result['acknowledged']}\nold reads by tier: {dict(result['reads'])}")

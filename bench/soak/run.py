@@ -7,12 +7,16 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from aiokafka import AIOKafkaProducer
 
 from bench.cloud import minio
+from bench.history.generator import History, write_bucket
+from bench.history.measure import restore
 from bench.soak import jobs, sequence, verdict
 from bench.soak.sampler import sample_node
 from bench.soak.workload import PARTITIONS, Workload
@@ -35,7 +39,10 @@ LOG_TAIL_LENGTH = 1_000_000
 class Soak:
     """One run. ``save`` receives the result so far after every sample."""
 
-    def __init__(self, seconds: float, save: Callable[[dict[str, Any]], object]) -> None:
+    def __init__(
+        self, seconds: float, save: Callable[[dict[str, Any]], object], history_days: int = 0
+    ) -> None:
+        self._history_days = history_days
         self._seconds = seconds
         self._save = save
         # A short run scales all ages down, so that data still passes through every tier.
@@ -47,7 +54,7 @@ class Soak:
         self.result: dict[str, Any] = {
             "row": "soak",
             "systems": {"sprawl": {"settings": self._settings}},
-            "reproduce": f"python -m bench.soak --minutes {seconds / 60:g}",
+            "reproduce": f"python -m bench.soak --minutes {seconds / 60:g} --history-days {history_days}",
             "retention_s": self._retention_s,
             "has_steady_state": seconds >= 3 * self._retention_s,
             "failures": ["the run did not complete"],
@@ -59,8 +66,14 @@ class Soak:
         """Run the load and the final checks, and fill in ``result``."""
         with (
             tempfile.TemporaryDirectory(prefix="sprawl-soak-") as directory,
-            minio(directory) as bucket,
-            start_sprawl(Path(directory), NODES, BOTH_CORES, bucket | self._settings) as cluster,
+            self._open_bucket(directory) as bucket,
+            start_sprawl(
+                Path(directory),
+                NODES,
+                BOTH_CORES,
+                bucket | self._settings,
+                restore=partial(restore, bucket) if self._history_days else None,
+            ) as cluster,
         ):
             try:
                 asyncio.run(self._run_load(cluster))
@@ -70,6 +83,12 @@ class Soak:
                         server.tail(LOG_TAIL_LENGTH) for server in cluster.servers
                     ]
                 self._save(self.result)
+
+    def _open_bucket(self, directory: str) -> AbstractContextManager[dict[str, str]]:
+        if not self._history_days:
+            return minio(directory)
+        history = History(days=self._history_days)
+        return nullcontext(write_bucket(Path(directory, "bucket"), history).settings)
 
     async def _run_load(self, cluster: SprawlCluster) -> None:
         first = cluster.nodes[0]

@@ -2,14 +2,14 @@
 
 import json
 import urllib.request
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
-from bench.nodes import has_spread_leaders, until
+from bench.nodes import READY_S, has_spread_leaders, until
 from bench.peers.measure import Invalid, binary_of
 from bench.peers.process import Launch, Server, returns_200
 from bench.peers.systems import SYSTEMS
@@ -22,6 +22,10 @@ DISK_QUOTA_BYTES = 12 << 30
 # The settings of a node whose log only grows.
 LARGE_QUOTA = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(48 << 30)}
 REPLICAS_MAX = 3
+_JOIN_S = 600
+
+Restore = Callable[[Path, int], None]
+"""Creates a node's data directory, given its path and the cluster port."""
 
 
 def _security_flags(directory: Path) -> dict[str, Path]:
@@ -45,6 +49,8 @@ class Node:
         settings: Mapping[str, str],
         wrapper: Sequence[str],
         credentials: Credentials | None = None,
+        *,
+        restore: Restore | None = None,
     ) -> None:
         self.credentials = credentials
         self.port, self.kafka_port, self.cluster_port, self.health_port = free_ports(4)
@@ -60,6 +66,8 @@ class Node:
         command = [*wrapper, binary_of(SYSTEMS["sprawl"]), *(f"-{k}={v}" for k, v in flags.items())]
         ready = f"http://127.0.0.1:{self.health_port}/ready"
         directory.mkdir()
+        if restore is not None:
+            restore(directory / "data" / str(self.cluster_port), self.cluster_port)
         launch = Launch(command, lambda: returns_200(ready), settings)
         self._start = lambda: Server(launch, directory, *cores)
         self.server = self._start()
@@ -147,16 +155,31 @@ def start_sprawl(
     settings: Mapping[str, str] | None = None,
     wrapper: Sequence[str] = (),
     credentials: Credentials | None = None,
+    *,
+    restore: Restore | None = None,
 ) -> Iterator[SprawlCluster]:
-    """Start ``count`` nodes and yield them once their replicas and leaders have settled."""
+    """Start ``count`` nodes and yield them once their replicas and leaders have settled.
+
+    ``restore`` applies to the first node.
+    """
     variables = {"SPRAWL_STORAGE_DISK_MAX_SIZE": str(DISK_QUOTA_BYTES // count), **(settings or {})}
     nodes: list[Node] = []
     with ExitStack() as stack:
         for index in range(count):
             nodes.append(
-                Node(directory / f"sprawl-{index}", cores, variables, wrapper, credentials)
+                Node(
+                    directory / f"sprawl-{index}",
+                    cores,
+                    variables,
+                    wrapper,
+                    credentials,
+                    restore=None if index else restore,
+                )
             )
             stack.callback(nodes[-1].kill)
             variables = variables | {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{nodes[0].cluster_port}"}
-        until(lambda: count == 1 or all(node.is_settled(count) for node in nodes))
+        until(
+            lambda: count == 1 or all(node.is_settled(count) for node in nodes),
+            _JOIN_S if restore else READY_S,
+        )
         yield SprawlCluster(nodes)

@@ -173,6 +173,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.balancing.__main__ import FIGURES as BALANCING_FIGURES
     from bench.capacity.__main__ import FIGURES as CAPACITY_FIGURES
     from bench.cloud import FIGURES as CLOUD_FIGURES
+    from bench.cloud_reads import FIGURES as CLOUD_READ_FIGURES
     from bench.cluster import FIGURES as CLUSTER_FIGURES
     from bench.cluster_pulls import FIGURES as CLUSTER_PULL_FIGURES
     from bench.dead_letters import FIGURES as DEAD_LETTER_FIGURES
@@ -198,6 +199,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     figures |= CLUSTER_PULL_FIGURES | DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
+    figures |= CLOUD_READ_FIGURES
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     assert set(SUSTAINED_ROWS) <= {budget.row for budget in budgets}
     for budget in budgets:
