@@ -3105,6 +3105,12 @@ class SegmentManifest:
         """The size of the largest row group that has several partitions."""
     def encode(self) -> bytes:
         """Return the bytes that the manifest was parsed from."""
+    def trim(
+        self,
+        ends_by_slot: dict[int, dict[tuple[int, int], tuple[int, int]]],
+        count_rows: Callable[[CloudSpan], int],
+    ) -> SegmentManifest:
+        """In the given slots, keep only the listed partitions, up to a (last offset, append time)."""
     def empty_part(self, slot: int) -> bytes:
         """Encode a part of this manifest that has no partitions."""
 

@@ -1,12 +1,13 @@
 //! Bindings for building and reading the Parquet segments of the cloud tier.
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use sprawl_core::segment::{
-    self, Bounds, Cover, Manifest, PartitionRange, Removal, Removals, Seek, SegmentError, Topic,
-    UploadContext,
+    self, Bounds, Cover, Manifest, PartitionEnds, PartitionRange, Removal, Removals, Seek, SegmentError,
+    Topic, UploadContext,
 };
 
 use crate::codec::released;
@@ -222,6 +223,16 @@ impl SegmentManifest {
 
     fn encode(&self) -> Vec<u8> {
         self.inner.encode()
+    }
+
+    fn trim(
+        &self,
+        ends_by_slot: HashMap<u16, PartitionEnds>,
+        count_rows: &Bound<'_, PyAny>,
+    ) -> PyResult<Self> {
+        let count =
+            |range: &PartitionRange| -> PyResult<u32> { count_rows.call1((to_range(range),))?.extract() };
+        Ok(Self { inner: Arc::new(self.inner.trim(&ends_by_slot, count)?) })
     }
 
     fn empty_part(&self, slot: u16) -> Vec<u8> {

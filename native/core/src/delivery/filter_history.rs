@@ -1,4 +1,4 @@
-//! What a subscription's filter has matched and rejected in one partition, for its diagnosis.
+//! The matches and rejections of a subscription's filter in one partition, for diagnostics.
 
 use crate::edge::read::reader::Filter;
 use crate::leb128;

@@ -15,6 +15,7 @@ mod columns;
 mod expiry_runs;
 mod manifest;
 mod manifest_parts;
+mod manifest_trim;
 mod read;
 mod removal;
 mod schema;
@@ -27,6 +28,7 @@ mod writer_properties;
 
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
+pub use manifest_trim::PartitionEnds;
 pub use read::{page, ColdPage};
 pub use removal::{GroupUsage, Removal, Removals};
 pub use time_spans::RowGroupSpan;

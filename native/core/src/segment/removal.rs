@@ -138,6 +138,6 @@ impl Manifest {
 }
 
 /// Returns `part / whole` of `total`, rounded up as in the partitions' cloud totals.
-fn share(total: u64, part: u64, whole: u64) -> u64 {
+pub(super) fn share(total: u64, part: u64, whole: u64) -> u64 {
     (u128::from(total) * u128::from(part)).div_ceil(u128::from(whole)) as u64
 }
