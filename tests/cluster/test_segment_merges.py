@@ -9,11 +9,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from bench.peers.process import accepts
+from sprawl._native import slot_of
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX, is_merge_record_key
 from sprawl.cloud.tools.verify import verify
 from tests.cluster.lost_nodes import force, lose, until_replicated
-from tests.support.api.backups import create_backup, restore_and_start
+from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, call
 from tests.support.api.compaction import read
 from tests.support.api.tiers import post, publish_lines, tiers
@@ -21,7 +21,7 @@ from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.payloads import open_bucket, stored_payloads
 from tests.support.cloud.tier import cloud, minio_place, restored, settings_of
 from tests.support.nodes.cluster import until_all_vote
-from tests.support.nodes.sharded import start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.nodes.variants.merging import STEPS
 from tests.support.polling import until
@@ -165,33 +165,53 @@ def test_a_restore_takes_one_set_and_finishes_the_merge(nodes, cloud, count, ste
     deployment.assert_finishes_merge()
 
 
-@pytest.mark.parametrize("kind", ["folder"])
-def test_a_lagging_survivor_reports_no_gap_for_merged_offsets(nodes, cloud):
-    # The janitor's search is off, as it is for all but a few days of a long history.
-    deployment = Deployment(nodes, 3, cloud | {"NO_SCHEDULED_REPAIRS": "1"})
-    until_all_vote(deployment.nodes)
+def lose_nodes_after_a_missed_merge(deployment, lagging, *other_survivors):
+    """Merge while a node is stopped, empty the trash, and remove all but the survivors by force."""
     for _ in range(2):
         deployment.upload()
-    (survivor := deployment.nodes.pop()).stop()
-    merge_segments(deployment.nodes)
-    for node in deployment.nodes:
+    lagging.stop()
+    merge_segments([node for node in deployment.nodes if node is not lagging])
+    survivors = [*other_survivors, lagging]
+    lost = [node for node in deployment.nodes if node not in survivors]
+    for node in lost:
         node.kill()
-    folder = Path(cloud["MINIO_ENDPOINT"].removeprefix("file://"))
+    folder = Path(deployment.settings["MINIO_ENDPOINT"].removeprefix("file://"))
     shutil.rmtree(next(folder.glob("*/sprawl/*/_sprawl/trash")))
+    lagging.start("/health")
+    for observer in other_survivors:
+        lose(lost, observer)
+    for node in lost:
+        force(survivors[0], node.name)
+    until_replicated(survivors)
 
-    survivor.spawn()
-    until(lambda: accepts(httpx.URL(survivor.url).port))
-    lose(deployment.nodes, survivor)
-    for node in deployment.nodes:
-        force(survivor, node.name)
-    until_replicated([survivor])
-    # The new node copies the stale references, and has to ask the coordinator for the repair.
-    joined = nodes.make("joined", survivor, **deployment.settings)
-    joined.program = survivor.program
-    joined.start()
-    until_replicated([survivor, joined])
-    assert "repeating the merge" not in survivor.log.read_text()
-    for node in (joined, survivor):
+
+@pytest.mark.parametrize("kind", ["folder"])
+def test_a_read_repairs_the_slots_of_a_lagging_survivor(nodes, cloud):
+    # The janitor's search is off, as it is for all but a few days of a long history.
+    deployment = Deployment(nodes, 4, cloud | {"NO_SCHEDULED_REPAIRS": "1"})
+    rows = slot_rows(deployment.nodes[0])
+    slots = 0, *(slot_of(topic, 0) for topic in deployment.expected)
+    # The current survivor stores slot 0, and some topic survives only on the lagging one.
+    lagging, current, *_ = {
+        node.name: node
+        for slot in slots
+        for node in deployment.nodes
+        if node.name not in rows[slot]["replicas"]
+    }.values()
+    lose_nodes_after_a_missed_merge(deployment, lagging, current)
+    for node in (lagging, current):
         deployment.assert_serves(node)
-        assert "corrupt segment" not in node.log.read_text()
-    assert "repeating the merge" in survivor.log.read_text()
+    logs = lagging.log.read_text() + current.log.read_text()
+    assert "repeating the merge" in logs and "corrupt segment" not in logs
+
+
+@pytest.mark.parametrize("kind", ["folder"])
+def test_a_fenced_survivor_rejects_reads_of_merged_offsets_until_it_forks(nodes, cloud):
+    deployment = Deployment(nodes, 3, cloud)
+    until_all_vote(deployment.nodes)
+    lose_nodes_after_a_missed_merge(deployment, survivor := deployment.nodes[-1])
+    until(lambda: "the cloud tier is fenced" in survivor.log.read_text())
+    url = f"{survivor.url}/v1/topics/a/messages?from=earliest"
+    assert httpx.get(url, timeout=60).status_code == 503
+    sprawlctl("tier", "fork", "-n", survivor.url)
+    deployment.assert_serves(survivor)
