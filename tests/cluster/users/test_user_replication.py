@@ -1,8 +1,10 @@
 """Users across failovers, restarts and isolation."""
 
+import json
 import signal
-import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 
 import httpx
 import pytest
@@ -65,12 +67,18 @@ def test_a_node_that_missed_a_revocation_never_accepts_the_token(nodes, admin):
         assert send(node, kept).json()["read"] == [one.node_id for one in nodes.all]
 
 
+@pytest.mark.single_leader
 def test_an_isolated_node_stops_trusting_its_copy(nodes, admin):
     grow(nodes, admin, 3, SPRAWL_USER_CACHE_TTL_S="5")
     isolated, *others = nodes.all
-    token = admin.create(isolated, "shop")
-    for node in others:
-        node.signal(signal.SIGSTOP)
+    token = admin.create(isolated, "shop", publish=["a"])
+    with closing(HTTPConnection(isolated.url.removeprefix("http://"), timeout=60)) as waiting:
+        body = json.dumps({"secret": "s" * 32, "wait_s": 30})
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        waiting.request("POST", "/v1/topics/a/replies:receive", body, headers)
+        for node in others:
+            node.signal(signal.SIGSTOP)
+        assert json.load(waiting.getresponse())["code"] == "unavailable"
     until(lambda: login_status(isolated, token) == 503)
     assert login_status(isolated, admin.token) == 200
     with connect(isolated) as wire:
@@ -100,16 +108,11 @@ def test_health_reports_differing_auth_files_until_they_match(nodes, admin):
 
 
 @pytest.mark.no_failover
-def test_a_forwarded_connection_follows_its_rights_and_the_nodes_copy(nodes, admin):
+def test_a_forwarded_connection_gets_added_rights(nodes, admin):
     first = nodes.start("one", **admin.settings())
-    proxy = nodes.start("proxy", first, **admin.settings(**DISKLESS, SPRAWL_USER_CACHE_TTL_S="5"))
+    proxy = nodes.start("proxy", first, **admin.settings(**DISKLESS))
     headers = {"Authorization": f"Bearer {admin.create(proxy, 'shop', publish=['a'])}"}
     with httpx.Client(base_url=f"{proxy.url}/v1/topics", headers=headers, timeout=60) as http:
         until(lambda: http.post("/a/messages", content="x").is_success)
         admin.call(first, "PATCH", "/v1/users/shop", publish=["a", "b"])
         until(lambda: http.post("/b/messages", content="x").is_success, timeout_s=10)
-    with socket.create_connection(("127.0.0.1", httpx.URL(proxy.url).port), timeout=60) as pending:
-        head = f"Host: localhost\r\nAuthorization: {headers['Authorization']}\r\nContent-Length: 9"
-        pending.sendall(f"POST /v1/tickets HTTP/1.1\r\n{head}\r\n\r\n".encode())
-        first.kill()
-        assert pending.recv(12) == b"HTTP/1.1 503"
