@@ -9,6 +9,7 @@ from http.client import HTTPConnection
 import httpx
 import pytest
 
+from sprawl.limits import REPLY_WAIT_S_MAX
 from tests.support.kafka.nodes import connect
 from tests.support.nodes.cluster import DISKLESS
 from tests.support.polling import until
@@ -73,7 +74,7 @@ def test_an_isolated_node_stops_trusting_its_copy(nodes, admin):
     isolated, *others = nodes.all
     token = admin.create(isolated, "shop", publish=["a"])
     with closing(HTTPConnection(isolated.url.removeprefix("http://"), timeout=60)) as waiting:
-        body = json.dumps({"secret": "s" * 32, "wait_s": 30})
+        body = json.dumps({"secret": "s" * 32, "wait_s": REPLY_WAIT_S_MAX})
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         waiting.request("POST", "/v1/topics/a/replies:receive", body, headers)
         for node in others:
