@@ -79,7 +79,9 @@ def test_an_isolated_node_stops_trusting_its_copy(nodes, admin):
         waiting.request("POST", "/v1/topics/a/replies:receive", body, headers)
         for node in others:
             node.signal(signal.SIGSTOP)
-        assert json.load(waiting.getresponse())["code"] == "unavailable"
+        with pytest.raises(ConnectionError):
+            waiting.getresponse()
+    until(lambda: "method=- path=- status=503" in isolated.log.read_text())
     until(lambda: login_status(isolated, token) == 503)
     assert login_status(isolated, admin.token) == 200
     with connect(isolated) as wire:
