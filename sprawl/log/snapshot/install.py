@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
+from typing import Final
 
 from sprawl._native import Engine, Replicas, key_hash_range
 from sprawl.errors import InvalidRequest, Unavailable
@@ -26,6 +27,9 @@ from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Page, PageContent, Record, decode
 from sprawl.log.store.index_store import Section
 from sprawl.log.tier import DiskTier
+
+# Each part changes another segment. A whole page would delay commits like a stalled disk.
+_CLOUD_RECORDS_PER_TRANSACTION: Final = 512
 
 
 class SnapshotInstaller:
@@ -93,11 +97,13 @@ class SnapshotInstaller:
             raise Unavailable("the cloud tier is off on this node", retry_after_s=1)
         # Recovery loads the cloud index only for the topics of sealed windows.
         await self._seal()
-        updates = await disk.pool.run(partial(overwriting_updates, [one for _, one in page], 0))
-        await disk.committer.execute(partial(catalogue.apply, updates))
-        # A slot's watermark follows its last part.
-        for slot in (update.slot for update in updates if update.watermark >= 0):
-            await disk.pool.run(partial(load_cloud_totals, self._engine, catalogue, slot))
+        for at in range(0, len(page), _CLOUD_RECORDS_PER_TRANSACTION):
+            records = [record for _, record in page[at : at + _CLOUD_RECORDS_PER_TRANSACTION]]
+            updates = await disk.pool.run(partial(overwriting_updates, records, 0))
+            await disk.committer.execute(partial(catalogue.apply, updates))
+            # A slot's watermark follows its last part.
+            for slot in (update.slot for update in updates if update.watermark >= 0):
+                await disk.pool.run(partial(load_cloud_totals, self._engine, catalogue, slot))
 
     async def _install_positions(self, content: PageContent) -> dict[bytes, bytes]:
         """Set the ends of slots and partitions, and return them as state records."""

@@ -14,7 +14,7 @@ impl Manifest {
     /// counts the rows at a range's offsets, because a manifest does not say which ones are hidden.
     ///
     /// # Errors
-    /// Those of `count_rows`.
+    /// `count_rows` fails.
     pub fn trim<E>(
         &self,
         ends_by_slot: &HashMap<u16, PartitionEnds>,
