@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Installs Apache Kafka, seven Kafka clients and three stream engines, then runs all tests that use
+# Installs Apache Kafka, seven Kafka clients and four stream engines, then runs all tests that use
 # them. Needs a JDK, Maven, Go, npm, kcat, and tofu or micromamba.
 # T='-k franz' passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 scripts/kafka-clients.sh
-scripts/jars.sh install kafka-streams >/dev/null
-scripts/jars.sh install flink >/dev/null
+for name in kafka-streams flink spark mirror-maker; do
+  scripts/jars.sh install "$name" >/dev/null
+done
 scripts/minio.sh build >/dev/null
 scripts/opentofu.sh install >/dev/null
 "$VENV/bin/python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \

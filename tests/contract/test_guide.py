@@ -17,7 +17,7 @@ _INDEX = (ROOT / "docs/README.md").read_text().split("## Reference")[0]
 GUIDE = ["README.md", *sorted({f"docs/{page}" for page in re.findall(r"\((\S+\.md)", _INDEX)})]
 SHORT = {"README.md", "docs/tutorial.md", "docs/http.md"}
 NEEDS = {"docs/kafka.md": ["kcat"], "docs/clustering.md": ["openssl"]}
-WITH_OWN_TEST = {"docs/tiers.md", "docs/monitoring.md", "docs/production.md"}
+WITH_OWN_TEST = {"docs/mirror.md", "docs/tiers.md", "docs/monitoring.md", "docs/production.md"}
 
 
 def read(page):

@@ -3,11 +3,15 @@
 import json
 from contextlib import closing
 from itertools import count
+from pathlib import Path
 from typing import NamedTuple
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 
+from examples.streams.process import Process
 from examples.streams.shop import PARTITIONS, Shop
+from tests.support import needs
+from tests.support.kafka.apache import QUICK_JVM
 from tests.support.kafka.brokers import (
     bootstrap_servers,
     committed_offsets,
@@ -16,6 +20,20 @@ from tests.support.kafka.brokers import (
 from tests.support.programs.child_process import wait_for
 
 _CRASHES_MAX = 8
+
+
+def start_running_totals(directory, brokers, *properties):
+    """Start the Kafka Streams job, with its state in ``directory``."""
+    java = ["java", *QUICK_JVM, f"-Djava.io.tmpdir={directory}"]
+    arguments = [
+        "-cp",
+        f"{needs.kafka_streams()}/*",
+        Path(__file__).with_name("RunningTotals.java"),
+        brokers,
+        directory / "state",
+        *properties,
+    ]
+    return closing(Process([*java, *arguments], directory / "kafka-streams.log"))
 
 
 class Output(NamedTuple):

@@ -1,20 +1,15 @@
 """Kafka Streams with ``exactly_once_v2`` matches DuckDB while it and the nodes restart."""
 
 import re
-from contextlib import closing
-from pathlib import Path
 
 import httpx
 import pytest
 
-from examples.streams.process import Process
 from sprawl.client.sync import Client
 from sprawl.security.auth_file import add_password, create_token
 from sprawl.security.principal import Principal
 from sprawl.testing import Cluster
-from tests.streams.pipeline import Output, Pipeline
-from tests.support import needs
-from tests.support.kafka.apache import QUICK_JVM
+from tests.streams.pipeline import Output, Pipeline, start_running_totals
 from tests.support.kafka.brokers import kafka_cluster
 from tests.support.kafka.scram import java_properties
 from tests.support.ports import free_ports
@@ -26,7 +21,6 @@ pytestmark = [
     pytest.mark.timeout(900),
 ]
 
-JOB = Path(__file__).with_name("RunningTotals.java")
 # The rights that docs/kafka.md recommends.
 JOB_USER = Principal(
     "totals",
@@ -47,24 +41,11 @@ TOTALS = Output(
 )
 
 
-def start_job(directory, brokers, *properties):
-    java = ["java", *QUICK_JVM, f"-Djava.io.tmpdir={directory}"]
-    arguments = [
-        "-cp",
-        f"{needs.kafka_streams()}/*",
-        JOB,
-        brokers,
-        directory / "state",
-        *properties,
-    ]
-    return closing(Process([*java, *arguments], directory / "kafka-streams.log"))
-
-
 def test_kafka_streams_publishes_each_total_exactly_once(tmp_path):
     # With four nodes, none stores every slot.
     with kafka_cluster(tmp_path, 4) as cluster, Client(cluster.urls) as client:
         pipeline = Pipeline(cluster, client, tmp_path, TOTALS)
-        with start_job(tmp_path, pipeline.brokers) as job:
+        with start_running_totals(tmp_path, pipeline.brokers) as job:
 
             def crash():
                 job.close()
@@ -110,7 +91,7 @@ def test_kafka_streams_runs_over_scram_without_admin_rights_through_a_rolling_re
     properties = java_properties("totals", "hunter2") + "repartition.purge.interval.ms=1000"
     with cluster, Client(cluster.urls, token=token) as client:
         pipeline = Pipeline(cluster, client, tmp_path, TOTALS, checks)
-        with start_job(tmp_path, apps, properties) as job:
+        with start_running_totals(tmp_path, apps, properties) as job:
             pipeline.assert_matches_duckdb(job)
             for node in cluster.nodes:
                 wait_until_replicated(cluster, token)

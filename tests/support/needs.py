@@ -88,6 +88,16 @@ def kafka_streams() -> str | None:
     return _jars("kafka-streams") if java() else None
 
 
+def mirror_maker() -> str | None:
+    """Directory of the jars of MirrorMaker 2."""
+    return _jars("mirror-maker")
+
+
+def spark_kafka() -> str | None:
+    """Directory of the jars of Spark SQL and its Kafka connector."""
+    return _jars("spark") if java() else None
+
+
 def flink() -> str | None:
     """Directory of Flink's jars."""
     return _jars("flink") if java() else None
@@ -481,6 +491,11 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
     "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
     "kafka-streams": (kafka_streams, "no Kafka Streams (scripts/jars.sh install kafka-streams)"),
+    "mirror-maker": (mirror_maker, "no MirrorMaker 2 (scripts/jars.sh install mirror-maker)"),
+    "spark-kafka": (
+        spark_kafka,
+        "no Spark with its Kafka connector (scripts/jars.sh install spark)",
+    ),
     "flink": (flink, "no Flink (scripts/jars.sh install flink)"),
     "quixstreams": (quixstreams, "no Quix Streams (pip install -e '.[streams]')"),
     "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),

@@ -8,6 +8,7 @@ import click
 
 from sprawl.cli.ctl.admin.backup import backup
 from sprawl.cli.ctl.admin.cluster import cluster, slots
+from sprawl.cli.ctl.admin.mirror import mirror
 from sprawl.cli.ctl.admin.node import node
 from sprawl.cli.ctl.admin.tier import tier
 from sprawl.cli.ctl.arguments import normalize_arguments
@@ -64,7 +65,7 @@ def help_(path: tuple[str, ...]) -> None:
 
 root.add_section("Messages", pub, sub, pull, request, message)
 root.add_section("Topics and queues", topic, subscription, schedule, group, dlq, transaction)
-root.add_section("Cluster and storage", cluster, node, slots, tier, backup)
+root.add_section("Cluster and storage", cluster, node, slots, tier, backup, mirror)
 root.add_section("Monitoring", health, top, doctor, capacity, ai, bench)
 root.add_section("Security", secure, token, key)
 root.add_section("Legacy API", publish, subscribe, selftest, diagnose)

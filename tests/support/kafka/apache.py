@@ -49,6 +49,14 @@ def java_command(main: str, *arguments: object, jvm: Sequence[str] = QUICK_JVM) 
     return ["java", *jvm, "-cp", classpath(), main, *map(str, arguments)]
 
 
+def mirror_maker_command(properties: Path | str, jvm: Sequence[str] = QUICK_JVM) -> list[str]:
+    """Return the equivalent of ``connect-mirror-maker.sh``. Tests declare ``needs("mirror-maker")``."""
+    directory = needs.mirror_maker()
+    assert directory is not None, needs.FINDERS["mirror-maker"][1]
+    main = "org.apache.kafka.connect.mirror.MirrorMaker"
+    return ["java", *jvm, "-cp", f"{directory}/*", main, str(properties)]
+
+
 def run_tool(
     name: str,
     *arguments: object,

@@ -182,6 +182,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.forecast import ROW, TITLE, UNIT
     from bench.jobs.__main__ import ROWS as JOB_ROWS
     from bench.keys.__main__ import figures as key_figures
+    from bench.mirror import figures as mirror_figures
     from bench.overload import FIGURES as OVERLOAD_FIGURES
     from bench.peers.rows import ROWS
     from bench.predictor import FIGURES as PREDICTOR_FIGURES
@@ -195,7 +196,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
     figures |= BALANCING_FIGURES
-    figures |= CAPACITY_FIGURES
+    figures |= CAPACITY_FIGURES | mirror_figures()
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     figures |= CLUSTER_PULL_FIGURES | DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)

@@ -1,0 +1,339 @@
+"""``sprawlctl mirror``: copy topics from Kafka or another Sprawl cluster, with their offsets.
+
+Modules that need confluent-kafka are imported after ``_open_cluster`` has checked for it.
+"""
+
+import gc
+import importlib.util
+import re
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, closing
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.options import (
+    Choice,
+    Duration,
+    confirm,
+    nodes_option,
+    option_set,
+    output_option,
+    yes_options,
+)
+from sprawl.cli.ctl.common.runner import run
+from sprawl.errors import InvalidRequest, NotFound
+from sprawl.mirror.selection import Selection
+from sprawl.mirror.target import Target, is_promoted, map_concurrently
+from sprawl.text import clean_value
+
+if TYPE_CHECKING:
+    from sprawl.mirror.kafka_cluster import KafkaCluster
+
+Patterns = tuple[re.Pattern[str], ...]
+
+
+def _parse_patterns(_context: object, _option: object, values: tuple[str, ...]) -> Patterns:
+    # A topic name has no comma, so one outside {m,n} separates two expressions.
+    texts = [one for value in values for one in re.split(r",(?!\d*})", clean_value(value))]
+    try:
+        return tuple(re.compile(text.strip()) for text in texts)
+    except re.error as error:
+        detail = f"{error.pattern!r} is not a regular expression ({error.msg})"
+        raise click.BadParameter(f"{detail}; use .* for any text") from None
+
+
+def _parse_shard(_context: object, _option: object, value: str) -> tuple[int, int]:
+    match = re.fullmatch(r"(\d{1,4}) */ *(\d{1,4})", clean_value(value))
+    if not match or not 1 <= int(match[1]) <= int(match[2]):
+        raise click.BadParameter(f"{value!r} must have the form 2/3, for the second of three")
+    return int(match[1]) - 1, int(match[2])
+
+
+def _source_option(*, required: bool = True) -> Callable[[Any], Any]:
+    return click.option(
+        "--source",
+        metavar="FILE|HOST:PORT",
+        multiple=True,
+        required=required,
+        help="Java or librdkafka client properties, or bootstrap servers. Repeat to give both.",
+    )
+
+
+def _pattern_option(name: str, text: str) -> Callable[[Any], Any]:
+    return click.option(name, metavar="REGEX", multiple=True, callback=_parse_patterns, help=text)
+
+
+_selection_options = option_set(
+    _pattern_option("--topics", "Select topics whose whole name matches. Repeatable."),
+    _pattern_option("--exclude", "Omit topics whose whole name matches. Repeatable."),
+)
+_acls_option = click.option("--acls", is_flag=True, help="Include the source's ACLs.")
+_listener_option = click.option(
+    "--target-kafka",
+    metavar="FILE|HOST:PORT",
+    multiple=True,
+    help="Like --source, for the target's Kafka listener. By default, it is discovered.",
+)
+
+
+@click.group()
+def mirror() -> None:
+    """Copy topics from Kafka or Sprawl, keeping their offsets."""
+
+
+@mirror.command()
+@option_set(_source_option(), _selection_options, _acls_option)
+@nodes_option
+@output_option
+def plan(
+    source: tuple[str, ...],
+    topics: Patterns,
+    exclude: Patterns,
+    acls: bool,
+    nodes: tuple[str, ...],
+    output: str,
+) -> None:
+    """List what would be copied. Exits with 1 if anything would be rejected."""
+    cluster = _open_cluster(source)
+    from sprawl.mirror.acl_sync import plan_acls
+    from sprawl.mirror.plan import plan_mirror
+
+    async def work(target: Target) -> bool:
+        rows = await plan_mirror(cluster, target, Selection(topics, exclude))
+        rows += await plan_acls(cluster) if acls else []
+        out.rows(rows, output)
+        return all(row["action"] != "reject" for row in rows)
+
+    _run(nodes, work)
+
+
+@mirror.command("run")
+@option_set(_source_option(), _selection_options, _acls_option, _listener_option)
+@click.option(
+    "--compression",
+    type=Choice(["none", "lz4", "zstd"]),
+    default="lz4",
+    show_default=True,
+    help="Codec of the stored batches.",
+)
+@click.option(
+    "--interval",
+    "interval_s",
+    type=Duration(),
+    default="5s",
+    show_default=True,
+    help="How often to copy new topics and group offsets.",
+)
+@click.option(
+    "--shard",
+    metavar="N/COUNT",
+    default="1/1",
+    callback=_parse_shard,
+    help="Copy one share of the partitions. Shard 1 also copies groups and ACLs.",
+)
+@click.option(
+    "--skip-expired", is_flag=True, help="Continue if the source deletes records before the copy."
+)
+@nodes_option
+def run_copier(
+    source: tuple[str, ...],
+    topics: Patterns,
+    exclude: Patterns,
+    acls: bool,
+    target_kafka: tuple[str, ...],
+    compression: str,
+    interval_s: float,
+    shard: tuple[int, int],
+    skip_expired: bool,
+    nodes: tuple[str, ...],
+) -> None:
+    """Copy records, configs and group offsets until interrupted. Resumes an earlier run."""
+    if not 0.1 <= interval_s <= 30:
+        raise click.UsageError(f"--interval must be from 100ms to 30s, not {interval_s:g}s")
+    cluster = _open_cluster(source)
+    acl_target = _open_listener(target_kafka, nodes) if acls else None
+    from sprawl.mirror.copier import Copier
+
+    async def work(target: Target) -> bool:
+        copier = Copier(
+            cluster,
+            target,
+            Selection(topics, exclude, *shard),
+            out.print_stderr,
+            interval_s=interval_s,
+            compression=compression,
+            skips_expired=skip_expired,
+        )
+        await copier.run(out.line, acl_target)
+        return True
+
+    # The objects of one poll have no cycles, and are freed before they reach this threshold.
+    gc.set_threshold(100_000)
+    _run(nodes, work)
+
+
+@mirror.command()
+@_selection_options
+@nodes_option
+@output_option
+def status(topics: Patterns, exclude: Patterns, nodes: tuple[str, ...], output: str) -> None:
+    """Show each partition's lag against the source. Exits with 1 if one is not being copied."""
+    columns = ("partition", "state", "end_offset", "lag", "contact_age_s", "error")
+
+    async def work(target: Target) -> bool:
+        selection = Selection(topics or (re.compile("__.*|.*"),), exclude)
+        rows = [
+            {"topic": topic["topic"]}
+            | ({name: one[name] for name in columns} if output == "table" else one)
+            for topic in await target.list_mirrors()
+            if selection.has_topic(topic["topic"])
+            for one in topic["partitions"]
+        ]
+        out.rows(rows, output, if_empty="no mirror topics")
+        return all(row["state"] in {"copying", "current"} for row in rows)
+
+    _run(nodes, work)
+
+
+@mirror.command()
+@option_set(_source_option(), _selection_options, _listener_option)
+@nodes_option
+@output_option
+def verify(
+    source: tuple[str, ...],
+    topics: Patterns,
+    exclude: Patterns,
+    target_kafka: tuple[str, ...],
+    nodes: tuple[str, ...],
+    output: str,
+) -> None:
+    """Compare every record in both clusters. Exits with 1 if one differs or is missing."""
+    cluster, listener = _open_cluster(source), _open_listener(target_kafka, nodes)
+    from sprawl.mirror.verification import Verifier
+
+    async def work(target: Target) -> bool:
+        with closing(Verifier(cluster, target, listener)) as verifier:
+            rows = await verifier.verify(Selection(topics, exclude))
+        out.rows(rows, output)
+        return all(row["result"] == "equal" for row in rows)
+
+    _run(nodes, work)
+
+
+@mirror.command()
+@click.argument("names", metavar="[TOPIC]...", nargs=-1)
+@option_set(_source_option(required=False), _selection_options)
+@click.option(
+    "--quiet-period",
+    "quiet_s",
+    type=Duration(),
+    default="5s",
+    show_default=True,
+    help="How long the source's offsets must stay unchanged.",
+)
+@click.option(
+    "--force", is_flag=True, help="Promote without the source, losing what is not copied."
+)
+@yes_options
+@nodes_option
+@output_option
+def promote(
+    names: tuple[str, ...],
+    source: tuple[str, ...],
+    topics: Patterns,
+    exclude: Patterns,
+    quiet_s: float,
+    force: bool,
+    yes: bool,
+    dry_run: bool,
+    nodes: tuple[str, ...],
+    output: str,
+) -> None:
+    """Finish the copy of topics and make them writable. Stop their applications first."""
+    if not names and not topics:
+        raise click.UsageError("name the topics to promote, or select them with --topics")
+    if not source and not force:
+        raise click.UsageError("give --source, or --force if the source is lost")
+    cluster = None if force else _open_cluster(source)
+
+    async def work(target: Target) -> bool:
+        selected = set(names)
+        if topics:
+            selection = Selection(topics, exclude)
+            mirrors = (one["topic"] for one in await target.list_mirrors())
+            selected.update(filter(selection.has_topic, mirrors))
+            if cluster:
+                # A matching topic that was never copied must not be left behind unnoticed.
+                selected.update(one.name for one in await cluster.list_topics(selection))
+        pending = await _find_unpromoted(target, sorted(selected))
+        if dry_run:
+            out.rows([{"topic": name, "status": "would be promoted"} for name in pending], output)
+            return True
+        if pending and cluster:
+            from sprawl.mirror.promotion import finish_copy
+
+            await finish_copy(cluster, target, pending, quiet_s, out.print_stderr)
+        elif pending:
+            out.print_stderr(
+                "warning: records that are not copied yet will be missing, and a transaction "
+                "may be copied only in part"
+            )
+            if not yes and not confirm(f"Promote {', '.join(pending)} without the source?"):
+                raise click.Abort
+        rows = [
+            {"topic": topic.name, "partition": one.partition, "end_offset": one.high_offset}
+            for topic in await map_concurrently(target.promote, sorted(selected))
+            for one in topic.partitions
+        ]
+        out.rows(rows, output)
+        return True
+
+    _run(nodes, work)
+
+
+async def _find_unpromoted(target: Target, names: list[str]) -> list[str]:
+    if not names:
+        raise NotFound("no mirror topic matches --topics; see sprawlctl mirror status")
+    pending = []
+    for name, topic in zip(names, await map_concurrently(target.find_topic, names), strict=True):
+        if topic is None or not topic.config.get("mirror"):
+            raise NotFound(f"{name} is not a mirror topic; copy it with sprawlctl mirror run")
+        if not is_promoted(topic):
+            pending.append(name)
+    return pending
+
+
+def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> "KafkaCluster":
+    if importlib.util.find_spec("confluent_kafka") is None:
+        raise InvalidRequest(
+            "this command needs the mirror extra: run pip install 'confluent-kafka>=2.12,<3'"
+        )
+    from sprawl.mirror.client_properties import load_client_config
+    from sprawl.mirror.kafka_cluster import KafkaCluster
+
+    return KafkaCluster(load_client_config(arguments), role)
+
+
+def _open_listener(arguments: tuple[str, ...], nodes: tuple[str, ...]) -> "KafkaCluster":
+    if arguments:
+        return _open_cluster(arguments, "target")
+    from sprawl.mirror.kafka_cluster import KafkaCluster
+    from sprawl.streams import kafka_config
+
+    # Empty values select the command's credentials instead of the environment's.
+    config = kafka_config(nodes, token="", ca_file="", cert_file="", key_file="")
+    return KafkaCluster(config, "target")
+
+
+def _run(nodes: tuple[str, ...], work: Callable[[Target], Awaitable[bool]]) -> None:
+    """Run ``work``, and exit with a failure status unless it returns True."""
+
+    async def connected() -> int:
+        async with aclosing(Target(nodes)) as target:
+            await target.connect()
+            return exits.OK if await work(target) else exits.FAILED
+
+    run(connected(), fast=True)

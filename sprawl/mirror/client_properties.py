@@ -1,0 +1,168 @@
+"""Read the properties of a Java or librdkafka client as a librdkafka configuration.
+
+Only the properties that describe the connection are used, so that an application's own file works
+and its group id or isolation level cannot affect the copy. Errors never include a secret.
+"""
+
+import re
+from pathlib import Path
+from typing import Final
+
+from sprawl.errors import InvalidRequest
+from sprawl.mirror.key_stores import KeyStore, parse_key_store
+from sprawl.text import clean_path, clean_value, decode_file
+
+_FILE_BYTES_MAX: Final = 4 << 20
+_ADDRESS: Final = r"(\w+://)?[\w.:\[\]-]+:\d+"
+_ADDRESSES: Final = re.compile(rf"{_ADDRESS}( *, *{_ADDRESS})*,?")
+_PROPERTY: Final = re.compile(r"([^\s=:]*)\s*[=:]?\s*(.*)")
+_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
+_JAAS_OPTION: Final = re.compile(
+    r"""([\w.-]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;]+))"""
+)
+
+_CONNECTION_PREFIXES: Final = (
+    *("bootstrap.servers", "security.protocol", "client.id", "client.dns.lookup", "debug"),
+    *("ssl.", "sasl.", "https.", "enable.ssl.", "enable.sasl.", "broker.address."),
+)
+_JAVA_ONLY_PREFIXES: Final = (
+    *("ssl.truststore.", "ssl.keystore.", "ssl.protocol", "ssl.enabled.protocols"),
+    *("ssl.keymanager.", "ssl.trustmanager.", "ssl.secure.random.", "ssl.client.auth"),
+    *("sasl.jaas.", "sasl.login.", "sasl.client.", "sasl.kerberos.ticket."),
+    *("sasl.oauthbearer.jwt.", "sasl.oauthbearer.header.", "sasl.oauthbearer.scope.claim."),
+)
+# Java has none of these properties, and librdkafka's files have no escapes.
+_LITERAL_NAMES: Final = {"sasl.username", "sasl.password", "sasl.oauthbearer.client.secret"}
+_ALIASES: Final = {"metadata.broker.list": "bootstrap.servers", "sasl.mechanisms": "sasl.mechanism"}
+_PASSWORD_OPTIONS: Final = {"username": "sasl.username", "password": "sasl.password"}
+_LOGIN_MODULES: Final = {
+    "PlainLoginModule": _PASSWORD_OPTIONS,
+    "ScramLoginModule": _PASSWORD_OPTIONS,
+    "OAuthBearerLoginModule": {
+        "clientId": "sasl.oauthbearer.client.id",
+        "clientSecret": "sasl.oauthbearer.client.secret",
+        "scope": "sasl.oauthbearer.scope",
+    },
+    "Krb5LoginModule": {
+        "principal": "sasl.kerberos.principal",
+        "keyTab": "sasl.kerberos.keytab",
+        "serviceName": "sasl.kerberos.service.name",
+    },
+}
+
+
+def load_client_config(arguments: tuple[str, ...]) -> dict[str, str]:
+    """Merge properties files and lists of ``HOST:PORT``. Raise InvalidRequest."""
+    properties: dict[str, str] = {}
+    for argument in arguments:
+        if _ADDRESSES.fullmatch(addresses := clean_value(argument)):
+            properties["bootstrap.servers"] = addresses
+            continue
+        data = _read_file(argument, "the client properties")
+        try:
+            text = decode_file(data)
+        except UnicodeDecodeError:
+            text = decode_file(data.decode("latin-1").encode())  # Java's default
+        properties |= _parse_properties(text)
+    if not properties.get("bootstrap.servers"):
+        raise InvalidRequest(
+            "the client properties lack bootstrap.servers; add it, or repeat the option with HOST:PORT"
+        )
+    return _translate(properties)
+
+
+def _parse_properties(text: str) -> dict[str, str]:
+    properties = {}
+    lines = (line.strip() for line in text.split("\n"))
+    for line in lines:
+        if line.startswith(("#", "!")) or not (match := _PROPERTY.fullmatch(line)):
+            continue
+        name, value = match.groups()
+        if name not in _LITERAL_NAMES:
+            while (len(value) - len(value.rstrip("\\"))) % 2:
+                value = value[:-1] + next(lines, "")
+            value = _unescape(value)
+        properties[_ALIASES.get(name, name)] = value
+    return properties
+
+
+def _unescape(text: str) -> str:
+    def replace(match: re.Match[str]) -> str:
+        if len(code := match[1]) > 1:
+            return chr(int(code[1:], 16))
+        return {"n": "\n", "r": "\r", "t": "\t", "f": "\f"}.get(code, code)
+
+    # The round trip joins surrogate pairs.
+    return _ESCAPE.sub(replace, text).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+
+
+def _translate(properties: dict[str, str]) -> dict[str, str]:
+    config = {
+        name: value
+        for name, value in properties.items()
+        if value and name.startswith(_CONNECTION_PREFIXES)
+        if not name.startswith(_JAVA_ONLY_PREFIXES) and name != "ssl.provider"
+    }
+    config["bootstrap.servers"] = re.sub(r"\w+://|\s", "", clean_value(config["bootstrap.servers"]))
+    if properties.get("ssl.endpoint.identification.algorithm") == "":
+        config["ssl.endpoint.identification.algorithm"] = "none"
+    if config.get("ssl.cipher.suites", "").startswith("TLS_"):
+        del config["ssl.cipher.suites"]  # OpenSSL names its ciphers differently.
+    if "sasl.oauthbearer.token.endpoint.url" in config:
+        config.setdefault("sasl.oauthbearer.method", "oidc")
+    if jaas := properties.get("sasl.jaas.config", "").strip():
+        config |= _translate_jaas(jaas)
+    if store := _load_store(properties, "ssl.truststore", ("certificates",), None):
+        if not store.trusted:
+            raise InvalidRequest("ssl.truststore contains no certificate")
+        config["ssl.ca.pem"] = store.trusted
+    password = properties.get("ssl.key.password") or properties.get("ssl.keystore.password", "")
+    if store := _load_store(properties, "ssl.keystore", ("key", "certificate.chain"), password):
+        if not (store.key and store.chain):
+            raise InvalidRequest("ssl.keystore must contain a private key and its certificate")
+        config |= {"ssl.key.pem": store.key, "ssl.certificate.pem": store.chain}
+    return config
+
+
+def _translate_jaas(text: str) -> dict[str, str]:
+    module = re.match(r"""["']?[\w.]*?(\w+LoginModule)\s""", text)
+    if module is None or module[1] not in _LOGIN_MODULES:
+        found = f"uses {module[1]}" if module else "does not start with a login module"
+        raise InvalidRequest(f"sasl.jaas.config {found}; use one of {', '.join(_LOGIN_MODULES)}")
+    options = {name: _unescape("".join(value)) for name, *value in _JAAS_OPTION.findall(text)}
+    if options.get("tokenauth", "").lower() == "true":
+        raise InvalidRequest("sasl.jaas.config uses a delegation token; use a password instead")
+    names = _LOGIN_MODULES[module[1]]
+    config = {names[option]: value for option, value in options.items() if option in names}
+    extensions = [
+        f"{option.removeprefix('extension_')}={value}"
+        for option, value in options.items()
+        if option.startswith("extension_")
+    ]
+    return config | ({"sasl.oauthbearer.extensions": ",".join(extensions)} if extensions else {})
+
+
+def _load_store(
+    properties: dict[str, str], prefix: str, inline_names: tuple[str, ...], key_password: str | None
+) -> KeyStore | None:
+    """Load the store that the properties name or contain, if any."""
+    data = "".join(properties.get(f"{prefix}.{name}", "") for name in inline_names).encode()
+    if path := properties.get(f"{prefix}.location"):
+        data = _read_file(path, f"{prefix}.location")
+    elif not data:
+        return None
+    try:
+        return parse_key_store(data, properties.get(f"{prefix}.password", ""), key_password)
+    except ValueError as error:
+        raise InvalidRequest(f"cannot open {path or prefix}: {error}") from None
+
+
+def _read_file(path: str, description: str) -> bytes:
+    try:
+        with Path(clean_path(path)).open("rb") as file:
+            data = file.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise InvalidRequest(f"cannot read {description} {path}: {error.strerror}") from None
+    if len(data) > _FILE_BYTES_MAX:
+        raise InvalidRequest(f"{path} is larger than {_FILE_BYTES_MAX} bytes")
+    return data

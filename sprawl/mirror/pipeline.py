@@ -1,0 +1,203 @@
+"""Move records from one consumer to the target, with one request in flight per partition.
+
+The target accepts gaps in the offsets, so it cannot notice a skipped record. Therefore any error
+stops the partition's ``Transfer`` and discards its records, and only a new ``Transfer`` that starts
+at the target's end offset continues the copy.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Final
+
+from confluent_kafka import Consumer, Message, TopicPartition
+
+from sprawl.errors import SprawlError, StorageFull, TooLarge
+from sprawl.limits import BODY_BYTES_MAX, KIB, MIB
+from sprawl.mirror import records
+from sprawl.mirror.kafka_cluster import KafkaCluster
+from sprawl.mirror.records import Chunk
+from sprawl.mirror.selection import Partition
+from sprawl.mirror.target import Target
+
+_BUFFER_BYTES_MAX: Final = 16 * MIB
+_REQUESTS_MAX: Final = 64
+_POLL_S: Final = 0.05
+_FETCH_WAIT_MS: Final = 100
+# A retry fetches the rejected records again, and can block the buffer until it times out.
+_REJECTED_BACKOFF_S: Final = 60
+# The target has changed, and reading its topic again shows how.
+_TARGET_CHANGED: Final = frozenset({"expectation_failed", "not_mirror", "topic_not_found"})
+
+
+@dataclass(eq=False)
+class Transfer:
+    """One attempt to copy a partition.
+
+    ``start_offset`` and ``end_offset`` are the target's. ``position`` is the next offset to consume.
+    ``error`` is that of the previous attempt until this one makes progress.
+    """
+
+    partition: Partition
+    start_offset: int
+    end_offset: int
+    source_start_offset: int
+    error: str | None = None
+    is_stopped: bool = False
+    is_out_of_range: bool = False
+    is_sending: bool = False
+    retry_at_s: float = 0
+    chunks: deque[Chunk] = field(default_factory=deque)
+
+    def __post_init__(self) -> None:
+        self.position = self.first_offset = max(self.end_offset, self.source_start_offset)
+
+
+class Pipeline:
+    """Runs transfers. ``codec`` is Kafka's id of the compression for the target's storage."""
+
+    def __init__(self, source: KafkaCluster, target: Target, codec: int) -> None:
+        self.records_count = self.bytes_count = 0
+        self._source, self._target, self._codec = source, target, codec
+        self._assigned: dict[Partition, Transfer] = {}
+        self._changed: list[Transfer] = []
+        self._buffered_bytes = 0
+        self._has_released = asyncio.Event()
+        self._requests = asyncio.Semaphore(_REQUESTS_MAX)
+        self._senders = asyncio.TaskGroup()
+
+    async def run(self) -> None:
+        """Consume and send until cancelled."""
+        consumer = self._source.create_consumer(_FETCH_WAIT_MS)
+        loop, poll_size = asyncio.get_running_loop(), records.next_poll_size([])
+        with closing(consumer), ThreadPoolExecutor(1) as thread:
+            async with self._senders:
+                while True:
+                    while self._buffered_bytes > _BUFFER_BYTES_MAX:
+                        self._has_released.clear()
+                        await self._has_released.wait()
+                    # librdkafka does not allow assignments to change during consume().
+                    self._update_assignment(consumer)
+                    polled = await loop.run_in_executor(
+                        thread, consumer.consume, poll_size, _POLL_S
+                    )
+                    poll_size = records.next_poll_size(polled)
+                    for partition, messages in records.split_messages(polled):
+                        self._receive(partition, messages)
+                    polled.clear()
+
+    def start(self, transfer: Transfer) -> None:
+        """Start a transfer. The partition's previous one must be stopped."""
+        self._changed.append(transfer)
+
+    def stop(self, transfer: Transfer, error: str | None = None) -> None:
+        """Stop a transfer and discard the records that it has not sent."""
+        if not transfer.is_stopped:
+            transfer.is_stopped, transfer.error = True, error
+            self._release(transfer.chunks)
+            transfer.chunks.clear()
+            self._changed.append(transfer)
+
+    def set_start_offset(self, transfer: Transfer, offset: int) -> None:
+        """Copy the source's log start offset, even if no record follows."""
+        transfer.source_start_offset = offset
+        if min(offset, transfer.end_offset) > transfer.start_offset and not transfer.is_sending:
+            self._enqueue(transfer, [Chunk(transfer.position)])
+
+    def _update_assignment(self, consumer: Consumer) -> None:
+        changed, self._changed = self._changed, []
+        stopped = {one.partition for one in changed if self._assigned.get(one.partition) is one}
+        if stopped:
+            consumer.incremental_unassign([TopicPartition(*one) for one in stopped])
+            for partition in stopped:
+                del self._assigned[partition]
+        if started := [one for one in changed if not one.is_stopped]:
+            positions = [TopicPartition(*one.partition, one.position) for one in started]
+            consumer.incremental_assign(positions)
+            self._assigned |= {one.partition: one for one in started}
+
+    def _receive(self, partition: Partition, messages: list[Message]) -> None:
+        error = messages[0].error()
+        if (transfer := self._assigned.get(partition)) is None:
+            # The consumer looks up its group's coordinator, but does not need it.
+            if error and partition.number is None and error.name() != "GROUP_AUTHORIZATION_FAILED":
+                for one in self._assigned.values():
+                    if partition.topic in (None, one.partition.topic):
+                        self.stop(one, f"cannot read the source: {error.str()}")
+        elif transfer.is_stopped:
+            return
+        elif not error:
+            try:
+                self._enqueue(transfer, records.encode_chunks(records.to_records(messages)))
+            except SprawlError as invalid:
+                self._handle_rejection(transfer, invalid)
+        elif error.name() != "_PARTITION_EOF":
+            transfer.is_out_of_range = error.name() in {"_AUTO_OFFSET_RESET", "_LOG_TRUNCATION"}
+            self.stop(transfer, f"cannot read the source: {error.str()}")
+        elif (end_offset := messages[0].offset()) <= transfer.end_offset:
+            transfer.error = None
+        elif end_offset > transfer.position or not transfer.is_sending:
+            # The partition is empty, or ends with transaction markers or aborted records.
+            self._enqueue(transfer, [Chunk(end_offset)])
+
+    def _enqueue(self, transfer: Transfer, chunks: list[Chunk]) -> None:
+        transfer.chunks += chunks
+        transfer.position = chunks[-1].end_offset
+        self._buffered_bytes += sum(len(chunk.data) for chunk in chunks)
+        if not transfer.is_sending:
+            transfer.is_sending = True
+            self._senders.create_task(self._send_all(transfer))
+
+    async def _send_all(self, transfer: Transfer) -> None:
+        while transfer.chunks:
+            async with self._requests:
+                chunks = _take_request(transfer.chunks)
+                try:
+                    if chunks:
+                        await self._send(transfer, chunks)
+                except SprawlError as error:
+                    self._handle_rejection(transfer, error)
+                self._release(chunks)
+        transfer.is_sending = False
+
+    async def _send(self, transfer: Transfer, chunks: list[Chunk]) -> None:
+        end_offset = chunks[-1].end_offset
+        if (size := len(chunks[0].data)) > BODY_BYTES_MAX - KIB:
+            raise TooLarge(f"the record at offset {end_offset - 1} has {size} bytes, above 10 MiB")
+        start_offset = min(
+            transfer.source_start_offset, transfer.end_offset or transfer.first_offset
+        )
+        body = records.encode_request(transfer.end_offset, start_offset, self._codec, chunks)
+        await self._target.import_records(transfer.partition, body)
+        transfer.start_offset, transfer.end_offset = start_offset, end_offset
+        if not transfer.is_stopped:
+            transfer.error = None
+        self.records_count += sum(chunk.records_count for chunk in chunks)
+        self.bytes_count += len(body)
+
+    def _handle_rejection(self, transfer: Transfer, error: SprawlError) -> None:
+        if error.code in _TARGET_CHANGED:
+            self.stop(transfer)
+            return
+        self.stop(transfer, error.detail)
+        if not error.retryable or isinstance(error, StorageFull):
+            transfer.retry_at_s = time.monotonic() + _REJECTED_BACKOFF_S
+
+    def _release(self, chunks: Iterable[Chunk]) -> None:
+        self._buffered_bytes -= sum(len(chunk.data) for chunk in chunks)
+        self._has_released.set()
+
+
+def _take_request(queue: deque[Chunk]) -> list[Chunk]:
+    chunks: list[Chunk] = []
+    size = count = 0
+    while queue:
+        size, count = size + len(queue[0].data), count + queue[0].records_count
+        if chunks and (size > records.REQUEST_BYTES or count > records.REQUEST_RECORDS_MAX):
+            break
+        chunks.append(queue.popleft())
+    return chunks

@@ -1,0 +1,157 @@
+"""Mirror one Sprawl node to another."""
+
+import pytest
+from confluent_kafka.admin import NewPartitions
+
+from tests.kafka.mirror.clusters import Mirror, Side, wait_for_copy, wait_for_log
+from tests.support.kafka.deployment import deploy, result, unique
+from tests.support.programs.child_process import wait_for
+
+pytestmark = [pytest.mark.long, pytest.mark.needs("kcat")]
+
+
+@pytest.fixture(scope="module")
+def primary(tmp_path_factory):
+    with deploy(tmp_path_factory.mktemp("source"), 1) as deployment:
+        yield deployment
+
+
+@pytest.fixture
+def source(primary):
+    return Side(primary.address())
+
+
+@pytest.fixture
+def mirror(source, sprawl):
+    return Mirror(source.address, [sprawl.nodes[0].url])
+
+
+def test_two_shards_follow_topics_partitions_configs_and_offsets(primary, source, target, mirror):
+    topic = unique("grows")
+    selection = ("--topics", f"{topic}.*", "--exclude", ".*-private")
+    with mirror.running(*selection, "--shard=1/2"), mirror.running(*selection, "--shard=2/2"):
+        source.create(f"{topic}-private")
+        source.produce(source.create(topic, 1, {"segment.bytes": 1 << 25}), range(100))
+        wait_for_copy(source, target, topic)
+        result(source.admin.create_partitions([NewPartitions(topic, 3)]))
+        source.produce(topic, range(100, 20_000))
+        source.begin(topic, range(30)).abort_transaction()
+        wait_for_copy(source, target, topic)
+
+        source.trim(topic, 40)
+        primary.call("PUT", f"/v1/topics/{topic}", json={"retention": {"age_s": 7200}})
+        for offset in (70, 50):
+            source.commit("a/b c", topic, offset, "note")
+            wait_for(lambda: target.committed("a/b c", topic).offset == offset)  # noqa: B023
+        wait_for(lambda: target.config_of(topic, "retention.ms") == "7200000")
+        wait_for_copy(source, target, topic)
+    assert target.committed("a/b c", topic).metadata is None
+    assert target.config_of(topic, "segment.bytes") == str(1 << 25)
+    assert target.dump(topic) == source.dump(topic)
+    assert f"{topic}-private" not in target.topics()
+    assert sum(row["records"] for row in mirror.call("verify", *selection)) == 19_960
+    target.trim(topic, 45)
+    first, *_ = mirror.call("verify", *selection, status=1)
+    assert first["result"] == "the target has deleted offset 44 before it expired"
+
+
+def test_source_changes_during_a_pause_stop_only_their_topics(
+    primary, source, sprawl, target, mirror
+):
+    topics = [source.create(f"paused-{name}") for name in ("expired", "recreated", "repartition")]
+    expired, recreated, repartition = topics
+    table = source.create(
+        "paused-table", 1, {"cleanup.policy": "compact", "delete.retention.ms": 1}
+    )
+    for topic in (*topics, table):
+        source.produce(topic, range(10))
+    with mirror.running("--topics=paused-.*"):
+        wait_for_copy(source, target, *topics, table)
+        wait_for(lambda: sprawl.get(f"/v1/mirrors?prefix={table}")["mirrors"][0]["lag"] == 0)
+    primary.recreate(recreated)
+    for topic in topics:
+        source.produce(topic, range(100, 120))
+    source.trim(expired, 15)
+    source.trim(repartition, 30)
+    rows = mirror.call("verify", "--topics=paused-.*", status=1)
+    assert rows[0]["result"] == "the target ends at offset 10, not 30"
+    assert rows[1]["result"] == "offset 0 differs in its timestamp and key and value"
+
+    with mirror.running("--topics=paused-.*") as copier:
+        wait_for_copy(source, target, repartition)
+        wait_for_log(copier, f"{table} was not copied for longer than delete.retention.ms")
+        rows = mirror.call("status", "--topics=paused-.*", status=1)
+        assert [row["topic"] for row in rows if row["state"] == "failed"] == [expired, recreated]
+        assert "offsets 10 to 14" in rows[0]["error"] and "recreated" in rows[1]["error"]
+        assert target.watermarks(expired) == target.watermarks(recreated) == (0, 10)
+        assert "offsets 10 to 14" in mirror.promote(expired, status=1)
+        sprawl.call("DELETE", f"/v1/topics/{recreated}").raise_for_status()
+        wait_for_copy(source, target, recreated)
+    with mirror.running("--topics=paused-.*", "--skip-expired") as copier:
+        wait_for_copy(source, target, *topics)
+        assert all(target.dump(topic) == source.dump(topic) for topic in topics)
+        primary.call("DELETE", f"/v1/topics/{expired}").raise_for_status()
+        wait_for_log(copier, "the source no longer lists it")
+    assert target.watermarks(expired) == (15, 30)
+
+
+def test_an_ordinary_topic_is_never_overwritten(source, target, mirror):
+    topic = target.create(source.create(unique("taken")))
+    source.produce(topic, range(5))
+    (row,) = mirror.call("plan", "--topics", topic, status=1)
+    assert row["action"] == "reject" and "ordinary topic" in row["note"]
+    with mirror.running("--topics", topic) as copier:
+        wait_for_log(copier, "ordinary topic")
+    assert "not a mirror topic" in mirror.promote(topic, status=3)
+    assert target.watermarks(topic) == (0, 0)
+
+
+def test_promotion_requires_an_unused_source_and_copies_the_rest(source, sprawl, target, mirror):
+    source.produce(topic := source.create(unique("moves")), range(10))
+    with mirror.running("--topics", topic):
+        wait_for_copy(source, target, topic)
+    transaction = source.begin(topic, range(10, 20))
+    assert "has an open transaction" in mirror.promote(topic, status=1)
+    transaction.commit_transaction()
+    with source.consumer("readers") as member:
+        member.subscribe([topic])
+        wait_for(lambda: member.poll(0.1))
+        assert "group readers has members" in mirror.promote(topic, status=1)
+    with source.traffic(topic, 20) as sent:
+        error = mirror.promote(topic, "--quiet-period=3s", status=1)
+    assert "still receives records" in error
+    assert sprawl.call("POST", f"/v1/topics/{topic}/messages", content="x").status_code == 409
+
+    source.produce(topic, [len(sent) + 20])
+    assert source.consume("readers", topic, 15) == list(range(15))
+    expected = [{"topic": topic, "partition": 0, "end_offset": source.watermarks(topic)[1]}]
+    source.commit("moved", topic, 5)
+    with target.consumer("moved") as member:
+        member.subscribe([topic])
+        wait_for(lambda: member.poll(0.1))
+        assert mirror.promote(topic) == mirror.promote(topic) == expected
+    target.produce(topic, [len(sent) + 21])
+    assert target.consume("readers", topic, len(sent) + 7) == list(range(15, len(sent) + 22))
+
+
+def test_a_standby_takes_over_after_its_source_is_killed(tmp_path, sprawl, target):
+    with deploy(tmp_path, 1) as primary:
+        source = Side(primary.address())
+        mirror = Mirror(source.address, [sprawl.nodes[0].url])
+        primary.publish(topic := unique("events"), map(str, range(50)))
+        with mirror.running() as copier:
+            wait_for_copy(source, target, topic)
+            primary.nodes[0].kill()
+            primary.nodes[0].start()
+            source.produce(topic, range(50, 100))
+            assert source.consume("audit", topic, 60) == list(range(60))
+            wait_for_copy(source, target, topic)
+            wait_for(lambda: target.committed("audit", topic).offset == 60)
+            records = source.dump(topic)
+            primary.nodes[0].kill()
+            assert "cannot reach the source" in mirror.promote(topic, status=1)
+            wait_for_log(copier, "cannot reach the source")
+            assert mirror.promote(topic, "--force", "--yes")[0]["end_offset"] == 100
+    assert target.dump(topic) == records
+    sprawl.publish(topic, ["100"])
+    assert target.consume("audit", topic, 41) == list(range(60, 101))

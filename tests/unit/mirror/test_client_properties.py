@@ -1,0 +1,107 @@
+"""Java's and librdkafka's client properties become a librdkafka configuration."""
+
+import pytest
+
+from sprawl.errors import InvalidRequest
+from sprawl.mirror.client_properties import load_client_config
+from tests.support.security.key_stores import PASSWORD, create_java_stores
+from tests.support.security.tls import Authority
+
+JAVA = r"""
+# A comment does not continue. \
+bootstrap.servers = SASL_SSL://a:9093, SASL_SSL://b\:9093
+security.protocol: SASL_SSL
+sasl.mechanism PLAIN
+sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
+    username='zo\u00eb' \
+    password="é x=\\"1\\";\\\\";
+ssl.endpoint.identification.algorithm=
+ssl.enabled.protocols=TLSv1.3
+group.id=billing
+isolation.level=read_uncommitted
+key.serializer=org.apache.kafka.common.serialization.StringSerializer
+"""
+
+
+@pytest.fixture
+def load(tmp_path):
+    def load(text, encoding="utf-8"):
+        (path := tmp_path / "client.properties").write_bytes(text.encode(encoding))
+        return load_client_config(("a:1, [::1]:2", str(path)))
+
+    return load
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("line_end", ["\n", " \r\n"])
+def test_java_properties(load, encoding, line_end):
+    assert load(JAVA.replace("\n", line_end), encoding) == {
+        "bootstrap.servers": "a:9093,b:9093",
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanism": "PLAIN",
+        "sasl.username": "zoë",
+        "sasl.password": 'é x="1";\\',
+        "ssl.endpoint.identification.algorithm": "none",
+    }
+
+
+def test_librdkafka_passwords_have_no_escapes(load):
+    assert load("sasl.password=a\\n#=\\\nsasl.mechanisms=PLAIN") == {
+        "bootstrap.servers": "a:1,[::1]:2",
+        "sasl.password": "a\\n#=\\",
+        "sasl.mechanism": "PLAIN",
+    }
+
+
+def test_oauth_client_credentials(load):
+    config = load(
+        "sasl.oauthbearer.token.endpoint.url=https://login.example/token\n"
+        'sasl.jaas.config=a.OAuthBearerLoginModule required clientId=app extension_pool="p";'
+    )
+    names = ("method", "client.id", "extensions")
+    assert [config[f"sasl.oauthbearer.{name}"] for name in names] == ["oidc", "app", "pool=p"]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("bootstrap.servers=", "lack bootstrap.servers"),
+        ("sasl.jaas.config=a.IAMLoginModule required key=hunter2;", "uses IAMLoginModule"),
+        ("sasl.jaas.config=password=hunter2", "does not start with a login module"),
+        ("ssl.truststore.location=missing.jks", "cannot read ssl.truststore.location missing.jks"),
+        ("ssl.keystore.key=hunter2", "not JKS, PKCS12 or PEM"),
+    ],
+)
+def test_errors_name_the_cause_but_no_secret(load, text, cause):
+    with pytest.raises(InvalidRequest, match=cause) as raised:
+        load(text)
+    assert "hunter2" not in raised.value.detail
+
+
+def pem_values(config):
+    return [config[f"ssl.{name}.pem"] for name in ("ca", "certificate", "key")]
+
+
+def test_inline_pem(tmp_path, load):
+    ca = Authority(tmp_path)
+    texts = [path.read_text() for path in (ca.file, *ca.issue("client"))]
+    names = ("truststore.certificates", "keystore.certificate.chain", "keystore.key")
+    lines = [f"ssl.{n}={text}".replace("\n", " \\\n") for n, text in zip(names, texts, strict=True)]
+    assert pem_values(load("\n".join(lines))) == texts
+
+
+@pytest.mark.long
+@pytest.mark.needs("java")
+@pytest.mark.parametrize("store_type", ["JKS", "PKCS12"])
+def test_stores_from_keytool(tmp_path, load, store_type):
+    ca = Authority(tmp_path)
+    cert, key = ca.issue("client")
+    stores = create_java_stores(ca, cert, key, store_type)
+    text = "".join(f"{name}={value}\n" for name, value in stores.items())
+    assert pem_values(load(text)) == [path.read_text() for path in (ca.file, cert, key)]
+    with pytest.raises(InvalidRequest, match="password is wrong"):
+        load(text.replace(PASSWORD, "other"))
+    path = stores["ssl.keystore.location"]
+    path.write_bytes(path.read_bytes()[:300])
+    with pytest.raises(InvalidRequest, match="cannot open"):
+        load(text)
