@@ -26,7 +26,7 @@ _INHERITED: Final = frozenset(
 
 @dataclass
 class TopicPlan:
-    """What to do with a source topic. ``settings`` is the body of a PUT, if one is needed."""
+    """The changes for a source topic. ``settings`` is the body of a PUT, if one is needed."""
 
     topic: Topic
     existing: TopicDetails | None = None
