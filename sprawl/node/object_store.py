@@ -22,6 +22,7 @@ def object_store(settings: Settings) -> StoreLocation:
         region=settings.s3_region if settings.is_given("s3_region") else "",
         access_key=settings.s3_access_key,
         secret_key=settings.s3_secret_key,
+        proxy=settings.s3_proxy,
         auth=AuthOptions(
             mode=settings.s3_credentials,
             endpoint=settings.s3_credentials_endpoint,

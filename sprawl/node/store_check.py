@@ -101,11 +101,11 @@ class StoreCheck:
 
 
 async def reach(place: StoreLocation) -> None:
-    """Raise StoreUnreachable unless the store accepts a TCP connection or is a local folder."""
+    """Raise StoreUnreachable unless the store is a folder, or it or its proxy accepts TCP."""
     if place.folder:
         return
-    url = urlsplit(place.url)
-    address = url.hostname, url.port or (443 if place.is_secure else 80)
+    url = urlsplit((place.proxy or place).url)
+    address = url.hostname, url.port or (443 if url.scheme == "https" else 80)
     connected: Future[None] = Future()
     connected.set_running_or_notify_cancel()
 
@@ -123,4 +123,4 @@ async def reach(place: StoreLocation) -> None:
         async with asyncio.timeout(CLOUD_REACH_TIMEOUT_S):
             await asyncio.wrap_future(connected)
     except OSError as error:
-        raise StoreUnreachable(f"cannot connect to {place.url}: {error}") from error
+        raise StoreUnreachable(f"cannot connect to {url.geturl()}: {error}") from error

@@ -286,6 +286,9 @@ class Settings:
         "URL of STS (web-identity) or of the metadata service (instance-role)",
         "SPRAWL_S3_CREDENTIALS_ENDPOINT",
     )
+    s3_proxy: str = _option(
+        "", "text", "URL of an HTTP proxy for S3 and STS", "SPRAWL_S3_PROXY", secret=True
+    )
     s3_bucket: str = _option(
         "sprawl-messages",
         "text",

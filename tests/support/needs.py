@@ -485,6 +485,10 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "curl": (curl, "no curl on PATH (Debian: apt install curl)"),
     "openssl": (openssl, "no openssl on PATH (Debian: apt install openssl)"),
     "nginx": (nginx, "no nginx (Debian: apt install nginx-light)"),
+    "tinyproxy": (
+        lambda: shutil.which("tinyproxy"),
+        "no tinyproxy (Debian: apt install tinyproxy-bin)",
+    ),
     "redis": (redis_server, "no redis-server on PATH (Debian: apt install redis-server)"),
     "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
     "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),

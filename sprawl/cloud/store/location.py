@@ -10,6 +10,7 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from sprawl.cloud.store.credential_settings import AuthOptions, Role, resolve_keys, resolve_role
+from sprawl.cloud.store.proxy import Proxy, parse_proxy
 from sprawl.errors import SettingsError
 
 _BUCKET_NAME_REGEX: Final = re.compile(
@@ -48,6 +49,7 @@ class StoreLocation:
     secret_key: str = field(default="", repr=False)
     session_token: str = field(default="", repr=False)
     role: Role | None = None
+    proxy: Proxy | None = None
 
 
 def parse_location(
@@ -58,6 +60,7 @@ def parse_location(
     access_key: str = "",
     secret_key: str = "",
     auth: AuthOptions | None = None,
+    proxy: str = "",
 ) -> StoreLocation:
     """Parse ``http(s)://host[:port]``, ``host[:port]`` or ``file:///path``.
 
@@ -110,6 +113,7 @@ def parse_location(
         secret_key=secret_key,
         session_token=token,
         role=role,
+        proxy=parse_proxy(proxy),
     )
 
 

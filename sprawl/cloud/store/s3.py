@@ -33,7 +33,7 @@ import urllib3
 from minio import Minio
 from minio.datatypes import Object
 from minio.error import InvalidResponseError, MinioException, S3Error, ServerError
-from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, SSLError
+from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, ProxyError, SSLError
 from urllib3.response import BaseHTTPResponse, HTTPResponse
 
 from sprawl.clock import SECOND_NS, Clock
@@ -48,6 +48,7 @@ from sprawl.cloud.store.objects import (
     require_key,
     require_size,
 )
+from sprawl.cloud.store.proxy import Proxy
 from sprawl.cloud.store.s3_credentials import RoleProvider
 from sprawl.cloud.store.s3_transport import VerifiedPool, is_transient
 from sprawl.errors import (
@@ -137,8 +138,10 @@ class _Attempt(threading.local):
 class _Pool(VerifiedPool):
     """A connection pool that enforces deadlines, bandwidth and response size limits."""
 
-    def __init__(self, attempt: _Attempt, bandwidth: BandwidthLimiter) -> None:
-        super().__init__(num_pools=1, maxsize=STORE_CONNECTIONS_MAX, block=True, retries=False)
+    def __init__(self, attempt: _Attempt, bandwidth: BandwidthLimiter, proxy: Proxy | None) -> None:
+        super().__init__(
+            proxy, num_pools=1, maxsize=STORE_CONNECTIONS_MAX, block=True, retries=False
+        )
         self._attempt = attempt
         self._bandwidth = bandwidth
 
@@ -256,16 +259,22 @@ class S3Store:
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._display_name = f"{place.url}/{place.bucket}"
+        if place.proxy:
+            self._display_name += f" (through the proxy {place.proxy.url})"
         self._location = place
         self._bucket = place.bucket
         self._clock = clock
         self._rng = rng
         self._sleep = sleep
         self._attempt = _Attempt()
-        self._pool = _Pool(self._attempt, BandwidthLimiter(upload_bytes_per_s, clock, sleep))
+        self._pool = _Pool(
+            self._attempt, BandwidthLimiter(upload_bytes_per_s, clock, sleep), place.proxy
+        )
         self._role_provider: RoleProvider | None = None
         if place.role:
-            self._role_provider = RoleProvider(place.role, clock, lambda: self._attempt.deadline)
+            self._role_provider = RoleProvider(
+                place.role, clock, lambda: self._attempt.deadline, place.proxy
+            )
         try:
             self._client = _Client(
                 endpoint=place.host,
@@ -685,6 +694,8 @@ class S3Store:
         reason: BaseException | None = error
         if isinstance(error, MaxRetryError) and error.reason:
             reason = error.reason
+        if isinstance(reason, ProxyError):
+            reason = reason.original_error
         text = str(reason).rpartition(": ")[2]
         if isinstance(reason, SSLError):
             # Strip OpenSSL's bracketed error code.
@@ -711,7 +722,7 @@ def _has_no_listener(error: Exception) -> bool:
     """Return whether the endpoint has no usable server. An interrupted handshake does not count."""
     if isinstance(error, SSLError):
         return any(text in str(error) for text in _PERMANENT_TLS_ERRORS)
-    return isinstance(error, NewConnectionError)
+    return isinstance(error, NewConnectionError | ProxyError)
 
 
 @contextlib.contextmanager

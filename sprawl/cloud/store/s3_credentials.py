@@ -23,6 +23,7 @@ from urllib3.response import BaseHTTPResponse, HTTPResponse
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.credential_settings import Role, is_header_text
 from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.proxy import Proxy
 from sprawl.cloud.store.s3_transport import VerifiedPool, is_transient
 from sprawl.errors import StoreRefused, StoreUnreachable
 from sprawl.limits import KIB
@@ -38,7 +39,11 @@ _ERROR_CODE: Final = re.compile(rb"<Code>([A-Za-z]{1,64})</Code>")
 class RoleProvider(Provider):
     """Caches a role's credentials. ``deadline`` returns the deadline of the calling thread."""
 
-    def __init__(self, role: Role, clock: Clock, deadline: Callable[[], Deadline]) -> None:
+    def __init__(
+        self, role: Role, clock: Clock, deadline: Callable[[], Deadline], proxy: Proxy | None = None
+    ) -> None:
+        # A metadata service is local to the host: a proxy would reach its own.
+        self._proxy = proxy if role.token_file else None
         self._role = role
         self._clock = clock
         self._deadline = deadline
@@ -85,7 +90,7 @@ class RoleProvider(Provider):
             _failure_message(self._role, "the response has no valid credentials")
         )
         try:
-            with _CredentialsHttpPool(self._role, self._deadline()) as pool:
+            with _CredentialsHttpPool(self._role, self._deadline(), self._proxy) as pool:
                 fresh = self._new_provider(pool).retrieve()
             is_valid = is_header_text(fresh.access_key + (fresh.session_token or ""))
         except OSError as error:
@@ -116,8 +121,8 @@ class RoleProvider(Provider):
 class _CredentialsHttpPool(VerifiedPool):
     """Sends a provider's requests within a deadline, and only to the configured endpoint."""
 
-    def __init__(self, role: Role, deadline: Deadline) -> None:
-        super().__init__(retries=False)
+    def __init__(self, role: Role, deadline: Deadline, proxy: Proxy | None) -> None:
+        super().__init__(proxy, retries=False)
         self._role = role
         self._deadline = deadline
 

@@ -1,5 +1,6 @@
 """Connection pools and retry rules for the object store and for credential endpoints."""
 
+from base64 import b64encode
 from contextlib import suppress
 from queue import LifoQueue
 from typing import Any, Final
@@ -7,6 +8,7 @@ from typing import Any, Final
 import urllib3
 from urllib3.connection import HTTPConnection
 
+from sprawl.cloud.store.proxy import Proxy
 from sprawl.errors import StoreUnreachable
 from sprawl.pem import PemError
 from sprawl.security.service_trust import service_context
@@ -75,7 +77,17 @@ class _HttpsPool(urllib3.HTTPSConnectionPool):
 class VerifiedPool(urllib3.PoolManager):
     """A pool whose HTTPS connections use the current ``service_context``."""
 
-    def __init__(self, **options: Any) -> None:
+    def __init__(self, proxy: Proxy | None = None, **options: Any) -> None:
+        if proxy:
+            login = {
+                "Proxy-Authorization": f"Basic {b64encode(proxy.credentials.encode()).decode()}"
+            }
+            # A ProxyManager cannot work without a proxy, so it only provides the pools' options.
+            manager = urllib3.ProxyManager(
+                proxy.url, proxy_headers=login if proxy.credentials else None
+            )
+            self.proxy, self.proxy_config = manager.proxy, manager.proxy_config
+            options |= manager.connection_pool_kw
         super().__init__(**options)
         self.pool_classes_by_scheme = {"http": _HttpPool, "https": _HttpsPool}
 
@@ -88,4 +100,7 @@ class VerifiedPool(urllib3.PoolManager):
                 request_context["ssl_context"] = service_context()
             except PemError as error:
                 raise StoreUnreachable(str(error)) from None
+        elif self.proxy:
+            # Plain HTTP is sent to the proxy itself, whereas HTTPS pools open a tunnel.
+            request_context.update(host=self.proxy.host, port=self.proxy.port)
         return super().connection_from_context(request_context)

@@ -49,6 +49,7 @@ class Source:
     s3_session_token: str
     s3_credentials: str
     s3_credentials_endpoint: str
+    s3_proxy: str = ""
     quiet: bool = False
 
     def new_progress(self) -> Progress:
@@ -87,6 +88,7 @@ class Source:
             region=self.s3_region,
             access_key=self.s3_access_key,
             secret_key=self.s3_secret_key,
+            proxy=self.s3_proxy,
             auth=AuthOptions(
                 mode=self.s3_credentials,
                 endpoint=self.s3_credentials_endpoint,

@@ -23,6 +23,7 @@ SETTINGS: Final = {
     "s3_session_token": (("SPRAWL_S3_SESSION_TOKEN",), "", _PREFER_ENV_HELP),
     "s3_credentials": (("SPRAWL_S3_CREDENTIALS",), "static", "static, web-identity or instance-role."),
     "s3_credentials_endpoint": (("SPRAWL_S3_CREDENTIALS_ENDPOINT",), "", "URL of STS or the metadata service."),
+    "s3_proxy": (("SPRAWL_S3_PROXY",), "", "URL of an HTTP proxy."),
     "s3_bucket": (
         ("SPRAWL_STORAGE_CLOUD_BUCKET", "SPRAWL_S3_BUCKET"), "sprawl-messages", "Bucket name."
     ),
