@@ -35,6 +35,7 @@ from sprawl.node.process.group_settings import (
     require_all_processes,
 )
 from sprawl.node.process.heap import retain_fetch_buffers, use_single_arena
+from sprawl.node.process.memory import fit_to_memory, usable_memory_bytes
 from sprawl.node.process.runtime import freeze_imports
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.kafka_listeners import kafka_listeners
@@ -64,7 +65,10 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     )
     import uvloop
 
-    return uvloop.run(_run_node(loaded, clock, reload))
+    def fitted(given: Loaded) -> Loaded:
+        return replace(given, settings=fit_to_memory(given.settings, usable_memory_bytes()))
+
+    return uvloop.run(_run_node(fitted(loaded), clock, lambda: fitted(reload())))
 
 
 def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl import jobs
 from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
+from sprawl.descriptors import connection_budget, raise_file_limit
 from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.limits import LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
 from sprawl.metrics.system import SystemLoad
@@ -38,7 +39,6 @@ from sprawl.node.process.heap import HeapTrimmer, held_bytes
 from sprawl.node.process.runtime import (
     RESTART,
     freeze_startup_objects,
-    raise_file_limit,
     shorten_gil_interval,
 )
 from sprawl.node.tasks import Tasks
@@ -56,6 +56,8 @@ _log: Final = logging.getLogger("sprawl.node")
 _DRAIN_GRACE_S: Final = 0.5
 # With the drain and the last upload, this has to fit in the 30 s that service managers allow.
 _SEAL_TIMEOUT_S: Final = 6.0
+# A limit on open files that admits fewer clients than this is logged as a warning.
+_FEW_CONNECTIONS: Final = 2_000
 
 
 class Node:
@@ -106,8 +108,9 @@ class Node:
         view, settings = self.view, self.view.settings
         jobs.current_supervisor().retries_internal_errors = True
         if shortage := raise_file_limit(settings.connections_max):
-            is_asked = settings.is_given("connections_max")
-            _log.log(logging.WARNING if is_asked else logging.DEBUG, shortage)
+            clients = connection_budget(settings.connections_max).clients
+            is_notable = settings.is_given("connections_max") or clients < _FEW_CONNECTIONS
+            _log.log(logging.WARNING if is_notable else logging.DEBUG, shortage)
         components = self._components = self._build(settings, view, self.tasks, self._directory)
         # The log has already recorded this boot, so a crash here leaves it ahead of node.json.
         self._directory.record_start(last_log_boot=settings.has_disk)

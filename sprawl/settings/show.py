@@ -11,7 +11,15 @@ from sprawl.settings.table import TABLE, Settings
 USAGE = "usage: sprawl [-name=value ...]    sprawl -help lists the common settings"
 
 UNSET_DIFFERS: Final = frozenset(
-    {"connections_max", "disk_enabled", "disk_max_size", "health_port", "s3_region"}
+    {
+        "connections_max",
+        "disk_enabled",
+        "disk_max_size",
+        "health_port",
+        "memory_max_size",
+        "s3_region",
+        "topics_max",
+    }
 )
 """Settings that behave differently when unset than when set to their default value."""
 

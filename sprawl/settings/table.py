@@ -358,6 +358,14 @@ class Settings:
         high=1_000_000,
         inert=_NO_PUBLISH_QUEUE,
     )
+    topics_max: int = _option(
+        limits.TOPICS_MAX,
+        "integer",
+        "maximum topics; by default at most one per 2 KiB of memory",
+        "SPRAWL_TOPICS_MAX",
+        low=1,
+        high=limits.TOPICS_MAX,
+    )
     connections_max: int = _option(
         limits.CONNECTIONS_MAX,
         "integer",

@@ -14,6 +14,7 @@ from sprawl.delivery.push.request import check_headers
 from sprawl.delivery.push.secret import read_secrets
 from sprawl.delivery.push.target import AddressGuard, Target, read_target, url_error
 from sprawl.delivery.state.config import PushConfig
+from sprawl.descriptors import has_spare_descriptor
 from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
 from sprawl.pem import PemError
@@ -60,6 +61,8 @@ class Connector:
             tls = await asyncio.to_thread(service_context) if target.is_tls else None
         except PemError as error:
             raise ConnectionFailed(str(error)) from error
+        if not has_spare_descriptor():
+            raise ConnectionFailed("the node has too many open files; raise its ulimit -n")
         return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S)
 
     async def _resolve_and_check(self, target: Target) -> Sequence[str]:

@@ -38,13 +38,14 @@ class PushManager:
         spawn: Spawn,
         now_ns: Callable[[], int],
         rng: Random,
+        shared_connections_max: int = PUSH_SHARED_CONNECTIONS_MAX,
     ) -> None:
         self._subscriptions = subscriptions
         self._connector = connector
         self._spawn = spawn
         self._now_ns = now_ns
         self._rng = rng
-        self._pool = ConnectionPool(PUSH_SHARED_CONNECTIONS_MAX)
+        self._pool = ConnectionPool(shared_connections_max)
         self._endpoints: dict[str, Endpoint] = {}
         self._origins: dict[str, Origin] = {}
         self._tasks: set[asyncio.Task[None]] = set()

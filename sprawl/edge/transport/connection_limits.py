@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 import orjson
 
+from sprawl.descriptors import has_spare_descriptor
 from sprawl.errors import Unavailable
 from sprawl.limits import CONNECTION_EVICTABLE_S, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX
 from sprawl.metrics.limit_usage import Usage
@@ -134,6 +135,7 @@ class ConnectionCaps:
         count = 0 if is_forwarded else self._by_address.get(address, 0)
         is_address_full = count >= self._per_address_max
         is_full = is_address_full or self._connection_count >= self._connections_max
+        is_full = is_full or not (is_forwarded or has_spare_descriptor())
         # An evicted connection stays counted until the next iteration of the event loop.
         if is_full and not self.idle.evict(address if is_address_full else None):
             return False

@@ -1,44 +1,18 @@
-"""Process-wide operations: file limits, interpreter tuning and in-place restart."""
+"""Process-wide operations: interpreter tuning and in-place restart."""
 
 import gc
 import os
-import resource
 import sys
 from typing import Final, NoReturn
-
-from sprawl.limits import PUSH_SHARED_CONNECTIONS_MAX, PUSH_SUBSCRIPTIONS_MAX
 
 RESTART: Final = -1
 """Returned instead of an exit status when the process should restart."""
 
-# Descriptors reserved for listeners, the log, the data directory and worker pipes.
-_OWN_FILES: Final = 256
-_WEBHOOK_FILES: Final = PUSH_SUBSCRIPTIONS_MAX + PUSH_SHARED_CONNECTIONS_MAX
 # Collect rarely: the event loop creates few cycles, and every collection pauses all requests.
 _GC_THRESHOLDS: Final = (50_000, 20, 100)
 
 # The GIL switch interval. The default of 5 ms adds noticeable publish latency.
 _SWITCH_S: Final = 0.0002
-
-
-def raise_file_limit(connections_max: int) -> str:
-    """Raise the soft open-file limit as needed. Return a warning if it is still too low."""
-    wanted = connections_max + _WEBHOOK_FILES + _OWN_FILES
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
-        return ""
-    reached = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (reached, hard))
-    except (OSError, ValueError):
-        # macOS enforces a maximum even when the hard limit is infinite.
-        reached = soft
-    if reached >= wanted:
-        return ""
-    return (
-        f"this process may open {reached} files, connectionsMax {connections_max} and webhooks "
-        f"need {wanted}; raise the limit with ulimit -n"
-    )
 
 
 def restart_process() -> NoReturn:

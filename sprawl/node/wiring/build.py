@@ -5,6 +5,7 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
+from sprawl.descriptors import connection_budget
 from sprawl.node.authentication import Authentication
 from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory
@@ -87,7 +88,9 @@ def _wire_components(
     from sprawl.upgrade.unshared_transactions import UnsharedTransactions
 
     context = NodeContext(settings, view, tasks, directory)
-    caps = ConnectionCaps(settings.connections_max, settings.connections_per_address_max)
+    caps = ConnectionCaps(
+        connection_budget(settings.connections_max).clients, settings.connections_per_address_max
+    )
     time = NodeTime()
     clock = NodeClock(time, view.clock, tasks)
     view.follow(clock)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 from sprawl._native import Engine
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.schedules.quotas import largest_author
+from sprawl.descriptors import connection_budget
 from sprawl.metrics.limit_usage import Usage
 from sprawl.settings import Settings
 
@@ -30,8 +31,8 @@ def register_limits(
     register(
         "connections_max",
         caps.usage,
-        "Close connections, add nodes, or raise SPRAWL_CONNECTIONS_MAX.",
-        maximum=settings.connections_max,
+        "Close connections, add nodes, or raise SPRAWL_CONNECTIONS_MAX and ulimit -n.",
+        maximum=connection_budget(settings.connections_max).clients,
     )
     register(
         "connections_per_address_max",
@@ -42,7 +43,8 @@ def register_limits(
     register(
         "topics_max",
         lambda: (engine.known_topics_count(), ""),
-        "Delete unused topics. A deleted topic counts until its grace period ends.",
+        "Delete unused topics, or add memory. A deleted topic counts until its grace period ends.",
+        maximum=settings.topics_max,
     )
     register(
         "partition_quota_percent",

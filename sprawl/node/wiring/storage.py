@@ -14,6 +14,7 @@ from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.node.data.directory import Directory
 from sprawl.node.node_clock import NodeClock
+from sprawl.node.process.memory import usable_memory_bytes
 from sprawl.node.wiring.context import NodeContext
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ def open_storage(
         memory_bytes_max=settings.memory_max_size,
         chunk_bytes=limits.CHUNK_BYTES,
         dedup_keys_max=_dedup_keys_max(settings.processes),
-        topics_max=limits.TOPICS_MAX,
+        topics_max=settings.topics_max,
         seed=int.from_bytes(os.urandom(8)),
         node_id=view.node_id,
         auto_create=settings.auto_create_topics,
@@ -69,11 +70,7 @@ def open_storage(
 
 def _dedup_keys_max(processes: int) -> int:
     """Return how many idempotency keys that are not indexed on disk fit in their memory budget."""
-    from sprawl.metrics.cgroups import Cgroups
-
-    memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    if limit := Cgroups().memory(memory_bytes):
-        memory_bytes = limit.limit_bytes
+    memory_bytes = usable_memory_bytes()
     return memory_bytes * limits.DEDUP_MEMORY_PERCENT // (100 * processes * limits.DEDUP_KEY_BYTES)
 
 

@@ -12,7 +12,13 @@ from tests.support.programs.shell import ROOT
 pytestmark = pytest.mark.medium
 
 # These are also the names of response fields, stored fields or limits.
-SHARED_NAMES = {"node_id", "bind_port", "connections_max", "connections_per_address_max"}
+SHARED_NAMES = {
+    "node_id",
+    "bind_port",
+    "topics_max",
+    "connections_max",
+    "connections_per_address_max",
+}
 FIELD_NAMES = {name for name, row in TABLE.items() if name != row.key} - SHARED_NAMES
 # The client's worker has its own ``drain_timeout_s``.
 CLIENT_FILES = {"sprawl/client/worker.py", "docs/reference/python-client.md"}

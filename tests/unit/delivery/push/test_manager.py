@@ -48,6 +48,7 @@ class PushHarness(DeliveryHarness):
             spawn=self.tasks.start,
             now_ns=time.time_ns,
             rng=Random(1),
+            shared_connections_max=manager.PUSH_SHARED_CONNECTIONS_MAX,
         )
 
     async def push(
