@@ -6,7 +6,7 @@ that are stamped in the future.
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl._native import LogTimestamps
 from sprawl.broker.pacing import paced
@@ -20,21 +20,32 @@ _DELAY_MS_MAX: Final = 300_000
 _DELAY_SHARE: Final = 100
 
 
+class _Check(NamedTuple):
+    """The start offset that a partition should have until the cutoff passes ``due_ms``.
+
+    The offsets from there to ``gap_end`` have no readable record.
+    """
+
+    start: int = -1
+    gap_end: int = -1
+    due_ms: int = 0
+
+
 class RecordTimeRetention:
-    """Raises the start offset of each led partition to its first record within the age limit."""
+    """Raises the start offset of each led partition past its leading expired records."""
 
     def __init__(
         self, native: LogTimestamps, open_search: Callable[[PartitionId], TimeSearch]
     ) -> None:
         self._native: Final = native
         self._open_search: Final = open_search
-        # The start offset that each partition should have, and the cutoff up to which that holds.
-        self._next_checks: dict[PartitionId, tuple[int, int]] = {}
+        self._checks: dict[PartitionId, _Check] = {}
 
     async def remove_expired(self) -> None:
         """Check the partitions that are due. One that cannot be read delays no other."""
         partitions = self._native.expiring_partitions()
-        self._next_checks = {one: self._next_checks.get(one, (-1, 0)) for one in partitions}
+        unchecked = _Check()
+        self._checks = {one: self._checks.get(one, unchecked) for one in partitions}
         async for partition_id in paced(partitions):
             try:
                 await self._check(partition_id)
@@ -47,10 +58,10 @@ class RecordTimeRetention:
             return
         age_ms, clock_cutoff_ms, cutoff_ms = limit
         delay_ms = min(age_ms // _DELAY_SHARE, _DELAY_MS_MAX)
-        expected_start, due_ms = self._next_checks[partition_id]
+        last = self._checks[partition_id]
         if clock_cutoff_ms <= 0:
             return
-        if partition.start == expected_start and clock_cutoff_ms <= due_ms:
+        if partition.start == last.start and clock_cutoff_ms <= last.due_ms:
             return
         # Records count even if their TTL has ended, because that may be due to a wrong clock.
         search = replace(self._open_search(partition_id), now_ns=lambda: 0)
@@ -58,12 +69,16 @@ class RecordTimeRetention:
             # Downtime may have been a jump of the clock. Newer records prove that the time has passed.
             largest_ms, _ = await search.find_largest()
             cutoff_ms = min(clock_cutoff_ms, max(cutoff_ms, largest_ms - age_ms))
-        offset, kept_ms = await _find_first_kept(search, max(0, cutoff_ms))
+        kept, kept_ms = await _find_first_kept(search, max(0, cutoff_ms))
+        offset = partition.start
+        if (offset, kept) != (last.start, last.gap_end):
+            # A consumer in the gap before the kept record has missed nothing, and must stay in range.
+            offset = await search.find_gap_start(offset, kept)
         if offset > partition.start:
             self._native.remove_older_than(partition_id, offset, cutoff_ms)
             search.disk_waits.schedule_tick()
         due_ms = 0 if kept_ms is None else max(kept_ms, clock_cutoff_ms + delay_ms)
-        self._next_checks[partition_id] = offset, due_ms
+        self._checks[partition_id] = _Check(offset, kept, due_ms)
 
 
 async def _find_first_kept(search: TimeSearch, cutoff_ms: int) -> tuple[int, int | None]:

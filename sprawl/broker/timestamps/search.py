@@ -75,6 +75,25 @@ class TimeSearch:
                     best_ms, best_offset = step.largest
         return best_ms, best_offset
 
+    async def find_gap_start(self, start: int, end: int) -> int:
+        """Return the offset after the last readable record in ``[start, end)``, or ``start``."""
+        page, width = None, 1
+        while start < end:
+            # Most gaps are short, so search backwards in growing steps before bisecting.
+            offset = middle = max(end - width, (start + end) // 2)
+            width *= 2
+            while offset < end:
+                await asyncio.sleep(0)
+                while isinstance(step := self._step(offset, end, 0, page), ReadRequest):
+                    page = await self.disk_waits.page(step)
+                offset = step.end
+                if step.is_corrupt or step.largest != NO_RECORD:
+                    start = offset
+                    break
+            else:
+                end = middle
+        return start
+
     async def scan(
         self, leaf: Span, timestamp_ms: int, budget: ScanBudget, *, is_durable: bool = False
     ) -> AsyncIterator[tuple[int, TimestampScanStep]]:

@@ -165,7 +165,7 @@ def test_a_mirror_with_offset_gaps_expires_by_record_time(nodes):
         page = http(node, "GET", f"/v1/topics/{TOPIC}/messages?from=-10d")
         assert [one["offset"] for one in page["messages"]] == [103, 5_000, 5_002]
         put(node, TOPIC, retention={"age_s": 7 * 86_400})
-        until(lambda: wire.offset(TOPIC, -2).offset == 5_000, "retention applies")
+        until(lambda: wire.offset(TOPIC, -2).offset == 104, "retention applies")
 
 
 def test_a_node_without_a_disk(nodes):
