@@ -15,7 +15,7 @@ from typing import Final
 from sprawl._native import acl_verdict, acls_allow_any, pattern_covers
 from sprawl.errors import NotAllowed, NotFound
 from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
-from sprawl.security.principal import Principal
+from sprawl.security.principal import Principal, without_acls
 
 ANONYMOUS: Final = Principal(name="")
 """A caller without a valid credential. It has no rights."""
@@ -182,6 +182,20 @@ def may_describe_subscription(
         return True
     patterns = principal.describe + principal.read
     return _allows_subscription(principal, patterns, name, topics, Operation.DESCRIBE)
+
+
+def may_describe_group_config(principal: Principal | None, name: str) -> bool:
+    """Return True if the caller may see the group's configs."""
+    verdict = check_acls(principal, ResourceType.GROUP, name, Operation.DESCRIBE_CONFIGS)
+    if verdict is not None:
+        return verdict
+    return may_describe_subscription(without_acls(principal), name, ())
+
+
+def may_configure_group(principal: Principal | None, name: str) -> bool:
+    """Return True if the caller may change the group's configs."""
+    has_acl = check_acls(principal, ResourceType.GROUP, name, Operation.ALTER_CONFIGS)
+    return has_acl or is_admin(principal)
 
 
 def check_subscription_acls(

@@ -43,20 +43,6 @@ def require_describe_group(principal: Principal | None, groups: Groups, name: st
         raise rights.forbidden(principal, f"see consumer group {name[:256]!r}")
 
 
-def may_describe_group_config(principal: Principal | None, name: str) -> bool:
-    """Return True if the caller may see the group's configs."""
-    verdict = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DESCRIBE_CONFIGS)
-    if verdict is not None:
-        return verdict
-    return rights.may_describe_subscription(without_acls(principal), name, ())
-
-
-def may_configure_group(principal: Principal | None, name: str) -> bool:
-    """Return True if the caller may change the group's configs."""
-    has_acl = rights.check_acls(principal, ResourceType.GROUP, name, Operation.ALTER_CONFIGS)
-    return has_acl or rights.is_admin(principal)
-
-
 def may_use_group(
     principal: Principal | None,
     rules: RuleAuthenticator | None,

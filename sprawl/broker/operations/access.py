@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
-from sprawl.broker.groups.access import may_configure_group, may_describe_group_config
 from sprawl.broker.operations.requests import (
     AnyOperation,
     Caller,
@@ -89,9 +88,9 @@ class OperationAccess:
             if not rights.may_use_topic(principal, operation.topic, Operation.DESCRIBE_CONFIGS):
                 raise rights.forbidden(principal, f"describe {operation.topic[:256]!r}")
         elif isinstance(operation, DescribeGroupConfig):
-            if not may_describe_group_config(principal, operation.group):
+            if not rights.may_describe_group_config(principal, operation.group):
                 raise rights.forbidden(principal, f"see consumer group {operation.group[:256]!r}")
-        elif isinstance(operation, ConfigureGroup) and may_configure_group(
+        elif isinstance(operation, ConfigureGroup) and rights.may_configure_group(
             principal, operation.group
         ):
             return

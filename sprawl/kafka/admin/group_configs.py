@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl.broker.groups.access import may_configure_group
 from sprawl.broker.operations.requests import ConfigureGroup, DescribeGroupConfig
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import is_name_too_long
@@ -35,7 +34,7 @@ async def group_overrides(call: Call, group: str) -> dict[str, str]:
 
 def require_group_admin(call: Call, group: str) -> None:
     """Apply the access rule of a change early, so that it also covers a dry run."""
-    if not may_configure_group(call.principal, group):
+    if not rights.may_configure_group(call.principal, group):
         action = f"configure consumer group {group[:256]!r} without the admin right"
         detail = rights.forbidden(call.principal, action).detail
         call.deny(detail)

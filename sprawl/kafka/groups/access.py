@@ -4,8 +4,6 @@ from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
 from sprawl.broker.groups.access import (
-    may_configure_group,
-    may_describe_group_config,
     may_participate,
     next_owner,
     require_describe_group,
@@ -78,8 +76,8 @@ def authorized_operations(call: Call, name: str) -> Fields:
         Operation.READ: may_use(call, name),
         Operation.DELETE: may_use(call, name, operation=Operation.DELETE),
         Operation.DESCRIBE: True,
-        Operation.DESCRIBE_CONFIGS: may_describe_group_config(call.principal, name),
-        Operation.ALTER_CONFIGS: may_configure_group(call.principal, name),
+        Operation.DESCRIBE_CONFIGS: rights.may_describe_group_config(call.principal, name),
+        Operation.ALTER_CONFIGS: rights.may_configure_group(call.principal, name),
     }
     return {"authorized_operations": sum(flag << one for one, flag in allowed.items())}
 
