@@ -5,7 +5,7 @@ The reader's node looks for the replacement in the bucket, so a lost segment nee
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -13,7 +13,6 @@ from msgspec import Struct, msgpack
 
 from sprawl import jobs
 from sprawl._native import SegmentManifest
-from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.commit.covers import list_covered
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import decode_message
@@ -50,14 +49,14 @@ class ReadRepair:
         membership: Membership,
         *,
         merges: MergeRepair,
-        revisions: Revisions,
+        recover_revisions: Callable[[str, int], Awaitable[None]],
         owner_epoch: Callable[[], int | None],
     ) -> None:
         self._recorder: Final = recorder
         self._prefix: Final = recorder.prefix
         self._membership: Final = membership
         self._merges: Final = merges
-        self._revisions: Final = revisions
+        self._recover_revisions: Final = recover_revisions
         self._owner_epoch: Final = owner_epoch
         self._has_requests: Final = asyncio.Event()
         # A day's event is set after its next attempt.
@@ -124,7 +123,7 @@ class ReadRepair:
             if (epoch := self._owner_epoch()) is None:
                 self._requested_days.clear()
                 return
-            await self._revisions.recover_day(day, epoch)
+            await self._recover_revisions(day, epoch)
             self._attempts_by_day[day] += await self._merges.repair_day(day, epoch)
             self._requested_days.pop(day).set()
 

@@ -61,7 +61,7 @@ class Maintenance:
             recorder,
             membership,
             merges=self._merge_repair,
-            revisions=self.revisions,
+            recover_revisions=self.revisions.recover_day,
             owner_epoch=self._epoch_if_may_merge,
         )
         connection.fencing.prepare_fork = self._prepare_fork
