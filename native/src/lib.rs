@@ -112,7 +112,9 @@ mod _native {
         DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons, ForwardedAcks,
     };
     #[pymodule_export]
-    use super::transaction_checkpoint::{abort_open_transactions, aborted_ranges_without, TransactionIndex};
+    use super::transaction_checkpoint::{
+        abort_open_transactions, aborted_ranges_without, summarize_hidden_offsets, TransactionIndex,
+    };
     #[pymodule_export]
     use super::ttl_index::TtlIndex;
 

@@ -56,6 +56,12 @@ pub fn abort_open_transactions(state: View) -> PyResult<PyCheckpoint> {
 }
 
 #[pyfunction]
+#[pyo3(signature = (state, end = None))]
+pub fn summarize_hidden_offsets(state: View, end: Option<u64>) -> PyResult<Vec<u8>> {
+    checkpoint::summarize_hidden(&state, end).map_err(corrupt)
+}
+
+#[pyfunction]
 pub fn aborted_ranges_without(
     values: Vec<View>,
     forgotten: Vec<(u64, u64)>,

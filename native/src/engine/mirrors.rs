@@ -19,6 +19,10 @@ impl Engine {
         self.lock().edge.log.topics().mirrors().filter_map(describe).collect()
     }
 
+    fn mirror_topic_ids(&self) -> Vec<u64> {
+        self.lock().edge.log.topics().mirrors().map(|topic| topic.id).collect()
+    }
+
     fn mirror_topic(&self, name: &str) -> Option<PyMirror> {
         let log = &mut self.lock().edge.log;
         let index = log.topic(name.as_bytes())?;

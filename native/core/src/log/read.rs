@@ -95,7 +95,9 @@ impl Log {
             self.storage.recovered.restored_end(handle)?
         };
         let to = to.min(restored_end);
-        if self.storage.is_compaction_gap(handle, to.saturating_sub(from), &self.replication)
+        let hidden = self.storage.partitions[handle].hidden_count(from.min(to)..to);
+        let missing = to.saturating_sub(from).saturating_sub(hidden);
+        if self.storage.is_compaction_gap(handle, missing, &self.replication)
             || self.storage.partitions[handle].may_be_hidden(from..to)
         {
             return None;

@@ -48,7 +48,7 @@ impl Subscription {
     pub(super) fn settle_below_start(&mut self, log: &Log, at: u32) -> bool {
         let mut has_passed_gap = false;
         if self.sources[at as usize].skip_hidden(log) {
-            // Persist a mirror's progress: the bucket has no hidden offsets below the start offset.
+            // Persist a mirror's progress: a restore from the bucket may only estimate this gap.
             has_passed_gap = log.topics().get(self.sources[at as usize].topic).active_mirror().is_some();
             self.schedule(at, if has_passed_gap { Unwritten::Delivered } else { Unwritten::Nothing });
         }

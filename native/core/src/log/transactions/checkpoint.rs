@@ -37,6 +37,17 @@ pub fn abort_open(state: &[u8]) -> Result<Checkpoint, Corruption> {
     Ok(encode(&state, aborted))
 }
 
+/// Returns a state record that has only a summary of the hidden offsets of `state`. If `end` is
+/// given, the record is that of a partition which ends there.
+pub fn summarize_hidden(state: &[u8], end: Option<u64>) -> Result<Vec<u8>, Corruption> {
+    let stored = decode_state(state)?;
+    let end = end.unwrap_or(stored.end);
+    let mut summary = TransactionState::default();
+    (summary.end, summary.hidden) = (end, stored.hidden);
+    summary.hidden.summarize_below(end);
+    Ok(encode_state(&summary))
+}
+
 /// Returns a record of aborted ranges without the offsets in the ascending ranges `forgotten`, or
 /// `None` if nothing remains.
 pub fn aborted_without(value: &[u8], forgotten: &[Range<u64>]) -> Result<Option<Vec<u8>>, Corruption> {

@@ -13,6 +13,8 @@ pub(super) const SPANS_MAX: usize = 1024;
 const WIDE_SPAN_OFFSETS: u64 = 1 << 16;
 /// The number of wide spans that are kept. The widest have priority.
 const WIDE_SPANS_MAX: usize = 64;
+/// The spans of a summary. Three quarters of them include adjacent ones that are not kept as wide.
+const SUMMARY_SPANS_MAX: usize = 4 * WIDE_SPANS_MAX;
 
 /// A range that has `count` hidden offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +75,27 @@ impl HiddenOffsets {
         }
     }
 
-    fn merge_if_full(&mut self) {
-        if self.spans.len() <= SPANS_MAX {
-            return;
+    /// Discards the offsets from `end` on, and merges the rest into a small number of spans.
+    pub fn summarize_below(&mut self, end: u64) {
+        self.spans.retain(|span| span.start < end);
+        if let Some(last) = self.spans.last_mut() {
+            last.count = last.count_below(end);
+            last.end = last.end.min(end);
         }
-        let older = &self.spans[..SPANS_MAX / 2];
+        while self.spans.len() > SUMMARY_SPANS_MAX {
+            self.merge_oldest(self.spans.len() * 3 / 4);
+        }
+    }
+
+    fn merge_if_full(&mut self) {
+        if self.spans.len() > SPANS_MAX {
+            self.merge_oldest(SPANS_MAX / 2);
+        }
+    }
+
+    /// Merges the first `count` spans in pairs.
+    fn merge_oldest(&mut self, count: usize) {
+        let older = &self.spans[..count];
         let mut wide: Vec<_> =
             older.iter().filter(|it| it.is_exact() && it.count >= WIDE_SPAN_OFFSETS).collect();
         wide.sort_by_key(|span| std::cmp::Reverse(span.count));
@@ -85,7 +103,7 @@ impl HiddenOffsets {
         let groups = older.chunk_by(|one, next| !wide.contains(&one) && !wide.contains(&next));
         let pairs = groups.flat_map(|group| group.chunks(2));
         let merged: Vec<_> = pairs.filter_map(|pair| pair.iter().copied().reduce(merge)).collect();
-        self.spans.splice(..SPANS_MAX / 2, merged);
+        self.spans.splice(..count, merged);
     }
 
     fn overlapping(&self, offsets: &Range<u64>) -> &[Span] {
