@@ -200,6 +200,23 @@ def test_leader_cursor_is_valid_at_a_lagging_follower(pair: tuple[Node, Node]) -
     assert _goes_to(late, f"read=follower&from=cursor:{cursor}") == "a"
 
 
+@pytest.mark.parametrize("is_replicated", [True, False])
+def test_pattern_cursor_waits_briefly_for_an_unknown_topic(is_replicated: bool) -> None:
+    leader, current, lagging = (Node(name, {0: 1}) for name in "abb")
+    _replicate(leader, current)
+    leader.publish("one")
+    _replicate(leader, current)
+    page = leader.connect().receive(_read(""), NOW)
+    assert _payloads(page) == ["one"]
+    cursor = orjson.loads(page.partition(b"\r\n\r\n")[2])["cursor"]
+    connection = (current if is_replicated else lagging).connect()
+    step = connection.receive(_read(f"from=cursor:{cursor}", "*"), NOW)
+    if not is_replicated:
+        assert step[1] == AWAITS, step
+        step = connection.resume(NOW + SECOND)
+    assert _payloads(step) == []
+
+
 def test_read_of_one_partition_goes_to_its_leader() -> None:
     other = next(n for n in range(1, 100) if slot_of(TOPIC, n) != slot_of(TOPIC, 0))
     leads = {slot_of(TOPIC, other): 1}

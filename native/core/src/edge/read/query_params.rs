@@ -10,7 +10,7 @@ use crate::limits::{
     FETCH_BYTES_MAX, FETCH_MESSAGES_MAX, FETCH_WAIT_S_MAX, READ_PARTITIONS_MAX, RECORD_HEADERS_COUNT_MAX,
 };
 use crate::log::name_hash;
-use crate::log::{Log, Start};
+use crate::log::{Log, SlotLeader, Start};
 use crate::problem::{Code, Problem};
 use crate::time_format::{parse_duration, parse_rfc3339};
 use crate::trie::valid_pattern;
@@ -208,6 +208,10 @@ impl Fetch {
         let is_remote = |topic: u32| {
             handles_of(topic).first().is_some_and(|handle| !log.leadership().leads(*handle, log.partitions()))
         };
+        // A pattern read would drop the position of an unknown topic, and later repeat its messages.
+        let is_led_elsewhere = |topic_id: u64| {
+            matches!(log.leadership().leader_of(log.topics().slot_of_id(topic_id)), SlotLeader::Member(_))
+        };
         let is_behind = |handle: u32, next: u64| {
             !log.leadership().leads(handle, log.partitions())
                 && !log.is_remote(handle)
@@ -221,7 +225,7 @@ impl Fetch {
             (Some(From::Cursor(entries)), _) => entries.iter().any(|entry| {
                 let known = log.topics().find_id(entry.topic_id);
                 known.map_or_else(
-                    || topic.is_some_and(is_remote),
+                    || topic.map_or_else(|| is_led_elsewhere(entry.topic_id), is_remote),
                     |known| lacks(known, u32::from(entry.partition), entry.next),
                 )
             }),
