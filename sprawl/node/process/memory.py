@@ -9,8 +9,8 @@ from sprawl.metrics.cgroups import Cgroups
 from sprawl.settings import Settings
 
 _MEMORY_TIER_PERCENT: Final = 20
-# The tier takes entries of up to a quarter of its size, and the largest message must fit.
-_MEMORY_TIER_BYTES_MIN: Final = 48 * limits.MIB
+# The tier takes entries of up to a quarter of its size, and the largest batch must fit.
+_MEMORY_TIER_BYTES_MIN: Final = 4 * limits.BATCH_BYTES_MAX + limits.MIB
 _TOPICS_PERCENT: Final = 25
 _TOPIC_BYTES: Final = 512
 

@@ -43,7 +43,8 @@ def register_limits(
     register(
         "topics_max",
         lambda: (engine.known_topics_count(), ""),
-        "Delete unused topics, or add memory. A deleted topic counts until its grace period ends.",
+        "Delete unused topics, or raise SPRAWL_TOPICS_MAX. "
+        "A deleted topic counts until its grace period ends.",
         maximum=settings.topics_max,
     )
     register(
