@@ -33,7 +33,7 @@ class Secured:
 
 
 class User:
-    """Has a unique name, which replaces ``@`` in its ACLs and paths."""
+    """A user whose unique name replaces ``@`` in its ACLs and paths."""
 
     def __init__(self, secured, rights):
         self.secured, self.name = secured, unique("u")
