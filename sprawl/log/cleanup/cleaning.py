@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import Engine
+from sprawl._native import Engine, TtlIndex
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import (
     CLEAN_VALUES_MAX,
@@ -44,7 +44,7 @@ from sprawl.log.index.windows import (
 )
 from sprawl.log.open_log import OpenLog
 from sprawl.log.pruning import Pruning
-from sprawl.log.store.index_store import IndexStore, Section, section_key
+from sprawl.log.store.index_store import IndexStore, Section
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, PayloadStore, Range
 from sprawl.model import ALL_SLOTS
@@ -213,6 +213,7 @@ class _ReclaimableScan:
         self._windows: Final = windows
         self._engine: Final = engine
         self._next_lsn = 0
+        self._values_read = 0
         self._excluded_window_lsns: Final[set[int]] = set()
 
     def restart(self) -> None:
@@ -233,22 +234,21 @@ class _ReclaimableScan:
         Return None at the end of a pass, or after about ``values_max`` index values. After
         IndexCorrupted, the corrupt window is skipped for the rest of the pass.
         """
-        scanned = 0
+        self._values_read = 0
         for window in self._windows.overlapping(self._next_lsn, sys.maxsize):
             if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded_window_lsns:
                 continue
-            if scanned >= values_max:
+            if self._values_read >= values_max:
                 return None
             self._next_lsn = window.end_lsn
             with reporting_index_corruption(window):
-                kept, count = self._ranges_to_keep(window)
+                kept = self._ranges_to_keep(window)
                 if kept is None and self._skip_expired(window):
-                    kept, _ = self._ranges_to_keep(window)
+                    kept = self._ranges_to_keep(window)
                 if kept is not None:
                     # Batches that are missing from a corrupt index would look obsolete.
                     self._windows.verify_window_index(window)
                     return Reclaimable(window, kept)
-            scanned += count
         self._next_lsn = 0
         return None
 
@@ -257,7 +257,7 @@ class _ReclaimableScan:
 
         Raises LogDamaged if the window's index is corrupt.
         """
-        kept, _ = self._ranges_to_keep(found.window)
+        kept = self._ranges_to_keep(found.window)
         self._windows.verify_window_index(found.window)
         return found if kept is None else Reclaimable(found.window, kept)
 
@@ -266,12 +266,10 @@ class _ReclaimableScan:
 
         This is deferred until it frees space, because readers see skipped offsets as a gap.
         """
-        section = section_key(window.first_lsn, Section.EXPIRIES)
-        if self._index.seek_ge(section, section) is None:
+        if not (expiries := list(self._read_section(window, Section.EXPIRIES))):
             return False
-        ttls, values = self._windows.ttls(window), list(self._windows.partition_values(window))
-        live_bytes = 0
-        for value in values:
+        ttls, live_bytes = TtlIndex(expiries), 0
+        for value in self._read_section(window, Section.PARTITIONS):
             start: int | None = 0
             while start is not None:
                 size, start = self._engine.live_bytes(value, ttls, start)
@@ -281,24 +279,26 @@ class _ReclaimableScan:
         skip_expired_batches(self._windows, self._engine, window)
         return True
 
-    def _ranges_to_keep(self, window: Window) -> tuple[list[Range] | None, int]:
-        """Return a window's live ranges and the number of index values read.
+    def _read_section(self, window: Window, section: Section) -> Iterator[bytes]:
+        """Yield the values of an index section, and count them towards the limit of ``find``."""
+        for value in self._index.values(window.first_lsn, section):
+            self._values_read += 1
+            yield value
 
-        The ranges are None if rewriting the window would free too little space.
-        """
+    def _ranges_to_keep(self, window: Window) -> list[Range] | None:
+        """Return a window's live ranges, or None if rewriting it would free too little space."""
         span = window.end_lsn - window.first_lsn
         live_max = CLEANED_URGENT_PERCENT / 100 if self.is_urgent else 1 / CLEANED_SHARE
         # Relative positions and lengths. Most windows are not reclaimable, so convert them last.
         found: list[tuple[int, int]] = []
-        live_bytes = stored_bytes = count = 0
-        for value in self._windows.partition_values(window):
+        live_bytes = stored_bytes = 0
+        for value in self._read_section(window, Section.PARTITIONS):
             ranges, size = self._engine.kept_ranges(value)
             found += ranges
             live_bytes += sum(map(itemgetter(1), ranges))
             stored_bytes += size
-            count += 1
             if live_bytes > max(live_max * span, span - self.sufficient_bytes):
-                return None, count
+                return None
         start = window.first_lsn
         runs = merge_adjacent([(start + lsn, start + lsn + length) for lsn, length in found])
         is_reclaimable = (
@@ -306,7 +306,7 @@ class _ReclaimableScan:
             <= max(live_max * stored_bytes, stored_bytes - self.sufficient_bytes)
             and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
         )
-        return runs if is_reclaimable else None, count
+        return runs if is_reclaimable else None
 
 
 def skip_expired_batches(windows: Windows, engine: Engine, window: Window) -> None:

@@ -190,6 +190,32 @@ async def test_cleaning_on_a_full_disk_does_not_block_commits(
     assert await storage.tier.stop()
 
 
+async def test_ttl_indexes_count_towards_the_scan_limit(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    storage = Storage(directory, 1)
+    storage.open()
+    storage.engine.topic_put("expiring", {"ttl_s": 3_600})
+    for _ in range(6):
+        await storage.publish("expiring", 50)
+        await storage.tier.evict_memory()
+    index, read_lsns = storage.tier.store.index, []
+    read_values = index.values
+
+    def record_values(first_lsn, section):
+        for value in read_values(first_lsn, section):
+            read_lsns.append(first_lsn)
+            yield value
+
+    monkeypatch.setattr(index, "values", record_values)
+    monkeypatch.setattr(cleaning_module, "CLEAN_VALUES_MAX", 6)
+    for rounds_count in range(1, 4):
+        await storage.tier.maintenance.cleaner.clean(full_scan=False)
+        assert len(read_lsns) == 6 * rounds_count
+    assert set(read_lsns) == {window.first_lsn for window in storage.tier.windows.all}
+    assert await storage.tier.stop()
+
+
 async def test_cleaning_keeps_messages_that_expired_only_through_downtime(directory: Path) -> None:
     storage = Storage(directory, 1)
     storage.open()
