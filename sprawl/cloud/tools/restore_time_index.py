@@ -12,6 +12,8 @@ from sprawl.log.checkpoint.records import slot_state_prefix
 from sprawl.log.checkpoint.time_index import NO_TIMESTAMP, PartitionId, Span, build_pages, clip
 
 _Listed = tuple[str, SegmentManifest]
+# An estimate of the memory for a footer and its decoded form, per encoded byte.
+_FOOTER_MEMORY_FACTOR: Final = 8
 
 
 class TimeIndexBuilder:
@@ -25,7 +27,7 @@ class TimeIndexBuilder:
 
     def add_all(self, manifests: Iterable[_Listed]) -> Iterator[_Listed]:
         """Add the segment of each (build name, manifest), and pass the pairs on."""
-        for listed, spans in run_concurrently(self._read_spans, manifests):
+        for listed, spans in run_concurrently(self._read_spans, manifests, _footer_memory_bytes):
             for partition_id, *fields in spans.result():
                 if partition_id not in self._slots:
                     self._slots.update((one.partition_id, one.slot) for one in listed[1].partitions)
@@ -50,6 +52,11 @@ class TimeIndexBuilder:
             # Nodes read without the footer, and index these offsets when they first search them.
             footer = b""
         return manifest.time_spans(footer)
+
+
+def _footer_memory_bytes(listed: _Listed) -> int:
+    _, manifest = listed
+    return _FOOTER_MEMORY_FACTOR * (manifest.size - manifest.footer_at)
 
 
 def _join(ordered: Iterable[tuple[int, int, int]]) -> list[Span]:
