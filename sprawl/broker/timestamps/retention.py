@@ -84,7 +84,7 @@ class RecordTimeRetention:
 async def _find_first_kept(search: TimeSearch, cutoff_ms: int) -> tuple[int, int | None]:
     """Return the offset below which all records are older than ``cutoff_ms``.
 
-    Also return the timestamp of the record there, or None if the search should continue soon.
+    Also return the timestamp of the record there, if any, or None if the search should continue soon.
     """
     budget = ScanBudget()
     async for leaf in search.index.by_offset(*search.offsets, NO_TIMESTAMP):
@@ -99,4 +99,4 @@ async def _find_first_kept(search: TimeSearch, cutoff_ms: int) -> tuple[int, int
                 return step.largest[1], step.largest[0]
             if budget.bytes_left <= 0:
                 return step.end, None
-    return search.offsets[1], None
+    return search.offsets[1], NO_TIMESTAMP

@@ -25,7 +25,8 @@ from sprawl.log.read.lookups import LogLookups
 from sprawl.native_types import ReadRequest
 
 _INTERVAL_S: Final = 5.0
-_CLEANUP_INTERVAL_NS: Final = 600 * SECOND_NS
+# A cleanup visits every partition that has a page.
+_CLEANUP_INTERVAL_NS: Final = 3600 * SECOND_NS
 _BACKFILL_BYTES_PER_STEP: Final = 32 * MIB
 _BACKFILL_EPOCHS_MAX: Final = 65_536
 
