@@ -55,7 +55,7 @@ class Copier:
         self, show_progress: Callable[[str], None], acl_target: KafkaCluster | None
     ) -> None:
         """Copy until cancelled. Raise SprawlError only if the start fails."""
-        await self._check_clock()
+        await check_clock(self._target)
         await self.topics.load_earlier_contacts()
         await self.topics.sync()
         if not self.topics.topics:
@@ -103,10 +103,12 @@ class Copier:
                 show(f"{text}  {rate / MIB:.1f} MiB/s")
                 shown = text
 
-    async def _check_clock(self) -> None:
-        date = await self._target.read_date()
-        if date and parsedate_to_datetime(date).timestamp() > time.time() + _CLOCK_SKEW_S_MAX:
-            raise InvalidRequest(
-                f"the target's clock ({date}) is over an hour ahead of this machine's, so it would "
-                "expire the copied records early; correct the clocks"
-            )
+
+async def check_clock(target: Target) -> None:
+    """Raise InvalidRequest if the target's clock is far ahead."""
+    date = await target.read_date()
+    if date and parsedate_to_datetime(date).timestamp() > time.time() + _CLOCK_SKEW_S_MAX:
+        raise InvalidRequest(
+            f"the target's clock ({date}) is over an hour ahead of this machine's, so it would "
+            "expire the copied records early; correct the clocks"
+        )

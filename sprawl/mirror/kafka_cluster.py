@@ -172,6 +172,19 @@ class KafkaCluster:
                 ranges[partition] = range(start.offset, end.offset)
         return ranges
 
+    async def search_timestamps(self, wanted: Mapping[Partition, int]) -> dict[Partition, int]:
+        """Return the first offset with at least each timestamp, if any. Raise SprawlError."""
+        specs = {TopicPartition(*one): OffsetSpec.for_timestamp(ms) for one, ms in wanted.items()}
+        futures = self.admin.list_offsets(specs, request_timeout=TIMEOUT_S) if specs else {}
+        offsets = {}
+        for one, found in (await collect_results(futures)).items():
+            partition = Partition(one.topic, one.partition)
+            if isinstance(found, str):
+                raise ConnectionFailed(f"cannot search {partition} in {self.description}: {found}")
+            if found.offset >= 0:
+                offsets[partition] = found.offset
+        return offsets
+
     async def list_groups(self, topics: Collection[str], *, is_stable: bool = False) -> list[Group]:
         """Return every consumer group, with its offsets in ``topics``. Raise SprawlError.
 

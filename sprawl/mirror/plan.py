@@ -1,6 +1,7 @@
 """List what a mirror would copy."""
 
 from sprawl.errors import NotFound
+from sprawl.mirror.expiry import describe_expired, find_expired, find_lagging_groups
 from sprawl.mirror.kafka_cluster import KafkaCluster, Topic
 from sprawl.mirror.selection import Selection
 from sprawl.mirror.target import Fields, Target
@@ -18,8 +19,10 @@ async def plan_mirror(source: KafkaCluster, target: Target, selection: Selection
     """Return a row for each topic and consumer group."""
     topics = await require_topics(source, selection)
     offsets = await source.list_offsets(topics)
+    plans = await plan_topics(source, target, topics)
+    expired = await find_expired(source, plans, offsets)
     rows, copied = [], set()
-    for plan in await plan_topics(source, target, topics):
+    for plan in plans:
         ranges = [offsets[partition] for partition in plan.topic.partitions]
         notes = [*plan.warnings, *{one for one in ranges if isinstance(one, str)}]
         if plan.error:
@@ -28,19 +31,19 @@ async def plan_mirror(source: KafkaCluster, target: Target, selection: Selection
             action, notes = "skip", ["it is promoted"]
         else:
             action = "resume" if plan.existing else "copy"
+            notes += describe_expired(plan, expired)
             copied.add(plan.topic.name)
         count = sum(len(one) for one in ranges if isinstance(one, range))
         rows.append(
             plan_row(plan.topic.name, "topic", action, "; ".join(notes), len(ranges), count)
         )
-    for group in await source.list_groups(copied):
+    groups = await source.list_groups(copied)
+    lagging = await find_lagging_groups(source, groups, expired)
+    for group in groups:
         if group.offsets or group.error:
             action = "reject" if group.error else "copy"
-            rows.append(
-                plan_row(
-                    group.name, "group", action, group.error or group.warning, len(group.offsets)
-                )
-            )
+            note = group.error or "; ".join(filter(None, (lagging.get(group.name), group.warning)))
+            rows.append(plan_row(group.name, "group", action, note, len(group.offsets)))
     return rows
 
 

@@ -5,10 +5,12 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.errors import Conflict
-from sprawl.mirror.copier import Copier
+from sprawl.mirror.copier import Copier, check_clock
+from sprawl.mirror.expiry import describe_expired, find_expired, find_lagging_groups
 from sprawl.mirror.kafka_cluster import Group, KafkaCluster
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target, map_concurrently
+from sprawl.mirror.topic_plan import plan_topics
 
 _POLL_S: Final = 0.5
 _REASONS_SHOWN_MAX: Final = 20
@@ -20,11 +22,15 @@ async def finish_copy(
     names: list[str],
     quiet_s: float,
     log: Callable[[str], None],
+    *,
+    skips_expired: bool,
 ) -> None:
     """Copy the remaining records and group offsets. Raise Conflict if the source is in use.
 
     A copier may run at the same time, because an import is conditional on the end offset.
+    With ``skips_expired``, a group may lose unread records that exceed the retention.
     """
+    await check_clock(target)
     ends, groups = await _inspect_source(source, names)
     copier = Copier(source, target, Selection.of_names(names), log)
     async with asyncio.TaskGroup() as tasks:
@@ -41,6 +47,8 @@ async def finish_copy(
         pipeline.cancel()
     await copier.groups.sync(groups, copier.topics.copied_topics)
     _reject_if([f"{subject} cannot be copied" for subject in copier.problems.errors])
+    if not skips_expired:
+        await _check_expiry(source, target, names, groups, copier.problems.warn)
 
     final_ends, final_groups = await _inspect_source(source, names)
     written = sorted(one for one, end in final_ends.items() if end != ends.get(one))
@@ -50,6 +58,28 @@ async def finish_copy(
     )
     stored = await _read_end_offsets(target, names)
     _reject_if([f"{one} was truncated in the source" for one in ends if stored[one] > ends[one]])
+
+
+async def _check_expiry(
+    source: KafkaCluster,
+    target: Target,
+    names: list[str],
+    groups: list[Group],
+    warn: Callable[[str], None],
+) -> None:
+    """Raise Conflict if a group would miss records that it can still read in the source."""
+    topics = await source.list_topics(Selection.of_names(names))
+    plans = await plan_topics(source, target, topics)
+    expired = await find_expired(source, plans, await source.list_offsets(topics))
+    for plan in plans:
+        for warning in describe_expired(plan, expired):
+            warn(f"topic {plan.topic.name}: {warning}")
+    _reject_if(
+        [
+            f"group {name}: {reason}; let it catch up, or accept the loss with --skip-expired"
+            for name, reason in (await find_lagging_groups(source, groups, expired)).items()
+        ]
+    )
 
 
 async def _inspect_source(

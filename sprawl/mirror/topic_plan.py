@@ -31,6 +31,7 @@ class TopicPlan:
     topic: Topic
     existing: TopicDetails | None = None
     settings: Fields | None = None
+    age_limit_ms: int = -1
     error: str | None = None
     warnings: list[str] = field(default_factory=list)
 
@@ -62,6 +63,8 @@ async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic])
                 plan.error = configs
             elif not plan.is_promoted:
                 wanted, plan.warnings = select_configs(configs, target.replicas_count)
+                if "delete" in wanted.get("cleanup.policy", "delete"):
+                    plan.age_limit_ms = int(wanted.get("retention.ms", -1))
                 if changes := _changed_settings(topic, plan.existing, wanted):
                     plan.settings = changes | {"mirror": identity}
         except (SprawlError, Rejected) as error:

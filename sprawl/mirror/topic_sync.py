@@ -207,7 +207,7 @@ class TopicSync:
         if 0 < end_offset < source.start and not partition.topic.endswith("-repartition"):
             loss = f"the source deleted offsets {end_offset} to {source.start - 1} before the copy"
             if not self.skips_expired:
-                self.pipeline.stop(transfer, f"{loss}; run with --skip-expired to continue")
+                self.pipeline.stop(transfer, f"{loss}; continue with mirror run --skip-expired")
                 return
             self.problems.log(f"warning: {partition}: {loss}")
         self.pipeline.start(transfer)

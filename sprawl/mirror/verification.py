@@ -2,62 +2,22 @@
 
 import asyncio
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from threading import Event
 from typing import Final
 
-from confluent_kafka import Message, TopicPartition
-
 from sprawl.client.topics import TopicDetails
-from sprawl.errors import ConnectionFailed, Expired, SprawlError
-from sprawl.mirror import records
+from sprawl.errors import Expired, SprawlError
 from sprawl.mirror.comparison import compare_records
 from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.plan import require_topics
+from sprawl.mirror.reader import Reader
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Fields, Target, is_promoted
 
 _CATCH_UP_S: Final = 10
-_STALL_S_MAX: Final = 60
-_POLL_MS: Final = 20
 _ATTEMPTS_MAX: Final = 3
-
-
-class _Reader:
-    """Reads one partition of a cluster at a time."""
-
-    def __init__(self, cluster: KafkaCluster, is_cancelled: Event) -> None:
-        self._cluster, self._is_cancelled = cluster, is_cancelled
-        self._consumer = cluster.create_consumer(_POLL_MS)
-
-    def close(self) -> None:
-        self._consumer.close()
-
-    async def list_range(self, partition: Partition) -> range:
-        if isinstance(found := (await self._cluster.list_ranges([partition]))[partition], str):
-            raise ConnectionFailed(found)
-        return found
-
-    def read(self, partition: Partition, offset: int) -> Iterator[records.Record]:
-        self._consumer.assign([TopicPartition(*partition, offset)])
-        polled: list[Message] = []
-        progress_s = time.monotonic()
-        while time.monotonic() < progress_s + _STALL_S_MAX and not self._is_cancelled.is_set():
-            polled = self._consumer.consume(records.next_poll_size(polled), _POLL_MS / 1000)
-            for origin, messages in records.split_messages(polled):
-                if origin != partition:
-                    continue
-                if not (error := messages[0].error()):
-                    yield from records.to_records(messages)
-                    progress_s = time.monotonic()
-                elif error.name() == "_PARTITION_EOF":
-                    return
-                else:
-                    kind = Expired if error.name() == "_AUTO_OFFSET_RESET" else ConnectionFailed
-                    raise kind(f"cannot read {self._cluster.description}: {error.str()}")
-        raise ConnectionFailed(f"{self._cluster.description} sent nothing for {_STALL_S_MAX} s")
 
 
 class Verifier:
@@ -66,8 +26,8 @@ class Verifier:
     def __init__(self, source: KafkaCluster, target: Target, listener: KafkaCluster) -> None:
         self._source, self._target, self._listener = source, target, listener
         self._is_cancelled = Event()
-        self._source_reader = _Reader(source, self._is_cancelled)
-        self._target_reader = _Reader(listener, self._is_cancelled)
+        self._source_reader = Reader(source, self._is_cancelled)
+        self._target_reader = Reader(listener, self._is_cancelled)
         self._thread = ThreadPoolExecutor(1)
         self._catch_up_until_s = 0.0
 

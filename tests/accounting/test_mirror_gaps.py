@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from sprawl._native import decode_batches
 from tests.accounting.deployment import DEADLINE_S, Deployment
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
-from tests.support.api.imports import IMPORT, SOURCE, import_body, record
+from tests.support.api.imports import FIRST_TIMESTAMP_MS, IMPORT, SOURCE, import_body, record
 from tests.support.api.topic_reads import BATCH
 from tests.support.cloud.merging import merge_segments
 from tests.support.kafka.nodes import connect
@@ -131,8 +131,16 @@ class Mirror:
                 else:
                     fields = one.offset(), one.timestamp()[1], one.key(), one.value(), one.headers()
                     found[one.partition()].append(fields)
+            self._check_searches(consumer)
         assert found == [list(map(record, offsets)) for offsets in self.offsets]
         assert ends == dict(enumerate(self.ends))
+
+    def _check_searches(self, consumer):
+        for wanted_ms in (FIRST_TIMESTAMP_MS + delta_ms for delta_ms in (0, 300, 700, 997)):
+            wanted = [TopicPartition("copy", at, wanted_ms) for at in range(len(SHAPES))]
+            for one in consumer.offsets_for_times(wanted, DEADLINE_S):
+                matches = (at for at in self.offsets[one.partition] if record(at)[1] >= wanted_ms)
+                assert (one.error, one.offset) == (None, next(matches, -1)), (one, wanted_ms)
 
     def stop_all(self):
         for node in self.deployment.running:

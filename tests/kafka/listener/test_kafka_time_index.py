@@ -149,7 +149,7 @@ def test_searches_after_compaction_and_a_purge(nodes):
         assert found(wire, TOPIC, 0) == found(wire, TOPIC, MAX_TIMESTAMP) == (-1, -1)
 
 
-def test_a_mirror_with_offset_gaps_expires_by_record_time(nodes):
+def test_a_mirror_expires_by_record_time_after_its_promotion(nodes):
     node = nodes.start("a")
     put(node, TOPIC, mirror={"cluster_id": "source", "topic_id": "1"})
     days = {100: 30, 103: 9, 5_000: 2, 5_002: 20}
@@ -165,6 +165,7 @@ def test_a_mirror_with_offset_gaps_expires_by_record_time(nodes):
         page = http(node, "GET", f"/v1/topics/{TOPIC}/messages?from=-10d")
         assert [one["offset"] for one in page["messages"]] == [103, 5_000, 5_002]
         put(node, TOPIC, retention={"age_s": 7 * 86_400})
+        http(node, "POST", f"/v1/topics/{TOPIC}:promote")
         until(lambda: wire.offset(TOPIC, -2).offset == 104, "retention applies")
 
 

@@ -1,9 +1,12 @@
 """Mirror one Sprawl node to another."""
 
+import time
+
 import pytest
 from confluent_kafka.admin import NewPartitions
 
 from tests.kafka.mirror.clusters import Mirror, Side, wait_for_copy, wait_for_log
+from tests.support.api.imports import IMPORT, import_body, record
 from tests.support.kafka.deployment import deploy, result, unique
 from tests.support.programs.child_process import wait_for
 
@@ -132,6 +135,39 @@ def test_promotion_requires_an_unused_source_and_copies_the_rest(source, sprawl,
         assert mirror.promote(topic) == mirror.promote(topic) == expected
     target.produce(topic, [len(sent) + 21])
     assert target.consume("readers", topic, len(sent) + 7) == list(range(15, len(sent) + 22))
+
+
+def test_a_group_does_not_lose_expired_records_unnoticed(source, target, mirror):
+    # This source expires by append time, so it keeps old records as a Kafka segment does.
+    topic = source.create(unique("aged"), 1, {"retention.ms": 3_600_000})
+    old = {"value": "0", "timestamp": int(time.time() - 7200) * 1000}
+    source.begin(topic, [old] * 5).commit_transaction()
+    wait_for(lambda: source.watermarks(topic) == (0, 6), "the marker")
+    source.produce(topic, range(3))
+    source.commit("behind", topic, 2)
+    source.commit("current", topic, 5)
+    notes = {row["name"]: row["note"] for row in mirror.call("plan", "--topics", topic)}
+    assert "offsets exceed its retention" in notes[topic]
+    assert "expired offsets 2 to" in notes["behind"] and notes["current"] is None
+    with mirror.running("--topics", topic):
+        wait_for(lambda: topic in target.topics() and target.watermarks(topic)[1] == 9)
+    error = mirror.promote(topic, status=1)
+    assert "group behind" in error and "group current" not in error
+    mirror.promote(topic, "--skip-expired")
+    wait_for(lambda: target.watermarks(topic) == (5, 9), "retention")
+    assert target.consume("current", topic, 3) == [0, 1, 2]
+
+
+def test_a_truncated_source_stops_its_partition(source, sprawl, target, mirror):
+    source.produce(topic := source.create(unique("truncated")), range(10))
+    with mirror.running("--topics", topic):
+        wait_for_copy(source, target, topic)
+    # Give the target a record that the source has lost.
+    path, body = f"/v1/topics/{topic}/messages?partition=0", import_body(10, [record(14)])
+    sprawl.call("POST", path, content=body, headers=IMPORT).raise_for_status()
+    assert "truncated" in mirror.promote(topic, status=1)
+    with mirror.running("--topics", topic) as copier:
+        wait_for_log(copier, "the source was truncated below offset 15")
 
 
 def test_a_standby_takes_over_after_its_source_is_killed(tmp_path, sprawl, target):

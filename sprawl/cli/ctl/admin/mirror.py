@@ -235,6 +235,9 @@ def verify(
     help="How long the source's offsets must stay unchanged.",
 )
 @click.option(
+    "--skip-expired", is_flag=True, help="Promote even if a group has not read expired records."
+)
+@click.option(
     "--force", is_flag=True, help="Promote without the source, losing what is not copied."
 )
 @yes_options
@@ -246,6 +249,7 @@ def promote(
     topics: Patterns,
     exclude: Patterns,
     quiet_s: float,
+    skip_expired: bool,
     force: bool,
     yes: bool,
     dry_run: bool,
@@ -275,7 +279,9 @@ def promote(
         if pending and cluster:
             from sprawl.mirror.promotion import finish_copy
 
-            await finish_copy(cluster, target, pending, quiet_s, out.print_stderr)
+            await finish_copy(
+                cluster, target, pending, quiet_s, out.print_stderr, skips_expired=skip_expired
+            )
         elif pending:
             out.print_stderr(
                 "warning: records that are not copied yet will be missing, and a transaction "

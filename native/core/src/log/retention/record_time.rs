@@ -32,7 +32,9 @@ impl Log {
         let (partition, clock) = (self.partition(handle), &self.storage.clock);
         let topic = self.topics().get(partition.topic);
         let config = topic.config.as_deref().filter(|_| topic.deleted_ns == 0)?;
+        // A mirror follows the start offset of its source, which may keep records for longer.
         if !self.uses_record_time(partition.topic)
+            || topic.active_mirror().is_some()
             || config.retention_age_s == 0
             || config.cleanup_policy == CleanupPolicy::Compact
             || partition.start_offset() >= self.removable_end(handle)
