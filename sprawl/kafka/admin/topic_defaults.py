@@ -8,6 +8,7 @@ as Kafka's built-in default.
 import math
 from collections.abc import Mapping
 
+from sprawl.kafka.admin.config_definitions import list_items
 from sprawl.kafka.admin.topic_configs import overrides_of, to_settings
 from sprawl.kafka.api import Call, Fields
 
@@ -23,14 +24,15 @@ def configured_defaults(call: Call) -> dict[str, str]:
 
 
 def inherited_defaults(call: Call, configs: Mapping[str, str | None]) -> dict[str, str]:
-    """Return the configured defaults that apply to a topic with these configs."""
+    """Return the configured defaults that a new topic with these configs gets."""
     return configured_defaults(call) if configs.get("cleanup.policy") in (None, "delete") else {}
 
 
 def split_configs(call: Call, settings: Fields) -> tuple[dict[str, str], dict[str, str]]:
     """Return a topic's own configs, and the configured defaults that apply to it."""
     own, hints = overrides_of(settings), settings.get("kafka", {}).get("hints", {})
-    inherited = {name: text for name, text in inherited_defaults(call, own).items() if name in own}
+    defaults = configured_defaults(call) if _enforces_retention(own) else {}
+    inherited = {name: text for name, text in defaults.items() if name in own}
     for name, default in inherited.items():
         if own[name] == default and name not in hints:
             del own[name]
@@ -42,13 +44,19 @@ def settings_with_defaults(
 ) -> Fields:
     """Like ``to_settings``, but apply the configured defaults as a new topic would get them.
 
-    This affects a config that is deleted, or that is not set while the cleanup policy changes.
+    This affects a config that is deleted, or that is not set while ``delete`` is added to or
+    removed from the cleanup policy. Other policy changes keep the limits, as in Kafka.
     """
     merged = {**overrides, **changes}
-    old, new = inherited_defaults(call, overrides), inherited_defaults(call, merged)
-    changes = {name: merged.get(name) for name in old.keys() ^ new.keys()} | dict(changes)
+    if _enforces_retention(overrides) != _enforces_retention(merged):
+        changes = {**dict.fromkeys(configured_defaults(call).keys() - overrides.keys()), **changes}
     body = to_settings(overrides, changes)
-    for name, default in new.items():
+    for name, default in inherited_defaults(call, merged).items():
         if name in changes and changes[name] is None:
             body["retention"] |= to_settings({}, {name: default})["retention"]
     return body
+
+
+def _enforces_retention(configs: Mapping[str, str | None]) -> bool:
+    policy = configs.get("cleanup.policy")
+    return policy is None or "delete" in list_items(policy)

@@ -107,7 +107,7 @@ def test_deleting_a_config_restores_the_default(configured):
 def test_configs_read_back_as_written_after_every_policy_change(configured, api):
     resource = {"resource_type": 2, "resource_name": (topic := configured.topic())}
     policies = chain(*permutations([None, "delete", "compact", "compact,delete", ""], 2))
-    current = {}
+    current, previous, age_s, size = {}, None, AGE_S, BYTES
     with connect(configured.nodes[-1]) as wire:
         for age_ms, policy in product([None, "60000"], policies):
             given = {"cleanup.policy": policy, "retention.ms": age_ms}
@@ -121,7 +121,10 @@ def test_configs_read_back_as_written_after_every_policy_change(configured, api)
             (found,) = wire.call(DESCRIBE_CONFIGS, 4, {"resources": [resource]}).results
             current = {one.name: one.value for one in found.configs if one.config_source == TOPIC}
             assert current == wanted
-            age_s, size = (AGE_S, BYTES) if policy in (None, "delete") else (0, 0)
+            # The limits stay as they are while the policy includes delete.
+            if {previous, policy} & {"compact", ""}:
+                age_s, size = (AGE_S, BYTES) if policy in (None, "delete") else (0, 0)
+            previous = policy
             assert limits(configured, topic) == (60 if age_ms and policy != "" else age_s, size)
 
 
@@ -155,8 +158,10 @@ def test_existing_topics_do_not_change(tmp_path):
             node.start()
         sprawl.call("PUT", "/v1/topics/old", json={"partitions": 2}).raise_for_status()
         with connect(node) as wire:
-            request = {"resources": [{"resource_type": 2, "resource_name": "old", "configs": []}]}
-            assert wire.call(ALTER_CONFIGS, 2, request).responses[0].error_code == 0
+            for configs in ([], [{"name": "cleanup.policy", "value": "compact,delete"}], []):
+                resource = {"resource_type": 2, "resource_name": "old", "configs": configs}
+                (response,) = wire.call(ALTER_CONFIGS, 2, {"resources": [resource]}).responses
+                assert response.error_code == 0
         assert (limits(sprawl, "old"), described(sprawl, "old")) == ((0, 0), ("-1", DEFAULT))
         assert described(sprawl, "new") == (INHERITED[0], TOPIC)
 
