@@ -14,7 +14,9 @@ from sprawl.security.logins import Credential, Logins, has_expired
 from sprawl.security.principal import Authenticator, Principal
 
 # The time for rechecks in one event loop iteration. Each may verify a signature or compile ACLs.
-_RECHECK_SLICE_S: Final = 0.002
+_RECHECK_SLICE_S: Final = 0.001
+# All periodic jobs wake in the same iteration, which a recheck of every session must not extend.
+_RECHECK_DELAY_S: Final = 0.01
 
 
 class Revocable(Hashable, Protocol):
@@ -106,6 +108,8 @@ class Sessions:
             await asyncio.sleep(0)
             self._drop_idle_accounts()
             await asyncio.sleep(0)
+        if self._has_changed:
+            await asyncio.sleep(_RECHECK_DELAY_S)
         await self._recheck()
 
     def _expires_soon(self, principal: Principal) -> bool:

@@ -22,3 +22,25 @@ async def test_sessions_end_on_time_without_a_scan_per_check(monkeypatch):
         await sessions._maintain()
         assert all(one.revoke.call_count == (at <= now_s) for at, one in connections.items())
     assert check.call_count < 60
+
+
+async def test_a_revocation_or_an_earlier_expiry_does_not_wait_for_the_scan(monkeypatch):
+    now_s = 1_000
+    monkeypatch.setattr(time, "time", lambda: now_s)
+    principals = {name: Principal(name) for name in ("revoked", "expiring")}
+
+    def authenticate(token):
+        principal = principals.get(token)
+        return None if principal is None or module.has_expired(principal) else principal
+
+    sessions = module.Sessions(authenticator := Mock(authenticate_token=authenticate))
+    (notify_change,) = authenticator.on_change.call_args.args
+    connections = {name: Mock() for name in principals}
+    for name, connection in connections.items():
+        sessions.open(connection, Credential("token", name), principals[name])
+    await sessions._maintain()
+    principals = {"expiring": Principal("expiring", expires_at_s=1_003)}
+    notify_change()
+    for now_s in range(1_001, 1_005):
+        await sessions._maintain()
+        assert [one.revoke.call_count for one in connections.values()] == [1, now_s >= 1_003]
