@@ -6,7 +6,6 @@ renews a lease, and the authenticator accepts the copy's credentials only while 
 
 import asyncio
 import logging
-from collections.abc import Callable
 from typing import Final
 
 from sprawl import jobs
@@ -33,7 +32,7 @@ _log: Final = logging.getLogger("sprawl.auth")
 
 
 class UserCache:
-    """Applies the coordinator's records to the authenticator. ``callbacks`` get each changed name."""
+    """Applies the coordinator's records to the authenticator."""
 
     def __init__(
         self, authenticator: RuleAuthenticator, router: OperationRouter, slots: ServedSlots
@@ -43,7 +42,6 @@ class UserCache:
         self._slots: Final = slots
         self._view: Final = slots.view
         self.encoded: Final = HashRanges()
-        self.callbacks: Final[list[Callable[[str], None]]] = []
         self._names_by_key: Final[dict[bytes, str]] = {}
         self._version = UsersVersion()
         self._applied: Final = asyncio.Event()
@@ -74,8 +72,10 @@ class UserCache:
     async def _synchronize(self) -> None:
         started_s = asyncio.get_running_loop().time()
         if not self._view.cluster.supports(Feature.USERS) and not self._names_by_key:
-            # No user can be created before the upgrade is complete.
-            self._renew_lease(started_s)
+            # No user can be created before the upgrade is complete. A node that is still starting
+            # may not know yet that it is.
+            if self._view.state != "starting":
+                self._renew_lease(started_s)
             await asyncio.sleep(until_next_tick(_LEADER_CHECK_S))
             return
         try:
@@ -107,6 +107,9 @@ class UserCache:
             response.cancel()
 
     async def _apply(self, changes: UserChanges) -> None:
+        if changes.ranges and self._lease_timer is None:
+            # Only an empty copy is trusted without a lease.
+            self._authenticator.has_current_users = False
         changed = (
             (key, records.get(key))
             for index, records in changes.ranges.items()
@@ -121,8 +124,6 @@ class UserCache:
             self.encoded.put(key, value)
             if name is not None:
                 self._authenticator.put_user(name, record)
-                for callback in self.callbacks:
-                    callback(name)
         if changes.ranges:
             self._authenticator.notify_change()
 
@@ -141,6 +142,7 @@ class UserCache:
             self._authenticator.notify_change()
 
     def _expire_lease(self) -> None:
+        self._lease_timer = None
         if not self._names_by_key:
             return
         _log.warning("the coordinator is unreachable; accepting only the auth file's credentials")

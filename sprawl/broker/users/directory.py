@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from sprawl.broker.node_view import NodeView
@@ -51,10 +51,6 @@ class UserDirectory:
     async def refresh(self) -> None:
         """Wait until ``records`` has every completed change. Raises Unavailable."""
         await self.cache.refresh()
-
-    def on_change(self, callback: Callable[[str], None]) -> None:
-        """Register a callback that receives the name of each changed record."""
-        self.cache.callbacks.append(callback)
 
     def check_name(self, name: str) -> None:
         """Raise InvalidRequest for an invalid name, or Conflict for one in the auth file."""
