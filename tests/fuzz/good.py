@@ -15,6 +15,7 @@ import orjson
 from kio.index import load_request_schema
 from msgspec import structs
 
+from sprawl.broker.operations import requests as operations
 from sprawl.cluster import load
 from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.control.commands import encode_request
@@ -50,6 +51,7 @@ from sprawl.cluster.replication.messages import LogPosition, encode_positions, e
 from sprawl.delivery.rpc import messages as shard_rpc
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
+from sprawl.delivery.state.users import RANGES_COUNT, UsersVersion, digest_of, user_key
 from sprawl.kafka.codec import encode_frame as encode_kafka_frame
 from tests.fuzz.targets import (
     ACCEPTOR,
@@ -200,6 +202,18 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
     }
 
 
+def _operations() -> dict[str, Mapping[str, bytes]]:
+    requests = (
+        operations.GetUsersVersion(),
+        operations.WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),
+        operations.WriteUsers([operations.UserWrite(user_key("shop"), digest_of(b"old"), b"new")]),
+        operations.ExchangeStoredBytes("node-b", {"shop": 1 << 40}),
+        operations.ReservePartitions("orders", 12),
+    )
+    bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)
+    return {"operation": _named(requests, bodies)}
+
+
 def _others() -> dict[str, Mapping[str, bytes]]:
     stuck = load.Load(
         9.5, 12.5, 80_000_000, 40.0, 3, 10, 20, 1, 1_700_000_000_000_000_000,
@@ -291,7 +305,7 @@ def _kafka() -> dict[str, Mapping[str, bytes]]:
 
 def messages() -> dict[str, Mapping[str, bytes]]:
     """Return valid messages by target and seed name."""
-    return _gossip() | _links() | _control() | _parts() | _others() | _kafka()
+    return _gossip() | _links() | _control() | _parts() | _operations() | _others() | _kafka()
 
 
 def main() -> None:

@@ -17,6 +17,7 @@ from msgspec import structs
 
 from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
+from sprawl.broker.operations.router import decode_operation
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.slot_requests import SlotRequest, decode_message
 from sprawl.cloud.plan.permits import Permits
@@ -483,6 +484,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "shares": shares,
     "remote_fetch": remote_batches,
     "forward": forward,
+    "operation": lambda data: _is_read(decode_operation, InvalidRequest, data),
     "kafka_request": kafka_request,
     "read_request": lambda data: _is_read(
         lambda body: read_messages.decode(read_messages.REQUEST, body), LinkBroken, data

@@ -53,6 +53,15 @@ class _Request(msgspec.Struct, array_like=True):
 
 
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
+_DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+
+
+def decode_operation(body: bytes) -> _Request:
+    """Decode a peer's request. Raises InvalidRequest."""
+    try:
+        return _decoder.decode(body)
+    except _DECODE_ERRORS as error:
+        raise InvalidRequest(f"invalid operation request: {error}") from error
 
 
 class OperationRouter:
@@ -109,11 +118,7 @@ class OperationRouter:
 
     async def serve(self, body: bytes) -> bytes:
         """Handle a peer's encoded request. Only the node at which it originated retries it."""
-        try:
-            request = _decoder.decode(body)
-        except msgspec.MsgspecError as error:
-            raise InvalidRequest(f"invalid operation request: {error}") from error
-        return msgspec.msgpack.encode(await self._route(request))
+        return msgspec.msgpack.encode(await self._route(decode_operation(body)))
 
     async def _route(self, request: _Request) -> object:
         operation, cluster = request.operation, self._node_view.cluster
@@ -191,7 +196,7 @@ class OperationRouter:
                 raise _no_leader_error(_describe_failure(node_id, error)) from error
             detail = f"{_describe_failure(node_id, error)}; the outcome is unknown"
             raise Timeout(detail, code="leader_lost") from error
-        except msgspec.MsgspecError as error:
+        except _DECODE_ERRORS as error:
             detail = f"invalid operation result from node {short_id(node_id)}: {error}"
             raise InternalError(detail) from error
 
