@@ -22,8 +22,9 @@ _OPERATOR_FIELDS: Final = ("cluster", "name", "deletionPolicy")
 # A node omits these settings of a subscription while they have their defaults.
 _OPTIONAL_FIELDS: Final = ("push", "max_rate", "fair", "max_in_flight_per_key")
 _NOT_FOUND: Final = ("topic_not_found", "subscription_not_found", "user_not_found")
-# The user cannot have been created: authentication is off, or the name is in the auth file.
-_USER_NOT_STORED: Final = ("not_available", "user_conflict")
+# The user cannot have been created: authentication is off, the name is in the auth file, or the
+# nodes are older than 0.5.0.
+_USER_NOT_STORED: Final = ("not_available", "user_conflict", "not_found")
 
 
 async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> bool:
@@ -33,7 +34,7 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
     cluster = Cluster.from_resource(owner) if owner and not is_deleted(owner) else None
     deletes_data = spec["deletionPolicy"] == "Delete"
     if is_deleted(resource):
-        if deletes_data and cluster and not await _duplicates(kube, resource):
+        if deletes_data and cluster and not await _is_still_wanted(kube, resource):
             await _request(kube, http, cluster, "DELETE", _path(resource))
         await _set_finalizer(kube, resource, is_wanted=False)
         return True
@@ -61,6 +62,15 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
     )
     await report(kube, resource, ready)
     return True
+
+
+async def _is_still_wanted(kube: Kube, deleted: Json) -> bool:
+    """Return True if another resource keeps what a deleted one describes."""
+    others = await _duplicates(kube, deleted)
+    if deleted["kind"] == "SprawlUser":
+        # A newer resource would rotate the token, and the overlap would keep it valid.
+        return any(_creation_order(one) < _creation_order(deleted) for one in others)
+    return bool(others)
 
 
 async def _require_oldest(kube: Kube, resource: Json) -> None:

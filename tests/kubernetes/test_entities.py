@@ -111,7 +111,7 @@ def test_a_user_follows_its_spec_and_secret(plane, create_cluster):
     first = read_token()
     assert whoami(first)["quotas"]["requests_per_s"] == 100
 
-    user.change(publish=None, read=["a.>"])
+    user.change(publish=None, read=["a.>"], subscriptions=["team:*"])
     user.wait()
     assert (whoami(first)["publish"], whoami(first)["read"]) == ([], ["a.>"])
     Resource(plane, "SprawlUser", "twin", cluster="users", name="shop").wait(
@@ -123,5 +123,6 @@ def test_a_user_follows_its_spec_and_secret(plane, create_cluster):
     wait_for(lambda: "Rotated" in user.events())
     tokens = {first, read_token()}
     assert [whoami(token)["name"] for token in tokens] == ["shop", "shop"]
+    Resource(plane, "SprawlUser", "twin", cluster="users", name="shop").wait("NameConflict")
     user.delete()
     assert {whoami(token)["code"] for token in tokens} == {"unauthenticated"}

@@ -49,7 +49,10 @@ spec:
                 fetch: *patterns
                 describe: *patterns
                 manage: *patterns
-                subscriptions: *patterns
+                subscriptions:
+                  type: array
+                  maxItems: 1000
+                  items: { type: string, maxLength: 249, pattern: '^[-A-Za-z0-9_~.*:/@+]+$' }
                 quotas:
                   description: 0 means unlimited. Rates are per second and node.
                   type: object
