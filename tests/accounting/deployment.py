@@ -11,15 +11,26 @@ from tests.accounting.model import Violation
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import start_sharded, until_settled
+from tests.support.security.users import Admin
 
 DEADLINE_S = 90
 
 
 class Deployment:
-    """One node or a sharded cluster. ``bucket`` is the directory of the cloud tier, if any."""
+    """One node or a sharded cluster. ``bucket`` is the directory of the cloud tier, if any.
+
+    With an ``admin``, the nodes require authentication.
+    """
 
     def __init__(
-        self, nodes: Nodes, count: int, bucket: Path | None, seed: int, program: str | None = None
+        self,
+        nodes: Nodes,
+        count: int,
+        bucket: Path | None,
+        seed: int,
+        program: str | None = None,
+        *,
+        admin: Admin | None = None,
     ) -> None:
         settings = {"SPRAWL_ENABLE_AI": "false"}
         if bucket is not None:
@@ -27,6 +38,11 @@ class Deployment:
                 "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
                 "SPRAWL_S3_ENDPOINT": f"file://{bucket}",
             }
+        self.admin = admin
+        self._admin_headers = {}
+        if admin is not None:
+            settings |= {"SPRAWL_AUTH_FILE": str(admin.file), "SPRAWL_CLUSTER_SECRET": "s" * 32}
+            self._admin_headers = {"Authorization": f"Bearer {admin.token}"}
         self._factory, self._settings = nodes, settings
         self.bucket = bucket
         self.has_bucket = bucket is not None
@@ -36,7 +52,9 @@ class Deployment:
             # A cluster keeps its local data for ten minutes before it compacts or drops it. The
             # variant "compacting" does not wait.
             program = program or ("compacting" if seed % 4 >= 2 else default)
-            self.nodes = start_sharded(nodes, count, program, **settings)
+            self.nodes = start_sharded(
+                nodes, count, program, headers=self._admin_headers, **settings
+            )
         else:
             self.nodes = [node := nodes.make("n0", **settings)]
             node.program = program or default
@@ -46,7 +64,7 @@ class Deployment:
         """Whether an earlier attempt of the last request may have taken effect."""
         # Polling uses a varying number of requests, which must not disturb the choice of steps.
         self._random = random.Random(seed)
-        self._http = httpx.Client(timeout=DEADLINE_S)
+        self._http = httpx.Client(timeout=DEADLINE_S, headers=self._admin_headers)
 
     @property
     def running(self) -> list[NodeProcess]:
@@ -54,6 +72,10 @@ class Deployment:
 
     def close(self) -> None:
         self._http.close()
+
+    def use_token(self, token: str) -> None:
+        """Send all later HTTP requests with this token."""
+        self._http.headers["Authorization"] = f"Bearer {token}"
 
     def make_separate_node(self, name: str) -> NodeProcess:
         """Return a stopped node with the same settings, outside the cluster."""
@@ -71,7 +93,7 @@ class Deployment:
         if self.is_cluster:
             for node in self.stopped:
                 node.spawn()
-            until_settled(self.nodes)
+            until_settled(self.nodes, self._admin_headers)
         elif self.stopped:
             self.nodes[0].start()
         self.stopped.clear()

@@ -18,6 +18,7 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
     leaders = set()
     for node in deployment.running:
         with connect(node) as wire:
+            _log_in(deployment, wire)
             metadata = wire.metadata(version=12)
         topics = [one for one in metadata.topics if one.topic_id in known]
         if (listed := {one.topic_id: one.name for one in topics}) != expected:
@@ -29,7 +30,7 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
             for row in one.partitions
         }
     for topic, partition, port in leaders:
-        found = port and _offset_range(port, topic.name, partition)
+        found = port and _offset_range(deployment, port, topic.name, partition)
         offsets = [
             message.offset
             for message in topic.readable
@@ -39,7 +40,12 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
             yield f"port {port} has {found} of {topic.name}/{partition}, expected {offsets}"
 
 
-def _offset_range(port: int, topic: str, partition: int) -> range | None:
+def _log_in(deployment: Deployment, wire: Wire) -> None:
+    if deployment.admin is not None:
+        assert not wire.login(deployment.admin.token).error_code
+
+
+def _offset_range(deployment: Deployment, port: int, topic: str, partition: int) -> range | None:
     """Return a partition's offsets, or None if the broker is down or does not lead it."""
 
     def list_offset(wire: Wire, timestamp: int) -> int:
@@ -49,6 +55,7 @@ def _offset_range(port: int, topic: str, partition: int) -> range | None:
 
     try:
         with Wire(port) as wire:
+            _log_in(deployment, wire)
             start, end = list_offset(wire, _EARLIEST), list_offset(wire, _LATEST)
     except ConnectionRefusedError:
         return None

@@ -15,6 +15,7 @@ from tests.accounting.model import Message, Model, Subscription, Violation
 from tests.accounting.operations import OPERATIONS, Operation
 from tests.accounting.snapshot import Snapshot, take_snapshot
 from tests.support.nodes.cluster import Nodes
+from tests.support.security.users import Admin
 
 CONVERGENCE_S = 60
 # Explaining costs the most, so a step covers only the changed messages and this many others.
@@ -41,12 +42,14 @@ def run(
     seed: int,
     steps: int | Iterable[Operation],
     program: str | None = None,
+    *,
+    admin: Admin | None = None,
 ) -> None:
     """Start ``count`` nodes and run that many random steps, or the given operations.
 
     Raises AssertionError with the seed and all steps so far.
     """
-    with closing(Deployment(nodes, count, bucket, seed, program)) as deployment:
+    with closing(Deployment(nodes, count, bucket, seed, program, admin=admin)) as deployment:
         model = Model(is_cluster=deployment.is_cluster, has_bucket=bucket is not None)
         runner = Runner(Context(deployment, random.Random(seed), model))
         try:

@@ -15,7 +15,12 @@ SETTLE_S = 240
 
 
 def start_sharded(
-    nodes: Nodes, count: int = 5, program: str = "sprawl", **settings: str
+    nodes: Nodes,
+    count: int = 5,
+    program: str = "sprawl",
+    *,
+    headers: dict | None = None,
+    **settings: str,
 ) -> list[NodeProcess]:
     """Start the nodes n0, n1 and so on, and wait until they have settled."""
     first = nodes.make("n0", **settings)
@@ -23,7 +28,7 @@ def start_sharded(
     for node in cluster:
         node.program = program
         node.spawn()
-    until_settled(cluster)
+    until_settled(cluster, headers)
     return cluster
 
 
