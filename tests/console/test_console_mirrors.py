@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.api.imports import SOURCE
+from tests.support.api.imports import IMPORT, SOURCE, import_body, record
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 
@@ -23,3 +23,12 @@ def test_from_the_warning_to_the_failed_partition(page, node, api):
     api.ok("POST", "topics/copied:promote")
     page.expect("Publish", ".tabs a")
     assert "Mirror" not in page.texts(".tabs a")
+
+
+def test_the_newest_messages_precede_a_long_gap(page, node, api):
+    api.ok("PUT", "topics/sparse", mirror=SOURCE)
+    body = import_body(0, [record(offset) for offset in range(300)], 1 << 33)
+    url = "/v1/topics/sparse/messages?partition=0"
+    api.post(url, content=body, headers=IMPORT).raise_for_status()
+    page.open(node, "topics/sparse/messages")
+    page.expect_values([str(offset) for offset in range(299, 249, -1)])

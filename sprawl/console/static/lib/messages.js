@@ -40,11 +40,35 @@ export function newestFirst(a, b) {
   return Date.parse(b.timestamp) - Date.parse(a.timestamp) || (b.offset > a.offset ? 1 : -1);
 }
 
-async function readEnd(topic, { partition, low_offset, high_offset }, size, signal) {
+/** Return the offset after the last message in a range, or null. No message may follow the range. */
+async function findEnd(readFrom, low, high) {
+  let end = null;
+  // Step back ever further until a read returns messages, then bisect.
+  for (let step = 256n; low < high; step *= 16n) {
+    const offset = end === null ? high - step : (low + high) / 2n;
+    const { messages, next } = await readFrom(offset);
+    if (messages.length) {
+      low = end = BigInt(messages.at(-1).offset) + 1n;
+      if (!next) break;
+    } else {
+      high = offset;
+    }
+  }
+  return end;
+}
+
+async function readEnd(topic, { partition, low_offset, high_offset, tiers }, size, signal) {
   const load = (query) => read(topic, { ...query, partition }, signal);
+  const readFrom = (offset) => fillPage(load, offset > low_offset ? `offset:${offset}` : "earliest", size);
   const offset = BigInt(high_offset) - BigInt(size);
   try {
-    return await fillPage(load, offset > low_offset ? `offset:${offset}` : "earliest", size);
+    const page = await readFrom(offset);
+    if (page.messages.length || !Object.values(tiers).some((tier) => tier?.messages > 0)) return page;
+    // The partition ends with aborted or expired records, or with a mirror's offset gap.
+    const end = await findEnd(readFrom, BigInt(low_offset), offset);
+    if (end === null) return page;
+    const earlier = await readFrom(end - BigInt(size));
+    return { ...earlier, gaps: earlier.gaps.length ? earlier.gaps : page.gaps };
   } catch (error) {
     // Retention may have passed the offset in the meantime.
     if (error.status === 410) return fillPage(load, "earliest", size);
