@@ -30,7 +30,7 @@ from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_id_of, topic_name_of, topic_uuid
 from sprawl.limits import PARTITIONS_MAX
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
@@ -55,20 +55,29 @@ async def delete_topics(call: Call) -> Fields:
     counts.update((one.name, one.topic_id) for one in getattr(call.request, "topics", ()))
     listed = await describe_topics(call, None) if any(uuid for _, uuid in counts) else []
     names = {topic["topic_id"]: topic["name"] for topic in listed}
+    # As in Kafka, Delete on the cluster overrides the ACLs of topics, but only in this API.
+    has_cluster_acl = bool(
+        rights.check_acls(call.principal, ResourceType.CLUSTER, CLUSTER_NAME, Operation.DELETE)
+    )
 
     async def delete(name: str | None, uuid: UUID | None) -> Fields:
         if (name is None) == (uuid is None) or counts[name, uuid] > 1:
             detail = "give each topic once, with either its name or its id"
             raise Rejected(ErrorCode.invalid_request, detail)
         unknown_id = Rejected(ErrorCode.unknown_topic_id, f"no topic has the id {uuid}")
-        if name is None and (name := names.get(uuid)) is None:
-            if call.principal and call.principal.acls and topic_name_of(call.node.engine, uuid):
-                raise call.forbidden(f"describe the topic with the id {uuid}")
-            raise unknown_id
-        if rights.acls_deny(call.principal, ResourceType.TOPIC, name, Operation.DESCRIBE):
+        if name is None:
+            name = names.get(uuid) or _hidden_topic_name(
+                call, uuid, has_cluster_acl=has_cluster_acl
+            )
+            if name is None:
+                raise unknown_id
+        elif not has_cluster_acl and rights.acls_deny(
+            call.principal, ResourceType.TOPIC, name, Operation.DESCRIBE
+        ):
             raise call.forbidden(f"describe {name[:256]!r}")
-        topic = _existing_topic(call, name)
-        topic.require(Operation.DELETE)
+        topic = _existing_topic(call, name, is_authorized=has_cluster_acl)
+        if not has_cluster_acl:
+            topic.require(Operation.DELETE)
         number = topic_id_of(uuid)
         try:
             # The leader compares the id, because the name may belong to a new topic by now.
@@ -101,10 +110,24 @@ async def delete_records(call: Call) -> Fields:
     return {"topics": results}
 
 
-def _existing_topic(call: Call, name: str) -> TopicClient:
+def _hidden_topic_name(call: Call, uuid: UUID | None, *, has_cluster_acl: bool) -> str | None:
+    """Resolve the id of a topic that lacks Describe. Raises NotAllowed if it also lacks Delete."""
+    if call.principal is None or not call.principal.acls:
+        return None
+    name = topic_name_of(call.node.engine, uuid)
+    if (
+        name is None
+        or has_cluster_acl
+        or rights.may_use_topic(call.principal, name, Operation.DELETE)
+    ):
+        return name
+    raise call.forbidden(f"delete the topic with the id {uuid}")
+
+
+def _existing_topic(call: Call, name: str, *, is_authorized: bool = False) -> TopicClient:
     """Return the client of a topic that must exist. As in Kafka, an invalid name is unknown."""
     try:
-        return TopicClient(call, name)
+        return TopicClient(call, name, is_authorized=is_authorized)
     except InvalidRequest as error:
         raise Rejected(ErrorCode.unknown_topic_or_partition, error.detail) from error
 

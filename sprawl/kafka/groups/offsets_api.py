@@ -346,7 +346,9 @@ def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.no
         code = group_code
         if not topic and call.version >= _TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
-        elif not rights.may_describe(call.principal, topic):
+        elif code != ErrorCode.group_authorization_failed and not rights.may_describe(
+            call.principal, topic
+        ):
             code = ErrorCode.topic_authorization_failed
         offsets = {} if code else groups.offsets_in(name, topic, numbers)
         rows = [

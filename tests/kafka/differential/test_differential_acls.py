@@ -38,7 +38,7 @@ _OPERATIONS = {
     "topic": (*_COMMON, "read", "write", "create", "delete", "alter"),
     "group": (*_COMMON, "read", "read", "delete"),
     "transactional_id": ("all", "describe", "write", "write", "read"),
-    "cluster": (*_COMMON, "create", "alter", "cluster_action", "idempotent_write"),
+    "cluster": (*_COMMON, "create", "delete", "alter", "cluster_action", "idempotent_write"),
 }
 
 
@@ -121,7 +121,7 @@ def verdict(label, response, name):
     ):
         found.add("listed")
     for item in (response, *getattr(response, "topics", ()), *getattr(response, "groups", ())):
-        if getattr(item, "name", name) == name and not error_codes(item):
+        if getattr(item, "name", name) == name and not getattr(item, "error_code", 0):
             for field in (f"{kind}authorized_operations" for kind in ("", "topic_", "cluster_")):
                 if hasattr(item, field):
                     found.add(f"{field}={getattr(item, field):b}")
@@ -204,7 +204,7 @@ def test_random_acls_give_the_verdicts_of_apache_kafka(tmp_path):
                         f"seed {seed}, v{version}: Kafka {sorted(expected)}, Sprawl {sorted(found)}"
                     )
     assert not differences, "\n".join(
-        f"{label} ({len(it)}): {it[:3]}" for label, it in differences.items()
+        f"{label} ({len(it)}): {it}" for label, it in differences.items()
     )
     # The seeds must both allow and deny each request.
     assert {label for label, seen in verdicts.items() if len(seen) == 1} == {"api_versions"}
