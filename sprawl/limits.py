@@ -403,10 +403,10 @@ FAILED_LOGINS_PER_S: Final = 5
 THROTTLED_LOGINS_PER_S: Final = 100
 # Bindings that one CreateAcls or DeleteAcls request changes, as in Kafka.
 ACL_CHANGES_MAX: Final = 10_000
-# The resource names in one user's ACLs. A forwarding frame must fit them, and those of User:*.
-ACL_NAME_BYTES_PER_USER_MAX: Final = 96 * KIB
+# The resource names in one user's ACLs. They are sent with each forwarded connection.
+ACL_NAME_BYTES_PER_USER_MAX: Final = 256 * KIB
 # Kafka ACL bindings of one user, or of User:*.
-ACLS_PER_USER_MAX: Final = 1_000
+ACLS_PER_USER_MAX: Final = 4_000
 # Entries in each cache of credentials, and addresses whose failed logins are counted.
 LOGIN_CACHE_MAX: Final = 4_096
 # The stored size of one user, with its rights and ACL bindings.

@@ -1,7 +1,7 @@
 """Kafka ACL bindings. They are stored as the client sent them, and compiled on first use."""
 
 from enum import IntEnum
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Final
 
 from msgspec import Struct, structs
@@ -96,7 +96,11 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, cache_hash=True):
 
     def includes(self, other: "AclSet") -> bool:
         """Return True if this set has every Allow of ``other``, and no further Deny."""
-        if self is other:
-            return True
-        own, others = set(self.bindings), set(other.bindings)
-        return all((one in own) == (one.permission == Permission.ALLOW) for one in own ^ others)
+        return self is other or _includes(self, other)
+
+
+# After a change to User:*, every connection compares the same two sets.
+@lru_cache(maxsize=8)
+def _includes(first: AclSet, second: AclSet) -> bool:
+    own, others = set(first.bindings), set(second.bindings)
+    return all((one in own) == (one.permission == Permission.ALLOW) for one in own ^ others)

@@ -22,6 +22,7 @@ ALL_HOSTS: Final = "*"
 
 _ANY: Final = 1
 _MATCH: Final = 2
+_SCAN_BATCH: Final = 50
 
 _Code = TypeVar("_Code", bound=IntEnum)
 
@@ -64,7 +65,7 @@ class AclFilter:
         self._host: Final[str | None] = request.host_filter
 
     def scan(self, users: Mapping[str, UserRecord]) -> Iterator[tuple[str, list[AclBinding]]]:
-        """Yield each user that the filter selects with its matching bindings, which may be none."""
+        """Yield the matching bindings with their user, in small batches that may be empty."""
         if self._host not in (None, ALL_HOSTS):
             return
         if self._principal is None:
@@ -73,7 +74,9 @@ class AclFilter:
             record = users.get(self._principal.removeprefix(USER_PREFIX))
             records = [record] if record and self._principal.startswith(USER_PREFIX) else []
         for record in records:
-            yield record.name, list(filter(self._matches, record.acls))
+            for start in range(0, len(record.acls) or 1, _SCAN_BATCH):
+                batch = record.acls[start : start + _SCAN_BATCH]
+                yield record.name, list(filter(self._matches, batch))
 
     def _matches(self, binding: AclBinding) -> bool:
         return (

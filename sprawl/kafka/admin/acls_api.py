@@ -25,6 +25,8 @@ from sprawl.security.acls import AclBinding, Operation
 from sprawl.security.users import UserRecord
 
 _DESCRIBE_ACLS: Final = 29
+# Resizing a single dictionary of all resources would stall the event loop.
+_SHARDS_COUNT: Final = 61
 _SUCCESS: Final = error_fields(ErrorCode.none)
 _AUTHENTICATION_OFF: Final = error_fields(
     ErrorCode.security_disabled, "ACLs need authentication; start the nodes with -authFile"
@@ -60,22 +62,24 @@ async def encode_description(version: int, found: Iterable[tuple[str, list[AclBi
     resource = _item_struct(response)
     entry = _item_struct(resource)
     # Both are keyed by the encoded resource without entries.
-    entries: dict[bytes, bytearray] = {}
+    shards: list[dict[bytes, bytearray]] = [{} for _ in range(_SHARDS_COUNT)]
     repeats: Counter[bytes] = Counter()
     async for user, bindings in paced(found):
         for binding in bindings:
             fields = _binding_fields(user, binding)
-            if (key := encode_struct(resource, fields)) in entries:
+            key = encode_struct(resource, fields)
+            if key in (entries := shards[hash(key) % _SHARDS_COUNT]):
                 repeats[key] += 1
             entries.setdefault(key, bytearray()).extend(encode_struct(entry, fields))
-    resources, count = bytearray(), len(entries)
-    async for _ in paced(range(count)):
-        key, items = entries.popitem()
+    resources, count = bytearray(), sum(map(len, shards))
+    async for key, items in paced(one.popitem() for one in shards for _ in range(len(one))):
         resources += fill_last_array(resource, key, 1 + repeats.pop(key, 0), items)
+    del shards
     # Each copy of a large response gets its own event loop iteration.
     await asyncio.sleep(0)
     body = fill_last_array(response, encode_struct(response, _SUCCESS), count, resources)
-    del entries, resources
+    await asyncio.sleep(0)
+    del resources
     await asyncio.sleep(0)
     return body
 

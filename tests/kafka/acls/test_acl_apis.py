@@ -72,9 +72,9 @@ def test_invalid_bindings_fail_alone(secured):
 
 
 def test_the_largest_set_of_bindings_is_described_and_forwarded(secured):
-    user = secured.user(*(f"allow all topic @.{n:080}" for n in range(ACLS_PER_USER_MAX)))
-    assert user.status("POST", f"/v1/topics/@.{7:080}/messages", a=1) == 201
-    long_names = [acls.creation("long", f"allow read group {n:01000}") for n in range(200)]
+    user = secured.user(*(f"allow all topic @.{n:045}" for n in range(ACLS_PER_USER_MAX)))
+    assert user.status("POST", f"/v1/topics/@.{7:045}/messages", a=1) == 201
+    long_names = [acls.creation("long", f"allow read group {n:01000}") for n in range(300)]
     with secured.kafka() as wire:
         for creations in ([acls.creation(user.name, "allow read topic t")], long_names):
             response = wire.call(acls.CREATE_ACLS, 3, {"creations": creations})
