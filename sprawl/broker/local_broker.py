@@ -3,6 +3,7 @@
 import asyncio
 import uuid
 from collections.abc import Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -40,6 +41,7 @@ from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.storage.compaction import Compactions
+from sprawl.broker.subscriptions.access import require_dead_letter_acls
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
@@ -215,6 +217,9 @@ class LocalBroker:
         self._tasks: list[asyncio.Task[None]] = []
         if authenticator is not None:
             authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
+            self.dead_letter_writer.authorize = partial(
+                require_dead_letter_acls, authenticator, engine
+            )
         if partitions is not None:
             partitions.search_local = self.search.serve
 

@@ -213,7 +213,7 @@ class RecordFeed:
             self._delivery.table.invalid.load(slot, {key: value})
         elif of is not None:
             listed = SubscriptionInfo(
-                of.name, of.config, slot_of_subscription(of.name), of.revision
+                of.name, of.config, slot_of_subscription(of.name), of.revision, of.creator
             )
         registry.put(number, listed)
         # No extra read is needed during the initial scan, which applies progress afterwards.

@@ -20,6 +20,8 @@ class SubscriptionInfo(NamedTuple):
     slot: int
     revision: int = 0
     """Nonzero if the subscription is sharded."""
+    creator: str = ""
+    """The credential that created it. Set only in the entries of the registry."""
 
 
 def trie_entries(number: int, config: SubscriptionConfig) -> list[tuple[str, int]]:

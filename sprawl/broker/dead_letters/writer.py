@@ -92,6 +92,8 @@ class DeadLetterWriter:
         self._is_stopped = False
         self.upgrade_fallback: PublishBatch | None = None
         """Replaces ``PublishRecords`` while a member runs a release that does not have it."""
+        self.authorize: Callable[[str, str], None] | None = None
+        """Takes a subscription's creator and dead-letter topic, and raises to reject a batch."""
 
     def wake(self, live: LiveSubscription) -> None:
         """Start storing a subscription's pending dead letters in the background."""
@@ -237,6 +239,8 @@ class DeadLetterWriter:
             return
         request = PublishRecords(live.config.dead_letter, batch.partition, batch.data)
         try:
+            if self.authorize is not None:
+                self.authorize(live.creator, request.topic)
             failures = await self._publish_creating_topic(request)
         except Timeout as error:
             outcome.error = error

@@ -13,7 +13,7 @@ from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, Subscri
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
@@ -131,6 +131,8 @@ def require_put(
     target = config.dead_letter
     if principal is None:
         return
+    if rules is not None and current is not None and current.dead_letter != target:
+        require_dead_letter_acls(rules, engine, delivery.table.by_name[name].creator, target)
     if rights.may_publish(principal, target):
         if not (rights.may_auto_create(principal, target) or engine.topic_get(target)):
             raise rights.forbidden(principal, "create the subscription's dead-letter topic")
@@ -144,6 +146,24 @@ def require_put(
         raise rights.forbidden(principal, action)
     if current is None or current.dead_letter != target:
         _require_unclaimed_dead_letter(principal, rules, engine, name)
+
+
+def require_dead_letter_acls(
+    rules: RuleAuthenticator, engine: Engine, creator: str, topic: str
+) -> None:
+    """Raise NotAllowed if the ACLs of a subscription's creator forbid its dead-letter topic.
+
+    A subscription outlives a deleted creator. Raises Unavailable while the users are not current.
+    """
+    if not creator:
+        return
+    principal = rules.current_rights(creator)
+    if rights.acls_deny(principal, ResourceType.TOPIC, topic, Operation.WRITE):
+        raise NotAllowed("the subscription's creator needs Write on the dead-letter topic")
+    if rights.acls_deny(principal, ResourceType.TOPIC, topic, Operation.CREATE) and not (
+        rights.may_auto_create(principal, topic) or engine.topic_id_and_partitions(topic)
+    ):
+        raise NotAllowed("the subscription's creator needs Create on the missing dead-letter topic")
 
 
 def visible_config(

@@ -179,7 +179,7 @@ class SubscriptionLoader:
             shard = self._factory.wrap(
                 live.number, live.name, live.config, live.native, live.revision
             )
-            shard.scope = live.scope
+            shard.scope, shard.creator = live.scope, live.creator
             shard.outcomes = live.outcomes
             shard.failure_reasons = live.failure_reasons
             self._table.add(shard)
@@ -190,6 +190,7 @@ class SubscriptionLoader:
         ``listed`` is its committed configuration. It has no partitions until ``serve`` is called.
         """
         live = self._factory.create(number, listed.name, listed.config, listed.revision)
+        live.creator = listed.creator
         self._table.add(live)
         return live
 

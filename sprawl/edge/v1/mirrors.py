@@ -15,9 +15,12 @@ from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.mirrors import MirrorOffsets, MirrorPage, MirrorReport
 from sprawl.limits import TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
 from sprawl.security import rights
+from sprawl.security.acls import Operation
 
 # A page ends with the topic that reaches this many partitions.
 _PAGE_PARTITIONS: Final = 4096
+# A status has the offsets of the topic and the source from its settings.
+_LIST_OPERATIONS: Final = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
 
 
 async def page(call: Call) -> Response:
@@ -28,7 +31,7 @@ async def page(call: Call) -> Response:
     document: MirrorPage = {"mirrors": [], "next_page_token": None}
     listed, partitions_count = document["mirrors"], 0
     async for name in paced(sorted(one for one in names if one > after and one.startswith(prefix))):
-        if not rights.may_describe(call.principal, name):
+        if not all(rights.may_use_topic(call.principal, name, one) for one in _LIST_OPERATIONS):
             continue
         if len(listed) == limit or partitions_count >= _PAGE_PARTITIONS:
             document["next_page_token"] = listed[-1]["topic"]

@@ -10,6 +10,8 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from sprawl.client.sync import Client
+from tests.support.api.imports import IMPORT, SOURCE, import_body, record
+from tests.support.kafka.acls import delete_acls
 from tests.support.polling import until
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
@@ -120,6 +122,49 @@ def test_a_subscription_has_the_acls_of_a_group(secured):
     assert user.status("DELETE", path) == 403
     user.grant("allow delete group @")
     assert user.request("DELETE", path).is_success
+
+
+@pytest.mark.long
+def test_dead_letters_wait_while_the_creator_lacks_write(secured):
+    user = secured.user("allow all topic @*", "allow read group @")
+    path, topic, count = f"/v1/subscriptions/{user.name}", f"/v1/topics/{user.name}", 8
+    secured.call("PUT", topic, partitions=count)
+    assert user.request("PUT", path, topics=[user.name]).status_code == 201
+    edit = secured.admin.request(secured.nodes[0], "PATCH", path, {"dead_letter": "private"})
+    assert "creator needs Write" in edit.text
+    user.grant("deny write topic @.dead")
+    for partition in range(count):
+        secured.call("POST", f"{topic}/messages?partition={partition}", a=1)
+        (message,) = user.request("POST", f"{path}:pull", wait_s=30).json()["messages"]
+        assert user.request("POST", f"{path}:term", ack_ids=[message["ack_id"]]).is_success
+    until(lambda: "creator Write" in user.request("GET", path).text)
+    assert user.status("GET", f"{topic}.dead") == 404
+    with secured.kafka() as wire:
+        delete_acls(wire, resource_name_filter=f"{user.name}.dead")
+    until(lambda: user.request("GET", f"{topic}.dead").json().get("messages") == count)
+
+
+@pytest.mark.parametrize("missing", ["write", "alter_configs", "delete"])
+def test_an_import_needs_write_alter_configs_and_delete(secured, missing):
+    granted = {"write", "alter_configs", "delete"} - {missing}
+    user = secured.user(*(f"allow {one} topic @" for one in granted))
+    topic = f"/v1/topics/{user.name}"
+    secured.call("PUT", topic, mirror=SOURCE)
+    request = {"content": import_body(0, [record(0)]), "headers": user.headers | IMPORT}
+    url = f"{secured.nodes[-1].url}{topic}/messages?partition=0"
+    assert httpx.post(url, **request, timeout=60).status_code == 403
+    assert user.status("POST", f"{topic}:promote") == 403
+    assert user.status("POST", "/v1/mirrors:report", topics=[{"topic": user.name}]) == 403
+    user.grant(f"allow {missing} topic @")
+    assert httpx.post(url, **request, timeout=60).status_code == 200
+
+
+def test_the_list_of_mirrors_needs_describe_configs(secured):
+    user = secured.user("allow read topic @")
+    secured.call("PUT", f"/v1/topics/{user.name}", mirror=SOURCE)
+    assert not user.request("GET", "/v1/mirrors").json()["mirrors"]
+    user.grant("allow describe_configs topic @")
+    assert len(user.request("GET", "/v1/mirrors").json()["mirrors"]) == 1
 
 
 @pytest.mark.parametrize("other_rights", [{}, {"monitor": True}], ids=["only-acls", "with-rights"])
