@@ -102,7 +102,8 @@ class TopicClient:
             raise Rejected(ErrorCode.invalid_request, detail)
         config = decode_fields(msgspec.json.encode(config), TopicConfig)
         if getattr(self._call.request, "validate_only", False):
-            self._call.node.topics.quotas.check_partitions(self._name, config.get("partitions", 0))
+            if isinstance(requested := config.get("partitions"), int):
+                self._call.node.topics.quotas.check_partitions(self._name, requested)
             return None
         stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
         count = len(stored.partitions)
