@@ -29,6 +29,8 @@ _INTERVAL_S: Final = 5.0
 _CLEANUP_INTERVAL_NS: Final = 3600 * SECOND_NS
 _BACKFILL_BYTES_PER_STEP: Final = 32 * MIB
 _BACKFILL_EPOCHS_MAX: Final = 65_536
+_SMALL_OFFSETS_MAX: Final = 1_000
+_SMALL_SPANS_MAX: Final = 8
 
 
 class Timestamps:
@@ -111,7 +113,7 @@ class Timestamps:
     async def _store_closed_spans(self, index: TimeIndex) -> None:
         partition = index.partition
         # During an upgrade, the spans stay in the engine.
-        if not self._pages.can_write(partition.slot):
+        if not self._pages.can_write(partition.slot) or _is_cheap_to_scan(index):
             return
         if spans := [span for span in index.recent[:-1] if span.end <= partition.end]:
             await index.update(spans)
@@ -128,6 +130,16 @@ class Timestamps:
         if self._engine.has_all_metadata and not self._engine.is_known(partition_id[0]):
             return ROOT.end
         return self._native.start_offset(partition_id)
+
+
+def _is_cheap_to_scan(index: TimeIndex) -> bool:
+    """Return whether a partition is too small to need a page write every day."""
+    partition = index.partition
+    return (
+        partition.cloud_end <= partition.start
+        and partition.end - partition.start <= _SMALL_OFFSETS_MAX
+        and len(index.recent) <= _SMALL_SPANS_MAX
+    )
 
 
 async def _backfill(search: TimeSearch, budget: ScanBudget) -> None:

@@ -118,12 +118,15 @@ async def test_unindexed_offsets_are_searched_and_then_backfilled(tmp_path):
     for budget in (ScanBudget(0), ScanBudget()):
         assert await search.find_first(first_ms + 12_000, budget) == (first_ms + 12_000, 12)
     assert await bounds(search.index, 20) == [UNKNOWN] * 20
-    storage.now_ns += DAY_MS * 10**6
-    await storage.publish("t", 1)
-    await timestamps.update_indexes()
+    # A small partition waits until it has eight closed spans.
+    for _ in range(9):
+        delivery.records.write_all.assert_not_called()
+        storage.now_ns += DAY_MS * 10**6
+        await storage.publish("t", 1)
+        await timestamps.update_indexes()
     await storage.tier.stop()
     assert await bounds(search.index, 20) == [first_ms + 19_000] * 20
-    delivery.records.write_all.assert_called_once()
+    assert delivery.records.write_all.call_count == 2
 
 
 class MemoryLog:
