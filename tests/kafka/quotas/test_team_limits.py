@@ -182,3 +182,5 @@ def test_topic_quotas_apply_after_a_restart(sprawl):
     eventually(lambda: team.whoami(node)["usage"]["stored_bytes"] > SIZE)
     eventually(lambda: team.status("POST", MESSAGES, node, content="x") == 507)
     eventually(lambda: team.status("PUT", "/v1/topics/@.b", node, json={}) == 429)
+    # Health names only the user with the highest usage, which another test checks.
+    team.set_quotas(partitions=0, stored_bytes=0)
