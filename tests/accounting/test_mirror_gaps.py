@@ -73,8 +73,13 @@ class Mirror:
         topic = self.call("GET", TOPIC)
         assert [one["high_offset"] for one in topic["partitions"]] == self.ends
         assert topic["messages"] == self.count
-        for one, (start, *_) in zip(topic["partitions"], SHAPES, strict=True):
-            assert one["low_offset"] >= start
+        # After a crash, `low_offset` follows the logged start offset at the next retention pass.
+        until(
+            lambda: all(
+                one["low_offset"] >= SHAPES[one["partition"]][0]
+                for one in self.call("GET", TOPIC)["partitions"]
+            )
+        )
         self._compare(self.deployment.read_all(f"{TOPIC}/messages"))
         self._check_batches()
         self._check_kafka()

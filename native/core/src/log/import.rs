@@ -51,6 +51,9 @@ impl Log {
                 // The record follows the entries in their slot, so it cannot commit without them.
                 self.storage.append_start(handle, import.start_offset, &mut self.replication);
             } else {
+                // Unlike a retention limit, the offset cannot be derived again after a crash.
+                let value = import.start_offset.to_le_bytes();
+                self.storage.record_unreplicated_start(handle, Some(&value), &mut self.replication);
                 self.storage.disk.mark_start_dirty(handle);
                 self.retention.commit_start(
                     handle,

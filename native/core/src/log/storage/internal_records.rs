@@ -228,11 +228,33 @@ impl Storage {
         }
     }
 
+    /// Appends or deletes the start offset record of a led partition that has no replicas.
+    pub(crate) fn record_unreplicated_start(
+        &mut self,
+        handle: u32,
+        value: Option<&[u8]>,
+        replication: &mut Replication,
+    ) {
+        let slot = self.partitions[handle].slot;
+        if self.disk.has_disk()
+            && !replication.is_replicated(slot)
+            && replication.leadership.leader_of(slot) == SlotLeader::Here
+            && replication.check_leads(slot).is_ok()
+        {
+            self.append_start_record(handle, value, replication);
+        }
+    }
+
     /// Deletes the record of a partition whose topic is about to be forgotten.
     pub(crate) fn delete_start_record(&mut self, handle: u32, replication: &mut Replication) {
-        if self.partitions[handle].committed_start > 0 && replication.decides_start(handle, &self.partitions)
-        {
+        let Partition { topic, committed_start, .. } = self.partitions[handle];
+        if committed_start == 0 {
+            return;
+        }
+        if replication.decides_start(handle, &self.partitions) {
             self.append_start_record(handle, None, replication);
+        } else if self.topics.get(topic).config.as_deref().is_some_and(|config| config.mirror.is_some()) {
+            self.record_unreplicated_start(handle, None, replication);
         }
     }
 
