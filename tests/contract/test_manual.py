@@ -90,7 +90,8 @@ def test_topic_settings_table_has_every_field_and_its_default(http):
     assert documented.keys() == _field_names(TopicConfig) - {"retention"} | nested
 
     config = http.put(f"/v1/topics/defaults-{uuid.uuid4().hex}", json={}).json()["config"]
-    # The response omits `acknowledged` while it is false.
+    # The response omits `acknowledged` and `time_basis` while they have their defaults.
+    config.setdefault("time_basis", "append")
     retention = {"acknowledged": False} | config["retention"]
     config |= {f"retention.{name}": value for name, value in retention.items()}
     defaults = {name: value for name, value in documented.items() if value}

@@ -165,6 +165,8 @@ def test_a_mirror_expires_by_record_time_after_its_promotion(nodes):
         page = http(node, "GET", f"/v1/topics/{TOPIC}/messages?from=-10d")
         assert [one["offset"] for one in page["messages"]] == [103, 5_000, 5_002]
         put(node, TOPIC, retention={"age_s": 7 * 86_400})
+        until_indexed(node)  # Retention runs as often as indexing.
+        assert wire.offset(TOPIC, -2).offset == 100
         http(node, "POST", f"/v1/topics/{TOPIC}:promote")
         until(lambda: wire.offset(TOPIC, -2).offset == 104, "retention applies")
 
