@@ -38,6 +38,8 @@ class Mirror:
         self.deployment, self.call = deployment, deployment.call
         self.offsets, self.ends = [[] for _ in SHAPES], [0] * len(SHAPES)
         self._random, self._checks_count = random.Random(1), 0
+        # The tests kill all replicas right after an import.
+        config |= {"durability": "disk"}
         self.call("PUT", TOPIC, {"partitions": len(SHAPES), "mirror": SOURCE, **config})
         self.call("PUT", "/v1/subscriptions/first", {"topics": ["copy"], "ack": "auto"})
 
@@ -190,6 +192,8 @@ def test_gaps_on_disk_and_in_a_backup(nodes, tmp_path, size):
             deployment.stop(victim, is_graceful=False)
             mirror.extend()
             mirror.check()
+            removal = f"/v1/cluster/members/{victim.name}:remove"
+            until(lambda: deployment.request("POST", removal).is_success, interval_s=1)
             shutil.rmtree(victim.directory)
             deployment.start_stopped()
             assert "snapshot" in victim.log.read_text()
