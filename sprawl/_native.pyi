@@ -1647,6 +1647,9 @@ class Engine:
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return a topic's configuration and partitions, or None if it does not exist."""
 
+    def mirror_topic_ids(self) -> list[int]:
+        """Return the ids of all topics that were created as mirrors, including promoted ones."""
+
     def mirror_topic(self, name: str) -> tuple[str, int, int, str, str] | None:
         """Return a mirror's name, id, partition count, source cluster id and source topic id.
 
@@ -1914,6 +1917,12 @@ class TransactionIndex:
 
 def abort_open_transactions(state: _Buffer) -> _TransactionCheckpoint:
     """Abort the open transactions of a stored state record. Raises LogDamaged."""
+
+def summarize_hidden_offsets(state: _Buffer, end: int | None = None) -> bytes:
+    """Reduce a state record to at most 256 spans of hidden offsets. Raises LogDamaged.
+
+    With ``end``, the result is the state of a partition that ends at this offset.
+    """
 
 def aborted_ranges_without(
     values: Sequence[_Buffer], forgotten: Sequence[tuple[int, int]]

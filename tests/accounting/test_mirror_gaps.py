@@ -3,6 +3,7 @@
 import random
 import shutil
 from contextlib import closing
+from functools import partial
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
@@ -149,18 +150,31 @@ class Mirror:
                 matches = (at for at in self.offsets[one.partition] if record(at)[1] >= wanted_ms)
                 assert (one.error, one.offset) == (None, next(matches, -1)), (one, wanted_ms)
 
-    def stop_all(self):
+    def stop_all(self, *, is_graceful=False):
         for node in self.deployment.running:
-            self.deployment.stop(node, is_graceful=False)
+            self.deployment.stop(node, is_graceful=is_graceful)
 
     def restart(self):
         self.stop_all()
         self.deployment.start_stopped()
 
-    def continue_on(self, node):
-        """Check a restored node, on which the copy must also resume."""
+    def restore_from_bucket(self, *, is_graceful=False):
+        self.stop_all(is_graceful=is_graceful)
+        node = self.deployment.make_separate_node("restored")
+        target = "--path", node.directory, "--bindPort", node.bind_port
+        sprawlctl("tier", "verify", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"])
+        sprawlctl("tier", "restore", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"], *target)
+        node.start()
+        self._switch_to(node)
+        return node
+
+    def _switch_to(self, node):
         self.deployment.nodes, self.deployment.stopped = [node], []
         self.deployment.is_cluster = False
+
+    def continue_on(self, node):
+        """Check a restored node, on which the copy must also resume."""
+        self._switch_to(node)
         self.check()
         self.extend()
         self.restart()
@@ -219,14 +233,46 @@ def test_gaps_in_the_bucket(nodes, tmp_path, size):
         mirror.erase()
         mirror.restart()
         mirror.check()
-        mirror.stop_all()
-        node = deployment.make_separate_node("restored")
-        target = "--path", node.directory, "--bindPort", node.bind_port
-        sprawlctl("tier", "verify", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"])
-        sprawlctl("tier", "restore", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"], *target)
-        node.start()
-        mirror.continue_on(node)
+        mirror.continue_on(mirror.restore_from_bucket())
         mirror.check_subscription("first")
+
+
+def test_retention_after_a_restore_loses_only_records(nodes, tmp_path):
+    with closing(Deployment(nodes, 1, tmp_path / "bucket", 1)) as deployment:
+        mirror = Mirror(deployment)
+        mirror.extend()
+        # These need more spans than the metadata object has.
+        offsets = range(mirror.ends[1] + 1, mirror.ends[1] + 6_000_000, 10_001)
+        mirror.store(1, list(map(record, offsets)), offsets.stop)
+        mirror.move("cloud")
+        mirror.restore_from_bucket(is_graceful=True)
+        stats = partial(deployment.call, "GET", "/v1/subscriptions/first")
+        assert (stats()["backlog"], stats()["lost"]) == (mirror.count, 0)
+        for partition, end in enumerate(mirror.ends):
+            path, body = f"{TOPIC}/messages?partition={partition}", import_body(end, [], end, end)
+            deployment.call("POST", path, content=body, headers=IMPORT)
+        until(lambda: stats()["backlog"] == 0 and stats()["lost"] >= mirror.count)
+        assert stats()["lost"] == mirror.count
+
+
+def test_a_restored_promoted_topic_reports_only_the_offset_jump(nodes, tmp_path):
+    with closing(Deployment(nodes, 1, tmp_path / "bucket", 1)) as deployment:
+        mirror = Mirror(deployment, cleanup_policy="compact")
+        # The last record replaces the one between two wide gaps.
+        last = 2 << 24
+        mirror.store(0, [record(0), (1 << 24, *record(last)[1:]), record(last)], last + 1)
+        mirror.move("cloud")
+        mirror.erase()
+        deployment.call("POST", f"{TOPIC}:promote")
+        mirror.restore_from_bucket(is_graceful=True)
+        page, offsets, gaps = {}, [], []
+        while not page.get("up_to_date"):
+            start = f"cursor:{page['cursor']}" if page else "earliest"
+            page = deployment.call("GET", f"{TOPIC}/messages?partition=0&from={start}")
+            offsets += [one["offset"] for one in page["messages"]]
+            gaps += page.get("gaps", [])
+        assert offsets == [0, last]
+        assert [one["from"] for one in gaps] == [last + 1]
 
 
 @pytest.mark.parametrize("tier", ["disk", "cloud"])

@@ -40,6 +40,8 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """Every transactional batch from before this time is uploaded. 0 means unknown."""
     broker_ids: dict[str, int] = {}
     """The Kafka broker id of each member."""
+    mirror_gaps: list[tuple[int, int, int, bytes]] = []
+    """Slot, topic id, partition and hidden offsets of current and promoted mirrors."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

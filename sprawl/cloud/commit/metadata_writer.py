@@ -188,13 +188,14 @@ class MetadataWriter:
         if not (topics or state.subscriptions or state.covers or self._has_uploaded):
             return
         await asyncio.to_thread(state.offsets.sort)
+        await asyncio.to_thread(state.mirror_gaps.sort)
         contents = uploaded.covers, topics, state.offsets, state.subscriptions
         # The point itself changes all the time, and matters only when it passes a commit.
         late_count = await asyncio.to_thread(count_later, state.subscriptions, request.point_ns)
         broker_ids = self._broker_ids()
         # The epoch counts because another coordinator may have replaced the object in between.
         digest = await asyncio.to_thread(
-            _digest, epoch, contents, pending, local_ns, late_count, broker_ids
+            _digest, epoch, contents, pending, local_ns, late_count, broker_ids, state.mirror_gaps
         )
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
@@ -206,6 +207,7 @@ class MetadataWriter:
                 superseded_subscriptions_sha256=superseded,
                 transaction_recovery_point_ns=self._transaction_recovery_point_ns,
                 broker_ids=broker_ids,
+                mirror_gaps=state.mirror_gaps,
             )
             await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
             self._uploaded_digest, self._has_uploaded = digest, True

@@ -70,7 +70,7 @@ class CountParts(_Message, tag=6):
 
 
 class GetState(_Message, tag=7):
-    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets``."""
+    """Report ``covers``, ``subscriptions`` and, if requested, ``offsets`` and ``mirror_gaps``."""
 
     with_offsets: bool = False
     point_ns: _Number = 0
@@ -191,6 +191,8 @@ class SlotReport(Struct, omit_defaults=True):
     subscriptions: dict[bytes, bytes] = {}
     offsets: list[tuple[int, int, int, int]] = []
     """See ``BucketMetadata.offsets``."""
+    mirror_gaps: list[tuple[int, int, int, bytes]] = []
+    """See ``BucketMetadata.mirror_gaps``."""
     oldest_local_ns: int | None = 0
     """The append time of the oldest transactional batch to upload, if any. 0 means unknown."""
     upload_target_ns: int = 0
@@ -219,6 +221,7 @@ class SlotReport(Struct, omit_defaults=True):
         self.part_counts |= other.part_counts
         self.subscriptions |= other.subscriptions
         self.offsets += other.offsets
+        self.mirror_gaps += other.mirror_gaps
 
 
 def decode_message(body: bytes, kind: type[T]) -> T:

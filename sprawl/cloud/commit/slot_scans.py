@@ -12,6 +12,7 @@ from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.offset_history import load_history_around
 from sprawl.log.checkpoint.records import load_subscriptions, without_largest_pages
+from sprawl.log.checkpoint.transactions import hidden_offsets_by_slot
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import COORDINATOR_SLOT
 
@@ -50,6 +51,9 @@ def scan_subscription_records(
     for key, value in load_bucket_records(store, slots, point_ns).items():
         records.setdefault(slot_of_subscription_key(key), {})[key] = value
     offsets = _offsets_by_slot(engine) if with_offsets else {}
+    gaps = (
+        hidden_offsets_by_slot(store.state, set(engine.mirror_topic_ids())) if with_offsets else {}
+    )
     report, size = SlotReport(), 0
     for slot in slots:
         report.slots.append(slot)
@@ -58,6 +62,8 @@ def scan_subscription_records(
             report.subscriptions |= kept
             size += sum(len(key) + len(value) for key, value in kept.items())
         report.offsets += offsets.get(slot, ())
+        report.mirror_gaps += gaps.get(slot, ())
+        size += sum(_OFFSET_BYTES + len(summary) for *_, summary in gaps.get(slot, ()))
         if size + _OFFSET_BYTES * len(report.offsets) >= _PAGE_BYTES:
             break
     return report

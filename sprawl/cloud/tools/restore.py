@@ -54,6 +54,7 @@ from sprawl.log.checkpoint.records import (
     subscription_states,
     topic_states,
 )
+from sprawl.log.checkpoint.transactions import hidden_offset_states
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.recovery.restore import RESTORED_STATE
 from sprawl.log.store.boot_records import boot_state
@@ -323,10 +324,11 @@ def _restore_metadata(
         starts[place] = max(start, starts.get(place, 0))
         missing = max(missing, end - max(start, totals.ends.get(place, 0)))
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
+    ends = starts | {place: max(end, starts.get(place, 0)) for place, end in totals.ends.items()}
+    states.put(hidden_offset_states(metadata.mirror_gaps, ends))
 
     def is_uploaded(place: tuple[int, int], offset: int) -> bool:
-        end = max(starts.get(place, 0), totals.ends.get(place, 0))
-        return offset < end and not totals.hidden.contains(place, offset)
+        return offset < ends.get(place, 0) and not totals.hidden.contains(place, offset)
 
     subscriptions, found.rewound_offsets = rewind_offsets(
         subscriptions, metadata.subscriptions, totals.hidden

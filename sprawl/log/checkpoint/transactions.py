@@ -11,7 +11,7 @@ Applying a window again changes nothing. The native code defines the values.
 """
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl._native import (
@@ -19,6 +19,7 @@ from sprawl._native import (
     TransactionIndex,
     abort_open_transactions,
     aborted_ranges_without,
+    summarize_hidden_offsets,
 )
 from sprawl.log.store.state_store import StateChanges, StateStore, encode_counter
 
@@ -29,6 +30,8 @@ _PARTITION_KEY: Final = struct.Struct(">4sHQH")
 _OFFSET_BYTES: Final = 8
 
 Record = tuple[bytes, bytes]
+HiddenOffsets = tuple[int, int, int, bytes]
+"""A slot, topic id and partition, and a state record that has only hidden offsets."""
 ForgottenAborts = tuple[int, int, int, list[tuple[int, int]]]
 """A slot, topic id and partition, and the ranges whose aborted batches have left the local log."""
 
@@ -92,6 +95,35 @@ def records_of_slots(store: StateStore, slots: Iterable[int]) -> Iterator[tuple[
     for slot in sorted(filter(used.__contains__, slots)):
         for record in store.items(slot_prefix(slot)):
             yield slot, record
+
+
+def hidden_offsets_by_slot(
+    store: StateStore, topic_ids: Collection[int]
+) -> dict[int, list[HiddenOffsets]]:
+    """Summarize the hidden offsets of each partition of some topics. Raises LogDamaged."""
+    found: dict[int, list[HiddenOffsets]] = {}
+    for name in store.names(TRANSACTION_STATE) if topic_ids else ():
+        _, slot, topic_id, partition = _PARTITION_KEY.unpack_from(name)
+        if (
+            len(name) == _PARTITION_KEY.size
+            and topic_id in topic_ids
+            and (state := store.get(name))
+        ):
+            summary = summarize_hidden_offsets(state)
+            found.setdefault(slot, []).append((slot, topic_id, partition, summary))
+    return found
+
+
+def hidden_offset_states(
+    summaries: Iterable[HiddenOffsets], ends: Mapping[tuple[int, int], int]
+) -> dict[bytes, bytes]:
+    """Return the records of partitions that are restored up to ``ends``. Raises LogDamaged."""
+    states = {}
+    for slot, topic_id, partition, summary in summaries:
+        if end := ends.get((topic_id, partition)):
+            name = _PARTITION_KEY.pack(TRANSACTION_STATE, slot, topic_id, partition)
+            states[name] = summarize_hidden_offsets(summary, end)
+    return states
 
 
 def snapshot_changes(store: StateStore, records: Sequence[Record]) -> StateChanges:
