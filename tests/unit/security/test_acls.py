@@ -14,7 +14,7 @@ from sprawl.security.acls import AclSet
 from sprawl.security.principal import Principal, with_acls
 from sprawl.security.rules import parse_rules
 from tests.support.kafka.acls import binding
-from tests.unit.security.test_rights import names
+from tests.unit.security.topic_names import names
 
 
 def acl_set(*texts):

@@ -10,10 +10,7 @@ from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.claims import merge_rights
 from sprawl.security.principal import Principal
-
-
-def names(tokens, length_max):
-    return [".".join(p) for n in range(1, length_max + 1) for p in product(tokens, repeat=n)]
+from tests.unit.security.topic_names import names
 
 
 def test_a_pattern_is_allowed_exactly_if_all_its_topics_are():
