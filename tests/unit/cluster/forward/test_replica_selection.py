@@ -206,15 +206,17 @@ def test_pattern_cursor_waits_briefly_for_an_unknown_topic(is_replicated: bool) 
     _replicate(leader, current)
     leader.publish("one")
     _replicate(leader, current)
-    page = leader.connect().receive(_read(""), NOW)
-    assert _payloads(page) == ["one"]
-    cursor = orjson.loads(page.partition(b"\r\n\r\n")[2])["cursor"]
-    connection = (current if is_replicated else lagging).connect()
-    step = connection.receive(_read(f"from=cursor:{cursor}", "*"), NOW)
-    if not is_replicated:
-        assert step[1] == AWAITS, step
-        step = connection.resume(NOW + SECOND)
-    assert _payloads(step) == []
+
+    def cursor_of(page: bytes) -> str:
+        return orjson.loads(page.partition(b"\r\n\r\n")[2])["cursor"]
+
+    cursor = cursor_of(leader.connect().receive(_read(""), NOW))
+    connection = lagging.connect()
+    assert connection.receive(_read(f"from=cursor:{cursor}", "*"), NOW)[1] == AWAITS
+    if is_replicated:
+        _replicate(leader, lagging)
+    page = connection.release(NOW if is_replicated else NOW + SECOND)
+    assert (_payloads(page), cursor_of(page) == cursor) == ([], is_replicated)
 
 
 def test_read_of_one_partition_goes_to_its_leader() -> None:
