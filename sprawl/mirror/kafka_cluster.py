@@ -19,7 +19,7 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient, ConfigResource, ConfigSource, OffsetSpec
 
-from sprawl.errors import ConnectionFailed, InvalidRequest, NotAllowed
+from sprawl.errors import InvalidRequest, NotAllowed, Unavailable
 from sprawl.limits import KIB, MIB
 from sprawl.mirror.commit_metadata import read_metadata
 from sprawl.mirror.selection import Partition, Selection
@@ -180,7 +180,7 @@ class KafkaCluster:
         for one, found in (await collect_results(futures)).items():
             partition = Partition(one.topic, one.partition)
             if isinstance(found, str):
-                raise ConnectionFailed(f"cannot search {partition} in {self.description}: {found}")
+                raise Unavailable(f"cannot search {partition} in {self.description}: {found}")
             if found.offset >= 0:
                 offsets[partition] = found.offset
         return offsets
@@ -193,7 +193,7 @@ class KafkaCluster:
         listing = await _result_of(self.admin.list_consumer_groups(request_timeout=TIMEOUT_S))
         if isinstance(listing, str) or listing.errors:
             reason = listing if isinstance(listing, str) else listing.errors[0].str()
-            raise ConnectionFailed(f"cannot list the groups of {self.description}: {reason}")
+            raise Unavailable(f"cannot list the groups of {self.description}: {reason}")
         limit = asyncio.Semaphore(_CONCURRENT_GROUPS_MAX)
 
         async def fetch(name: str) -> Group:
@@ -230,7 +230,7 @@ class KafkaCluster:
         def is_active(group: Group) -> bool:
             if isinstance(found := descriptions[group.name], str):
                 if group.offsets:
-                    raise ConnectionFailed(f"cannot describe group {group.name}: {found}")
+                    raise Unavailable(f"cannot describe group {group.name}: {found}")
                 return False
             if found.members and group.offsets and found.state != ConsumerGroupState.STABLE:
                 return True
@@ -242,7 +242,8 @@ class KafkaCluster:
     async def _fetch_metadata(self) -> Any:
         # Unlike list_topics(), this request does not block, so a rejected login is reported at once.
         self.admin.poll(0)
-        del self._errors[:-2]
+        # librdkafka reports a cause only every 30 s, but _ALL_BROKERS_DOWN after every attempt.
+        self._errors[:] = [one for one in self._errors if one.name() != "_ALL_BROKERS_DOWN"][-2:]
         connected = self.admin.describe_cluster(request_timeout=TIMEOUT_S)
         while not connected.done():
             await asyncio.sleep(0.02)
@@ -256,7 +257,7 @@ class KafkaCluster:
         except KafkaException as error:
             causes = [one.str() for one in self._errors if one.name() != "_ALL_BROKERS_DOWN"]
             reason = causes[-1] if causes else _text_of(error)
-            raise ConnectionFailed(f"cannot reach {self.description}: {reason}") from None
+            raise Unavailable(f"cannot reach {self.description}: {reason}") from None
         self._errors.clear()
         return metadata
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from confluent_kafka import Message, TopicPartition
 
-from sprawl.errors import ConnectionFailed, Expired
+from sprawl.errors import Expired, Unavailable
 from sprawl.mirror import records
 from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.selection import Partition
@@ -30,7 +30,7 @@ class Reader:
     async def list_range(self, partition: Partition) -> range:
         """Return a partition's offsets. Raise SprawlError."""
         if isinstance(found := (await self._cluster.list_ranges([partition]))[partition], str):
-            raise ConnectionFailed(found)
+            raise Unavailable(found)
         return found
 
     def read(self, partition: Partition, offset: int) -> Iterator[records.Record]:
@@ -49,6 +49,6 @@ class Reader:
                 elif error.name() == "_PARTITION_EOF":
                     return
                 else:
-                    kind = Expired if error.name() == "_AUTO_OFFSET_RESET" else ConnectionFailed
+                    kind = Expired if error.name() == "_AUTO_OFFSET_RESET" else Unavailable
                     raise kind(f"cannot read {self._cluster.description}: {error.str()}")
-        raise ConnectionFailed(f"{self._cluster.description} sent nothing for {_STALL_S_MAX} s")
+        raise Unavailable(f"{self._cluster.description} sent nothing for {_STALL_S_MAX} s")

@@ -185,7 +185,8 @@ def test_a_standby_takes_over_after_its_source_is_killed(tmp_path, sprawl, targe
             wait_for(lambda: target.committed("audit", topic).offset == 60)
             records = source.dump(topic)
             primary.nodes[0].kill()
-            assert "cannot reach the source" in mirror.promote(topic, status=1)
+            error = mirror.promote(topic, status=1)
+            assert "cannot reach the source" in error and "-httpPort" not in error
             wait_for_log(copier, "cannot reach the source")
             assert mirror.promote(topic, "--force", "--yes")[0]["end_offset"] == 100
     assert target.dump(topic) == records
