@@ -62,8 +62,9 @@ async def _populated(directory: Path) -> Storage:
 async def test_a_purge_frees_space_if_the_log_filled_since_the_last_round(directory: Path) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    for topic in ("kept", "purged") * 3:
-        await storage.publish(topic, 200)
+    # Window boundaries depend on timing. Short runs leave every window about half live.
+    for topic in ("purged", "kept") * 20:
+        await storage.publish(topic, 30)
     await storage.tier.evict_memory()
     storage.engine.topic_purge("purged", [600])
     await storage.publish("kept", 1)
