@@ -121,7 +121,9 @@ def test_acls_quotas_and_scram_credentials_need_authentication(client):
     )
     assert codes(results) == [ErrorCode.security_disabled] * 3
     entries = [{"entity": [{}], "ops": [{"remove": remove}]} for remove in (False, True)]
-    results = client.ask(ALTER_QUOTAS, entries=entries).entries
+    # As in Kafka, a repeated entity gets one error.
+    assert codes(client.ask(ALTER_QUOTAS, entries=entries).entries) == [ErrorCode.invalid_request]
+    results = [client.ask(ALTER_QUOTAS, entries=[one]).entries[0] for one in entries]
     assert codes(results) == [ErrorCode.invalid_request, ErrorCode.none]
     assert client.ask(DESCRIBE_QUOTAS).entries == ()
     users = [{"name": "alice"}]
