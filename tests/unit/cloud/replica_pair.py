@@ -85,6 +85,9 @@ async def two(
         else:
             first = sides[0]
             await first.cloud.open()
+            if not first.cloud.session.is_connected:
+                # On a busy host the worker starts too late. No upload loop runs yet to reconnect.
+                await first.cloud.session.reconnect()
             writing = asyncio.ensure_future(write(first.storage))
             reason = await first.cloud.admission.prepare_source()
             assert reason == "", reason
