@@ -16,8 +16,8 @@ _PACKAGES = tuple(
     f"sprawl.{name}"
     for name in ("backup", "broker", "cloud", "cluster", "delivery", "log", "upgrade")
 )
-# An HTTP request body and an object in the bucket. Both are strict on purpose.
-_NOT_PEER_MESSAGES = {"BackupRequest", "History"}
+# HTTP request bodies and an object in the bucket, which are strict on purpose.
+_NOT_PEER_MESSAGES = {"BackupRequest", "History", "MirrorOffset", "MirrorPartitionReport"}
 _ADDED = {"from_a_later_version": [1, "text"]}
 
 
