@@ -56,6 +56,7 @@ def test_four_nodes_keep_their_ids_through_a_crash_and_a_restore(nodes, tmp_path
     for node in cluster:
         node.kill()
     restored = restore_and_start(nodes.make("restored", SPRAWL_NODE_ID="n3"), tmp_path / "backup")
+    until(restored.is_ready)
     assert broker_ids(restored) == (ids[3],)
     new = nodes.start("new", restored)
     rejoined = nodes.start("rejoined", restored, SPRAWL_NODE_ID="n1")
