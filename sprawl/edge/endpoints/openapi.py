@@ -18,7 +18,11 @@ _PATH_PARAMETER = re.compile(r"{(\w+)}")
 _PathSegment = Annotated[str, msgspec.Meta(min_length=1)]
 _REQUESTS_BY_MEDIA_TYPE = {"application/vnd.sprawl.messages+json": requests.PublishBatch}
 # Client generators cannot encode these request bodies, so they appear only in descriptions.
-_DESCRIPTION_ONLY_MEDIA_TYPES = ("application/x-ndjson", "application/x-sprawl-batch")
+_DESCRIPTION_ONLY_MEDIA_TYPES = (
+    "application/x-ndjson",
+    "application/x-sprawl-batch",
+    "application/vnd.sprawl.import+msgpack",
+)
 
 
 def get(call: Call) -> Response:
