@@ -85,6 +85,28 @@ pub struct Usage {
     read_bytes: Bucket,
 }
 
+/// The last publish that ACLs allowed on a connection. Repeating it needs no lookup.
+#[derive(Debug, Default)]
+pub(crate) struct LastPublish {
+    grant: Option<Arc<Grant>>,
+    topic: String,
+}
+
+impl LastPublish {
+    /// Returns [`Grant::may_publish`]. A change of rights replaces the grant, which invalidates this.
+    pub(crate) fn check(&mut self, grant: &Arc<Grant>, topic: &str) -> bool {
+        if self.grant.as_ref().is_some_and(|last| Arc::ptr_eq(last, grant)) && self.topic == topic {
+            return true;
+        }
+        let is_allowed = grant.may_publish(topic);
+        if is_allowed && grant.acls.has_topic_bindings() {
+            self.grant = Some(Arc::clone(grant));
+            topic.clone_into(&mut self.topic);
+        }
+        is_allowed
+    }
+}
+
 /// The reason for rejecting a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Denial {

@@ -202,3 +202,18 @@ def test_an_allow_keeps_connections_and_a_deny_ends_streams(secured):
         user.grant("deny read topic @")
         with pytest.raises(ConnectionClosed):
             until(lambda: not stream.recv(60))
+
+
+def test_an_allowed_publish_does_not_allow_later_ones_on_its_connection(secured):
+    user = secured.user("allow write topic @", "allow create topic @*")
+    with httpx.Client(base_url=secured.nodes[0].url, headers=user.headers, timeout=60) as http:
+
+        def publish(suffix=""):
+            try:
+                return http.post(f"/v1/topics/{user.name}{suffix}/messages", json=1).status_code
+            except httpx.TransportError:
+                return None  # Reduced rights close the connection.
+
+        assert [publish(suffix) for suffix in ("", "", "x", "x", "")] == [201, 201, 403, 403, 201]
+        user.grant("deny write topic @")
+        until(lambda: publish() == 403)

@@ -1,7 +1,7 @@
 //! The authentication state of one connection.
 
 use super::request::slow_path::Request;
-use crate::access::{Denial, Grant};
+use crate::access::{Denial, Grant, LastPublish};
 use std::sync::Arc;
 
 /// A credential as the client sent it.
@@ -59,6 +59,7 @@ pub(super) struct Session {
     /// The grant of a read whose response may be unsent. It outlasts pipelined requests, which could
     /// otherwise exempt that response from the read quota.
     pub(super) read_grant: Option<Arc<Grant>>,
+    pub(super) last_publish: LastPublish,
     /// Whether the grant was replaced. The next request is then authenticated again, which closes the
     /// forwarding streams that carry the previous rights.
     is_replaced: bool,

@@ -143,7 +143,7 @@ fn admit(
     };
     let length = if let Framing::Length(length) = head.framing { length } else { 0 };
     let publishes = match fast_route {
-        Some(FastRoute::Publish(topic)) if !grant.may_publish(topic) => {
+        Some(FastRoute::Publish(topic)) if !session.last_publish.check(grant, topic) => {
             return Err(Denial::Publish(topic.to_string()))
         }
         Some(FastRoute::Publish(topic))
