@@ -1,6 +1,5 @@
 # The first stage compiles the extensions; the second contains only the runtime environment.
-# scripts/image.sh builds the image, or runs these steps in a chroot if there is no container
-# engine.
+# `make image` builds and tests it.
 FROM python:3.13-slim-trixie AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends gcc libc6-dev rustc cargo \
@@ -14,6 +13,7 @@ RUN python3 -m venv /build \
 COPY setup.py pyproject.toml MANIFEST.in README.md CHANGELOG.md LICENSE ./
 COPY native native
 COPY sprawl sprawl
+ARG SPRAWL_BUILD_PROFILE=release
 RUN /build/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-dir /wheel . \
  && /build/bin/pip --python /app/venv/bin/python install --no-cache-dir --no-deps /wheel/*.whl \
  && ln -s venv/bin/sprawl venv/bin/sprawlctl venv/bin/sprawl-operator /app/

@@ -16,7 +16,7 @@ sim:         ; @scripts/sim.sh               # simulate SEEDS clusters under fau
 faults:      ; @scripts/faults.sh            # run the fault matrix against real nodes (takes hours)
 fuzz:        ; @scripts/fuzz.sh              # run each fuzz target for FUZZ_S seconds (60)
 dist:        ; @scripts/dist.sh              # build and test the manylinux wheels, the client wheel and the sdists
-image:       ; @scripts/image.sh             # build the container image, or check the Dockerfile without an engine
+image:       ; @scripts/image.sh             # build the container image, then test it and the Compose file
 docs:        ; @scripts/docs.sh              # generate docs/reference from the tables in the source
 # The name of `dist` before 0.3.0.
 wheel: dist

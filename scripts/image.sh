@@ -1,17 +1,23 @@
 #!/usr/bin/env bash
-# Builds sprawl:<version> with the first working container engine. Without one, runs the Dockerfile
-# in a Debian chroot and tests the node there, which needs root and debootstrap.
+# Builds the image sprawl:<version> with Docker or Podman, then tests it and the Compose file.
+#   SPRAWL_BUILD_PROFILE=dev  skips optimisation, to test the packaging quickly.
+#   T='-k limits'             passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
-python=$(find_python)
-version=$("$python" scripts/version.py)
-for engine in docker podman buildah; do
-  "$engine" info >/dev/null 2>&1 || continue
-  say "building sprawl:$version with $engine"
-  exec "$engine" build --tag "sprawl:$version" --tag sprawl:latest .
-done
-say "no container engine found; testing the Dockerfile in a chroot"
-[ "$(id -u)" = 0 ] || die "not root: install docker, podman or buildah, or run this as root"
-command -v debootstrap >/dev/null || die "debootstrap is missing: sudo apt install debootstrap"
-exec "$python" scripts/image_by_hand.py
+if docker info >/dev/null 2>&1; then
+  build=(docker build)
+elif podman info >/dev/null 2>&1; then
+  # Podman's default image format has no health check.
+  build=(podman build --format docker)
+else
+  die "make image needs a running Docker engine or Podman (Debian, Ubuntu: sudo apt install podman)."
+fi
+version=$("$(find_python)" scripts/version.py)
+say "building sprawl:$version with ${build[0]}"
+"${build[@]}" --build-arg "SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-release}" \
+  --tag "sprawl:$version" --tag sprawl:latest .
+
+scripts/setup.sh dev
+# shellcheck disable=SC2086 # T holds several options
+SPRAWL_TESTS=all SPRAWL_REQUIRE=all exec "$VENV/bin/python" -m pytest tests/containers ${T:-}

@@ -48,8 +48,8 @@ SHARDS: Final = {
     "simulation": ["sim/*"],
     "components": ["*"],
 }
-# These need a control plane, and run in `make test-k8s`.
-_EXCLUDED: Final = ["kubernetes/*"]
+# These run in `make test-k8s` and `make image`.
+_EXCLUDED: Final = ["kubernetes/*", "containers/*"]
 
 
 def files_of(shard: str) -> list[Path]:

@@ -272,9 +272,24 @@ def small_mount() -> str | None:
     return path if asked.returncode == 0 else None
 
 
-def debootstrap() -> str | None:
-    """Path of debootstrap, when this user may make a bare Debian root with it."""
-    return shutil.which("debootstrap") if os.geteuid() == 0 else None
+def _first_to_succeed(programs: list[str], *arguments: str) -> str | None:
+    for program in programs:
+        command = [*program.split(), *arguments]
+        if shutil.which(command[0]):
+            result = subprocess.run(command, capture_output=True, check=False)
+            if result.returncode == 0:
+                return program
+    return None
+
+
+def image() -> str | None:
+    """Name of the container engine that has the image ``sprawl``."""
+    return _first_to_succeed(["docker", "podman"], "image", "inspect", "sprawl")
+
+
+def compose() -> str | None:
+    """Command that runs Docker Compose, if it reaches an engine."""
+    return _first_to_succeed(["docker compose", "docker-compose"], "ls")
 
 
 def make_setup() -> str | None:
@@ -590,8 +605,6 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         xfs,
         "no XFS on a loop device (needs root, apt install xfsprogs); untested fault scenarios: P1 on XFS",
     ),
-    "debootstrap-root": (
-        debootstrap,
-        "debootstrap needs root and its package (apt install debootstrap)",
-    ),
+    "image": (image, "neither Docker nor Podman has the image sprawl (make image)"),
+    "compose": (compose, "no Docker Compose (with Podman, set DOCKER_HOST to its socket)"),
 }

@@ -3,17 +3,18 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+from fnmatch import fnmatch
 from pathlib import Path
 
 import psutil
 import pytest
 
-from scripts import image_by_hand
 from tests.support.polling import until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -135,8 +136,20 @@ def test_reference_pages_are_up_to_date() -> None:
     assert result.returncode == 0, result.stderr
 
 
+def _dockerfile_instructions() -> list[tuple[str, str]]:
+    text = (ROOT / "Dockerfile").read_text().replace("\\\n", "")
+    return re.findall(r"^([A-Z]+) (.*)", text, re.MULTILINE)
+
+
+def _is_ignored(path: str) -> bool:
+    """Return whether .dockerignore keeps a path out of the build context."""
+    patterns, parts = (ROOT / ".dockerignore").read_text().splitlines(), path.split("/")
+    anywhere = [pattern[3:] for pattern in patterns if pattern.startswith("**/")]
+    return f"!{parts[0]}" not in patterns or any(fnmatch(a, b) for a in parts for b in anywhere)
+
+
 def test_dockerfile_copy_sources_are_in_the_build_context() -> None:
-    steps = image_by_hand.instructions((ROOT / "Dockerfile").read_text())
+    steps = _dockerfile_instructions()
     sources = [
         word
         for name, rest in steps
@@ -146,16 +159,16 @@ def test_dockerfile_copy_sources_are_in_the_build_context() -> None:
     assert {"native", "sprawl", "requirements"} <= set(sources)
     for source in sources:
         assert (ROOT / source).exists(), source
-        assert not image_by_hand.is_ignored(ROOT / source), source
+        assert not _is_ignored(source), source
 
 
 def test_build_output_is_not_in_the_image_context() -> None:
     for path in ("native/target/debug/x", "sprawl/_native.cpython-311-x86_64-linux-gnu.so", ".git"):
-        assert image_by_hand.is_ignored(ROOT / path), path
+        assert _is_ignored(path), path
 
 
 def test_image_health_check_uses_the_http_port_without_a_health_port() -> None:
-    steps = dict(image_by_hand.instructions((ROOT / "Dockerfile").read_text()))
+    steps = dict(_dockerfile_instructions())
     command = [sys.executable, *json.loads(steps["HEALTHCHECK"].partition("CMD ")[2])[1:]]
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
@@ -166,7 +179,7 @@ def test_image_health_check_uses_the_http_port_without_a_health_port() -> None:
 
 
 def test_image_runs_as_non_root() -> None:
-    steps = image_by_hand.instructions((ROOT / "Dockerfile").read_text())
+    steps = _dockerfile_instructions()
     users = [rest for name, rest in steps if name == "USER"]
     assert users
     assert users[-1] not in {"0", "root", "0:0"}

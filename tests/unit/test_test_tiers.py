@@ -16,9 +16,10 @@ def test_every_pattern_matches_a_file():
     assert [one for one in patterns if not any(tiers.matches(path, [one]) for path in FILES)] == []
 
 
-def test_every_file_is_in_one_shard_or_needs_kubernetes():
+def test_every_file_is_in_one_shard_or_has_its_own_make_target():
     sharded = [path for name in SHARDS for path in files_of(name)]
-    assert sorted([*sharded, *tiers.TESTS.glob("kubernetes/test_*.py")]) == FILES
+    others = [path for path in FILES if tiers.matches(path, ["kubernetes/*", "containers/*"])]
+    assert sorted(sharded + others) == FILES
 
 
 def test_the_nightly_workflow_runs_every_shard():
