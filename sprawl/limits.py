@@ -372,7 +372,7 @@ KAFKA_STALLED_PRODUCER_TIMEOUT_S: Final = 5
 # Time without progress after which a Kafka connection with unread responses is closed.
 KAFKA_WRITE_STALL_TIMEOUT_S: Final = 60
 # Bytes of disk pages that a node prefetches for Kafka consumers, and how long it keeps an unused page.
-KAFKA_READ_AHEAD_BYTES_MAX: Final = 24 * MIB
+KAFKA_READ_AHEAD_BYTES_MAX: Final = 30 * MIB
 KAFKA_READ_AHEAD_S: Final = 1.0
 # Time for which a connection reads single pages after a read of many partitions has failed.
 KAFKA_READ_PLAN_BACKOFF_S: Final = 1.0
@@ -974,10 +974,10 @@ WINDOW_BYTES: Final = 64 * MIB
 # Bytes and batches that one read takes from disk; a larger batch comes alone.
 DISK_PAGE_BYTES: Final = MIB
 DISK_PAGE_BATCHES_MAX: Final = 4_096
-# Bytes of a page that is read ahead for a consumer that stays on one partition.
-DISK_LARGE_PAGE_BYTES: Final = 2 * MIB
+# The buffer of a page also holds the padding of direct reads, or the envelopes of a read plan.
+DISK_PAGE_BUFFER_BYTES: Final = DISK_PAGE_BYTES * 5 // 4
 # Page buffers that are kept for reuse, and how long they outlast the last disk read.
-DISK_PAGE_POOL_BYTES_MAX: Final = 28 * MIB
+DISK_PAGE_POOL_BYTES_MAX: Final = 35 * MIB
 DISK_PAGE_BUFFERS_IDLE_S: Final = 5.0
 # Threads that read from disk and build index blocks.
 DISK_READERS_COUNT: Final = 2

@@ -1,6 +1,6 @@
 //! Reads pages of batches from the log files in one call without the GIL.
 use crate::commits::locked;
-use crate::log_files::{os_error, DirectReader, ExtentReader};
+use crate::log_files::{os_error, AlignedBuffer, DirectReader, ExtentReader, FileRange};
 use crate::named_tuples::ReadRequest;
 use crate::read_plan::{PageSet, ReadPlan};
 use crate::reader::{want_of, Page};
@@ -10,6 +10,7 @@ use sprawl_core::edge::read::page::{self, Want};
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
 use sprawl_core::limits::KAFKA_TURN_BYTES_MAX;
 use std::io::Result;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 /// Entries below this size are read together if they are this close. Copying that many bytes costs
@@ -20,6 +21,9 @@ const COALESCED_ENTRIES_MAX: usize = 64;
 
 /// The position and length of a log entry.
 type EntryRange = (u64, usize);
+
+/// A buffer, and the range of each entry in it.
+type Loaded = (Slice, Vec<Range<usize>>);
 
 /// Loads pages into pooled buffers. A buffer is reused once no page or response refers to it.
 #[pyclass(frozen, module = "sprawl._native")]
@@ -87,14 +91,13 @@ impl PageLoader {
         let batches = plan.inner.pages().flat_map(|page| &page.batches);
         let (entries, base_offsets): (Vec<_>, Vec<_>) =
             batches.map(|batch| ((batch.lsn, batch.length), batch.offsets.start)).unzip();
-        let Some(bytes) = self.load_entries(&entries, &base_offsets, reader, is_direct)? else {
+        let Some((buffer, ranges)) = self.load_entries(&entries, &base_offsets, reader, is_direct)? else {
             return Ok(None);
         };
         let (mut pages, mut start, mut expanded_bytes) = (Vec::new(), 0, 0);
         for planned in plan.inner.pages() {
-            let end = start + planned.batches.iter().map(|batch| batch.length).sum::<usize>();
-            let page =
-                page::Page::from_slice(&planned.want, planned.end(), &bytes.sub(start..end), Vec::new());
+            let end = start + planned.batches.len();
+            let page = page::Page::from_buffer(&planned.want, planned.end(), &buffer, &ranges[start..end]);
             let Ok(page) = page else { return Ok(None) };
             (start, expanded_bytes) = (end, expanded_bytes + page.expanded_bytes());
             pages.push(Arc::new(page));
@@ -115,54 +118,71 @@ impl PageLoader {
         reader: &ExtentReader,
         is_direct: bool,
     ) -> Result<Option<page::Page>> {
-        let Some(bytes) = self.load_entries(entries, base_offsets, reader, is_direct)? else {
+        let Some((buffer, ranges)) = self.load_entries(entries, base_offsets, reader, is_direct)? else {
             return Ok(None);
         };
         let lsns = base_offsets.iter().zip(entries).map(|(base, (lsn, _))| (*base, *lsn));
-        Ok(page::Page::from_slice(want, end, &bytes, Vec::new()).ok().map(|page| page.with_lsns(lsns)))
+        Ok(page::Page::from_buffer(want, end, &buffer, &ranges).ok().map(|page| page.with_lsns(lsns)))
     }
 
-    /// Returns the concatenated entries if they match the index. Their checksums are not verified.
+    /// Returns the entries if they match the index. Their checksums are not verified.
     fn load_entries(
         &self,
         entries: &[EntryRange],
         base_offsets: &[u64],
         reader: &ExtentReader,
         is_direct: bool,
-    ) -> Result<Option<Slice>> {
-        let size: usize = entries.iter().map(|(_, length)| length).sum();
-        // A small page must not hold a large buffer for as long as a reader keeps it.
-        let capacity = size.next_multiple_of(self.buffer_bytes);
-        let is_pooled = size >= self.buffer_bytes / 2;
-        let mut buffer = if is_pooled { self.take_buffer(capacity) } else { Tail::new(size) };
-        let mut is_present = Ok(true);
-        buffer.append(size, |out| {
+    ) -> Result<Option<Loaded>> {
+        let mut loaded = is_direct.then(|| self.read_direct(reader, entries)).flatten();
+        if loaded.is_none() {
             if is_direct {
-                if self.read_direct(reader, entries, out).is_some() {
-                    return;
-                }
                 adjacent_runs(entries).for_each(|(lsn, length)| reader.will_need(lsn, length as u64));
             }
-            is_present = read_entries(reader, entries, out);
+            loaded = self.read_buffered(reader, entries)?;
+        }
+        Ok(loaded.filter(|(buffer, ranges)| matches_index(buffer, ranges, base_offsets)))
+    }
+
+    /// Reads the entries through the page cache. Returns `None` if any is absent.
+    fn read_buffered(&self, reader: &ExtentReader, entries: &[EntryRange]) -> Result<Option<Loaded>> {
+        let (mut ranges, mut size) = (Vec::with_capacity(entries.len()), 0);
+        for (_, length) in entries {
+            ranges.push(size..size + length);
+            size += length;
+        }
+        let mut is_present = Ok(true);
+        let buffer = self.fill_buffer(size, Tail::new, |out| is_present = read_entries(reader, entries, out));
+        Ok(is_present?.then_some((buffer, ranges)))
+    }
+
+    /// Reads the entries from the device. Returns `None` if the page cache has them, or on failure.
+    fn read_direct(&self, reader: &ExtentReader, entries: &[EntryRange]) -> Option<Loaded> {
+        let parts = reader.locate(adjacent_runs(entries).map(|(lsn, length)| lsn..lsn + length as u64))?;
+        let probed = parts.last().filter(|last| last.is_uncached())?;
+        let idle = locked(&self.direct_readers).pop();
+        let (mut direct, mut ranges) = (idle.or_else(DirectReader::new)?, None);
+        let size = parts.iter().map(FileRange::aligned_length).sum();
+        let buffer = self.fill_buffer(size, aligned_buffer, |out| {
+            ranges = direct.read(&parts, out).and_then(|()| join_split_entries(&parts, entries, out));
         });
+        locked(&self.direct_readers).push(direct);
+        // A page that the probe has read would make these entries look cached next time.
+        probed.evict();
+        Some((buffer, ranges?))
+    }
+
+    /// Calls `fill` on `size` bytes of a pooled buffer, or of one from `allocate` if they are few.
+    fn fill_buffer(&self, size: usize, allocate: fn(usize) -> Tail, fill: impl FnOnce(&mut [u8])) -> Slice {
+        // A small page must not hold a large buffer for as long as a reader keeps it.
+        let is_pooled = size >= self.buffer_bytes / 2;
+        let capacity = size.next_multiple_of(self.buffer_bytes);
+        let mut buffer = if is_pooled { self.take_buffer(capacity) } else { allocate(size) };
+        buffer.append(size, fill);
         let bytes = Slice::new(buffer.chunk(), 0..size).expect("the bytes were just appended");
         if is_pooled {
             self.add_to_pool(buffer.chunk());
         }
-        Ok((is_present? && matches_index(&bytes, entries, base_offsets)).then_some(bytes))
-    }
-
-    /// Fills `out` from the device. Returns `None` if the page cache has the entries, or on failure.
-    fn read_direct(&self, reader: &ExtentReader, entries: &[EntryRange], out: &mut [u8]) -> Option<()> {
-        let ranges = reader.locate(adjacent_runs(entries).map(|(lsn, length)| lsn..lsn + length as u64))?;
-        let probed = ranges.last().filter(|last| last.is_uncached())?;
-        let idle = locked(&self.direct_readers).pop();
-        let mut direct = idle.or_else(DirectReader::new)?;
-        let result = direct.read(&ranges, out);
-        locked(&self.direct_readers).push(direct);
-        // A page that the probe has read would make these entries look cached next time.
-        probed.evict();
-        result
+        bytes
     }
 
     fn take_buffer(&self, capacity: usize) -> Tail {
@@ -171,7 +191,7 @@ impl PageLoader {
         let free =
             buffers.iter().rposition(|chunk| chunk.capacity() == capacity && Arc::strong_count(chunk) == 1);
         let recycled = free.and_then(|at| Tail::recycle(buffers.remove(at)));
-        recycled.unwrap_or_else(|| Tail::new(capacity))
+        recycled.unwrap_or_else(|| aligned_buffer(capacity))
     }
 
     /// Adds a buffer, in place of the least recently used ones if the pool is full.
@@ -182,6 +202,43 @@ impl PageLoader {
             buffers.remove(0);
         }
     }
+}
+
+fn aligned_buffer(capacity: usize) -> Tail {
+    Tail::with_memory(Box::new(AlignedBuffer::new(capacity)))
+}
+
+/// Returns the range of each entry in the blocks of `parts`, or `None` if those lack any bytes. An
+/// entry that spans several parts is made contiguous; no other is copied.
+fn join_split_entries(
+    parts: &[FileRange],
+    entries: &[EntryRange],
+    blocks: &mut [u8],
+) -> Option<Vec<Range<usize>>> {
+    let mut parts = parts.iter().scan(0, |used, part| {
+        let start = *used + part.offset_in_block();
+        *used += part.aligned_length();
+        Some(start..start + part.length)
+    });
+    let (mut ranges, mut unread) = (Vec::with_capacity(entries.len()), 0..0);
+    for &(_, length) in entries {
+        let mut entry = 0..0;
+        while entry.len() < length {
+            if unread.is_empty() {
+                unread = parts.next()?;
+            }
+            let fragment = unread.start..unread.end.min(unread.start + length - entry.len());
+            unread.start = fragment.end;
+            if entry.is_empty() {
+                entry = fragment;
+            } else {
+                blocks.copy_within(fragment.clone(), entry.end);
+                entry.end += fragment.len();
+            }
+        }
+        ranges.push(entry);
+    }
+    Some(ranges)
 }
 
 /// Joins adjacent entries, so that they are read together.
@@ -236,12 +293,11 @@ fn read_coalesced(
 
 /// Compares each entry's length and base offset with the index. A checksum cannot tell an entry from
 /// the one that a recycled file held before a lost write.
-fn matches_index(mut bytes: &[u8], entries: &[EntryRange], base_offsets: &[u64]) -> bool {
-    entries.len() == base_offsets.len()
-        && entries.iter().zip(base_offsets).all(|(&(_, length), base_offset)| {
-            let entry;
-            (entry, bytes) = bytes.split_at(length);
-            matches!(Envelope::parse(entry), Ok(Some((_, stated))) if stated == length)
+fn matches_index(buffer: &[u8], ranges: &[Range<usize>], base_offsets: &[u64]) -> bool {
+    ranges.len() == base_offsets.len()
+        && ranges.iter().zip(base_offsets).all(|(range, base_offset)| {
+            let entry = &buffer[range.clone()];
+            matches!(Envelope::parse(entry), Ok(Some((_, stated))) if stated == entry.len())
                 && entry[ENVELOPE_LEN..].starts_with(&base_offset.to_be_bytes())
         })
 }

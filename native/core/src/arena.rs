@@ -5,16 +5,21 @@
 //! bytes, so it stays valid during a socket write even if the ring evicts the chunk.
 #![allow(unsafe_code)]
 
-use std::ops::{Deref, Range};
+use std::ops::{Deref, DerefMut, Range};
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+
+/// The owner of memory that is not from the global allocator.
+type Owner = dyn DerefMut<Target = [u8]> + Send;
 
 /// A fixed allocation of which `[0, len)` is published and immutable.
 pub struct Chunk {
     start: NonNull<u8>,
     capacity: usize,
     len: AtomicUsize,
+    /// A leaked box, which is not accessed until the chunk is dropped.
+    owner: Option<NonNull<Owner>>,
 }
 
 // SAFETY: bytes below `len` are never written again, bytes above are touched only through the
@@ -22,6 +27,7 @@ pub struct Chunk {
 unsafe impl Send for Chunk {}
 // SAFETY: as above.
 unsafe impl Sync for Chunk {}
+impl std::panic::RefUnwindSafe for Chunk {}
 
 impl Chunk {
     fn new(capacity: usize) -> Self {
@@ -37,7 +43,7 @@ impl Chunk {
     pub fn filled(bytes: Vec<u8>) -> Self {
         let capacity = bytes.len();
         let start = NonNull::from(Box::leak(bytes.into_boxed_slice())).cast::<u8>();
-        Self { start, capacity, len: AtomicUsize::new(capacity) }
+        Self { start, capacity, len: AtomicUsize::new(capacity), owner: None }
     }
 
     /// Bytes published so far.
@@ -68,6 +74,10 @@ impl Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
+        if let Some(owner) = self.owner {
+            // SAFETY: this is the box leaked in `Tail::with_memory`, and no view of it remains.
+            return drop(unsafe { Box::from_raw(owner.as_ptr()) });
+        }
         let memory = std::ptr::slice_from_raw_parts_mut(self.start.as_ptr(), self.capacity);
         // SAFETY: `memory` is exactly the box leaked in `filled`, and no view outlives the last
         // reference to the chunk.
@@ -85,6 +95,16 @@ impl Tail {
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self { chunk: Arc::new(Chunk::new(capacity)) }
+    }
+
+    /// A writer on a chunk that takes over `memory`, such as an aligned mapping.
+    #[must_use]
+    pub fn with_memory(memory: Box<Owner>) -> Self {
+        let mut owner = NonNull::from(Box::leak(memory));
+        // SAFETY: the box was just leaked, so this is its only borrow until the chunk is dropped.
+        let bytes = NonNull::from(&mut **unsafe { owner.as_mut() });
+        let (start, capacity) = (bytes.cast(), bytes.len());
+        Self { chunk: Arc::new(Chunk { start, capacity, len: AtomicUsize::new(0), owner: Some(owner) }) }
     }
 
     /// Empties a chunk for reuse without zeroing it. Returns `None` if it has other references.

@@ -4,6 +4,7 @@
 //! page, which costs several times the CPU time of `O_DIRECT` reads through Linux's native AIO.
 #![allow(unsafe_code)]
 use super::descriptors::OpenFile;
+use sprawl_core::disk::extent::PAGE_LEN;
 use std::sync::Arc;
 
 /// A range of a log file.
@@ -14,6 +15,16 @@ pub struct FileRange {
 }
 
 impl FileRange {
+    /// Returns the number of bytes before the range in its first block.
+    pub fn offset_in_block(&self) -> usize {
+        self.offset as usize % PAGE_LEN
+    }
+
+    /// Returns the size of the blocks that contain the range.
+    pub fn aligned_length(&self) -> usize {
+        (self.offset_in_block() + self.length).next_multiple_of(PAGE_LEN)
+    }
+
     /// Drops the range from the page cache.
     pub fn evict(&self) {
         super::sys::evict(&self.open.file, self.offset..self.offset + self.length as u64);
@@ -24,55 +35,40 @@ impl FileRange {
 mod linux {
     use super::FileRange;
     use crate::log_files::aio::{Context, Request, REQUESTS_MAX};
-    use crate::log_files::aligned::{AlignedBuffer, BUFFER_BYTES};
-    use sprawl_core::disk::extent::PAGE_LEN;
     use std::io::{Error, ErrorKind};
     use std::os::fd::AsRawFd;
 
     /// From `linux/fs.h`; the `libc` crate does not have it for every C library.
     const RWF_NOWAIT: libc::c_long = 8;
 
-    /// An AIO context and the aligned buffer that it reads into.
+    /// An AIO context for reads.
     pub struct DirectReader {
-        /// Dropped before `buffer`.
         context: Context,
-        buffer: AlignedBuffer,
     }
 
     impl DirectReader {
         /// Returns `None` if `io_setup` fails.
         pub fn new() -> Option<Self> {
-            Some(Self { context: Context::new()?, buffer: AlignedBuffer::new() })
+            Some(Self { context: Context::new()? })
         }
 
-        /// Fills `out` with the concatenated ranges. Returns `None` if they are too large or too
-        /// many, or if any read fails; a buffered read then finds the cause.
+        /// Fills the aligned buffer `out` with the concatenated blocks of the ranges. Returns `None`
+        /// if any read fails; a buffered read then finds the cause.
         pub fn read(&mut self, ranges: &[FileRange], mut out: &mut [u8]) -> Option<()> {
-            let address = self.buffer.as_mut_ptr().expose_provenance();
-            let (mut requests, mut starts, mut used) = (Vec::new(), Vec::new(), 0);
+            let mut requests = Vec::with_capacity(ranges.len());
             for range in ranges {
-                let skipped = range.offset as usize % PAGE_LEN;
-                let length = (skipped + range.length).next_multiple_of(PAGE_LEN);
+                let blocks;
+                (blocks, out) = out.split_at_mut(range.aligned_length());
                 requests.push(Request {
-                    data: (skipped + range.length) as u64,
+                    data: (range.offset_in_block() + range.length) as u64,
                     descriptor: range.open.direct()?.as_raw_fd().try_into().ok()?,
-                    buffer: (address + used) as u64,
-                    length: length as u64,
-                    offset: range.offset - skipped as u64,
+                    buffer: blocks.as_mut_ptr().expose_provenance() as u64,
+                    length: blocks.len() as u64,
+                    offset: range.offset - range.offset_in_block() as u64,
                     ..Request::default()
                 });
-                starts.push(used + skipped);
-                used += length;
             }
-            if used > BUFFER_BYTES || requests.len() > REQUESTS_MAX || !self.run(&mut requests) {
-                return None;
-            }
-            for (range, start) in ranges.iter().zip(starts) {
-                let part;
-                (part, out) = out.split_at_mut(range.length);
-                part.copy_from_slice(&self.buffer[start..start + range.length]);
-            }
-            Some(())
+            requests.chunks_mut(REQUESTS_MAX).all(|some| self.run(some)).then_some(())
         }
 
         /// Submits the requests and waits for all of them. Returns whether each has read at least

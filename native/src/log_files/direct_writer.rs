@@ -5,13 +5,14 @@
 #[cfg(all(target_os = "linux", target_endian = "little"))]
 mod linux {
     use crate::log_files::aio::{Context, Request, OPCODE_WRITE};
-    use crate::log_files::aligned::{AlignedBuffer, BUFFER_BYTES};
+    use crate::log_files::aligned::AlignedBuffer;
     use crate::log_files::sys;
     use std::fs::File;
     use std::io::{IoSlice, Result};
     use std::ops::Range;
     use std::os::fd::AsRawFd;
 
+    const BUFFER_BYTES: usize = 4 * 1024 * 1024;
     /// The size of each request. It divides `BUFFER_BYTES`.
     const REQUEST_BYTES: usize = 512 * 1024;
 
@@ -25,7 +26,7 @@ mod linux {
     impl DirectWriter {
         /// Returns `None` if AIO is unavailable.
         pub fn new() -> Option<Self> {
-            Some(Self { context: Context::new()?, buffer: AlignedBuffer::new() })
+            Some(Self { context: Context::new()?, buffer: AlignedBuffer::new(BUFFER_BYTES) })
         }
 
         /// Writes `parts`, which add up to whole pages, at `offset`. The device may still cache them.

@@ -4,7 +4,6 @@
 //! the map from log positions to extents in LMDB.
 #[cfg(all(target_os = "linux", target_endian = "little"))]
 mod aio;
-#[cfg(all(target_os = "linux", target_endian = "little"))]
 mod aligned;
 mod descriptors;
 mod direct;
@@ -16,6 +15,7 @@ mod rewrite;
 mod sys;
 mod writer;
 
+pub use aligned::AlignedBuffer;
 pub use descriptors::LogFiles;
 pub use direct::{DirectReader, FileRange};
 pub use format::register;

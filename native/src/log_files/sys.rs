@@ -84,12 +84,6 @@ mod linux {
         (status == 0).then_some(()).ok_or_else(Error::last_os_error)
     }
 
-    /// Asks for transparent huge pages for page-aligned memory.
-    pub fn request_huge_pages(memory: &mut [u8]) {
-        // SAFETY: the range is that of `memory`, and the advice does not change its contents.
-        unsafe { libc::madvise(memory.as_mut_ptr().cast(), memory.len(), libc::MADV_HUGEPAGE) };
-    }
-
     /// Drops the clean pages of a range from the page cache.
     pub fn evict(file: &File, range: Range<u64>) {
         advise(file, range, libc::POSIX_FADV_DONTNEED);
@@ -111,9 +105,7 @@ mod linux {
     }
 }
 #[cfg(target_os = "linux")]
-pub use linux::{
-    evict, punch_hole, reopen_direct, request_huge_pages, set_direct, start_writeback, will_need,
-};
+pub use linux::{evict, punch_hole, reopen_direct, set_direct, start_writeback, will_need};
 
 #[cfg(target_os = "macos")]
 mod macos {

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from sprawl._native import KafkaConnection, Page
 from sprawl.limits import (
-    DISK_LARGE_PAGE_BYTES,
+    DISK_PAGE_BUFFER_BYTES,
     DISK_PAGE_BYTES,
     KAFKA_READ_AHEAD_AGE_S_MAX,
     KAFKA_READ_AHEAD_BYTES_MAX,
@@ -18,13 +18,13 @@ from sprawl.limits import (
     KAFKA_TURN_BYTES_MAX,
 )
 from sprawl.log.read.disk_loader import LoadedPlan
-from sprawl.log.read.pages import LARGE_PAGE
+from sprawl.log.read.pages import LARGE_PAGE, LARGE_PAGE_FACTORS
 from sprawl.native_types import ReadRequest
 
 # The buffer of a page set also holds its batches' envelopes, and is rounded up to whole pages.
-_SET_BYTES_MAX: Final = KAFKA_TURN_BYTES_MAX + DISK_PAGE_BYTES
+_SET_BYTES_MAX: Final = KAFKA_TURN_BYTES_MAX // DISK_PAGE_BYTES * DISK_PAGE_BUFFER_BYTES
 # A buffer below this size is not rounded up. Even smaller responses would cost more than they save.
-_SET_BYTES_MIN: Final = DISK_PAGE_BYTES // 2
+_SET_BYTES_MIN: Final = DISK_PAGE_BUFFER_BYTES // 2
 
 _Position = tuple[int, int, int]
 """Topic id, partition and offset."""
@@ -104,7 +104,7 @@ class ReadAhead:
         """
         self._cancel_set(connection)
         size_bytes = min(self._share_of(connection), self._free_bytes)
-        size_bytes = size_bytes - size_bytes % DISK_PAGE_BYTES or _SET_BYTES_MIN
+        size_bytes = size_bytes - size_bytes % DISK_PAGE_BUFFER_BYTES or _SET_BYTES_MIN
         if size_bytes > self._free_bytes:
             return
         if (future := read(size_bytes * KAFKA_TURN_BYTES_MAX // _SET_BYTES_MAX)) is not None:
@@ -180,13 +180,14 @@ class ReadAhead:
             # Renew its expiry, because a slow consumer may still be on the previous page.
             self._add(position, self._take(position), pending.size_bytes)
             return
-        # Large pages leave room for the ordinary pages of other consumers.
-        if is_large and self._free_bytes >= 2 * DISK_LARGE_PAGE_BYTES:
-            self._add(
-                position, self._read(want._replace(records=LARGE_PAGE)), DISK_LARGE_PAGE_BYTES
-            )
-        elif self._free_bytes >= DISK_PAGE_BYTES:
-            self._add(position, self._read(want), DISK_PAGE_BYTES)
+        for factor in LARGE_PAGE_FACTORS if is_large else ():
+            # The larger the page, the more room it must leave for other consumers.
+            if self._free_bytes >= factor * (size_bytes := factor * DISK_PAGE_BUFFER_BYTES):
+                read = self._read(want._replace(records=LARGE_PAGE + factor))
+                self._add(position, read, size_bytes)
+                return
+        if self._free_bytes >= DISK_PAGE_BUFFER_BYTES:
+            self._add(position, self._read(want), DISK_PAGE_BUFFER_BYTES)
 
     def _add(self, position: _Position, read: PageRead, size_bytes: int) -> None:
         expiry = asyncio.get_running_loop().call_later(KAFKA_READ_AHEAD_S, self._take, position)

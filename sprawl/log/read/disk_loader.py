@@ -16,7 +16,7 @@ from sprawl._native import (
     RecordRead,
 )
 from sprawl.errors import SprawlError
-from sprawl.limits import DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX, KIB
+from sprawl.limits import DISK_PAGE_BUFFER_BYTES, DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX, KIB
 from sprawl.log.index.windows import IndexedBatch, Windows
 from sprawl.log.read.planning import fill_plan
 from sprawl.log.read.read_policy import LogRange, ReadPolicy
@@ -49,7 +49,7 @@ class DiskLoader:
         self._store: Final = store
         self._windows: Final = windows
         self._cache: Final = WindowCache(store, windows)
-        self._native: Final = PageLoader(DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX)
+        self._native: Final = PageLoader(DISK_PAGE_BUFFER_BYTES, DISK_PAGE_POOL_BYTES_MAX)
         self._policy: Final = ReadPolicy()
 
     def load(

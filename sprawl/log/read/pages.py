@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from sprawl._native import Page
 from sprawl.errors import LogDamaged
-from sprawl.limits import DISK_LARGE_PAGE_BYTES, DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
+from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.windows import IndexCorrupted, IndexedBatch, Windows
@@ -31,7 +31,8 @@ _BASE_OFFSET: Final = slice(64, 72)
 T = TypeVar("T")
 
 LARGE_PAGE: Final = 1 << 62
-"""The number of records that asks for a page of up to ``DISK_LARGE_PAGE_BYTES``."""
+"""A request for ``LARGE_PAGE + n`` records gets a page of ``n`` times the normal size."""
+LARGE_PAGE_FACTORS: Final = (4, 2)
 
 ReportCorruption = Callable[[CorruptRange], object]
 """Records a range of unreadable offsets."""
@@ -105,8 +106,9 @@ def read_page(
         return _read_unverified(store, located) if page is None else page
 
     bytes_max = DISK_PAGE_BYTES
-    if request.records == LARGE_PAGE:
-        request, bytes_max = request._replace(records=0), DISK_LARGE_PAGE_BYTES
+    if request.records - LARGE_PAGE in LARGE_PAGE_FACTORS:
+        bytes_max *= request.records - LARGE_PAGE
+        request = request._replace(records=0)
     found = _read(windows, request, find_cloud_range, bytes_max, load, report, is_last=is_last)
     if not isinstance(found, UnverifiedPage) or any(isinstance(one, Pruned) for one in found.data):
         return found

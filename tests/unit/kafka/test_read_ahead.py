@@ -11,7 +11,7 @@ import pytest
 from sprawl.kafka.reads import read_ahead
 from sprawl.kafka.reads.fetch import _read_together
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
-from sprawl.limits import DISK_PAGE_BYTES, KAFKA_READ_AHEAD_BYTES_MAX, MIB
+from sprawl.limits import DISK_PAGE_BUFFER_BYTES, KAFKA_READ_AHEAD_BYTES_MAX, MIB
 from sprawl.log.read.pages import LARGE_PAGE
 from sprawl.native_types import ReadRequest
 
@@ -24,7 +24,7 @@ def reading(results):
     def as_page(label):
         if not isinstance(label, str | int):
             return label
-        return type("Page", (type(label),), {"memory_bytes": DISK_PAGE_BYTES})(label)
+        return type("Page", (type(label),), {"memory_bytes": DISK_PAGE_BUFFER_BYTES})(label)
 
     remaining = map(as_page, results)
     return ReadAhead(lambda _, done: asyncio.get_running_loop().call_soon(done, next(remaining)))
@@ -32,7 +32,7 @@ def reading(results):
 
 def finished_read(end):
     future = asyncio.get_running_loop().create_future()
-    future.set_result(SimpleNamespace(end=end, memory_bytes=DISK_PAGE_BYTES))
+    future.set_result(SimpleNamespace(end=end, memory_bytes=DISK_PAGE_BUFFER_BYTES))
     return PageRead(future, time.monotonic())
 
 
@@ -55,7 +55,7 @@ async def test_a_slow_consumer_does_not_keep_old_pages(monkeypatch):
     clock = SimpleNamespace(monotonic=lambda: now_s)
     monkeypatch.setattr(read_ahead, "time", clock)
     now_s = 0
-    first = SimpleNamespace(end=10, memory_bytes=DISK_PAGE_BYTES)
+    first = SimpleNamespace(end=10, memory_bytes=DISK_PAGE_BUFFER_BYTES)
     pages = reading([first, "next", "first again", "next again"])
     for offset, now_s in enumerate((0, 15, 29)):
         read = pages.page(want(offset))
@@ -72,7 +72,15 @@ async def test_a_consumer_that_stays_on_a_partition_gets_large_pages_in_advance(
     pages.prefetch(want(0))
     pages.prefetch(want(5), finished_read(10))
     pages.prefetch(want(995), finished_read(1000))
-    assert requests == [want(0), want(10)._replace(records=LARGE_PAGE)]
+    assert requests == [want(0), want(10)._replace(records=LARGE_PAGE + 4)]
+
+
+async def test_pages_shrink_as_consumers_use_up_the_limit():
+    factors = []
+    pages = ReadAhead(lambda request, _: factors.append(request.records % LARGE_PAGE or 1))
+    for offset in range(20):
+        pages.prefetch(want(offset), finished_read(offset))
+    assert factors == [4, 4, 4, 2, 2, 2, 2, 2, 1, 1]
 
 
 async def test_unused_pages_are_limited_and_expire(monkeypatch):
@@ -81,7 +89,7 @@ async def test_unused_pages_are_limited_and_expire(monkeypatch):
     for offset in range(100):
         pages.prefetch(want(offset))
     await asyncio.sleep(0.01)
-    assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MAX // DISK_PAGE_BYTES
+    assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MAX // DISK_PAGE_BUFFER_BYTES
 
 
 @pytest.mark.parametrize(("connections", "served"), [(1, 1), (5, 5), (16, 16), (48, 48), (99, 48)])
@@ -103,12 +111,12 @@ async def test_page_sets_share_the_limit_with_pages_and_expire(monkeypatch):
     unstarted = iter(reads)
     for connection in (0, 1, 1):
         pages.prefetch_set(connection, lambda _: next(unstarted))
-    # Two buffers of 5 MiB leave room for 14 pages.
+    # Two buffers of 5 MiB leave room for 16 pages.
     for offset in range(100):
         pages.prefetch(want(offset))
     assert [pages.take_set(1), pages.take_set(1)] == [reads[2], None]
     await asyncio.sleep(0.01)
-    assert (pages.take_set(0), await pages.page(want(0)).future) == (None, 14)
+    assert (pages.take_set(0), await pages.page(want(0)).future) == (None, 16)
     assert [read.cancelled() for read in reads] == [True, True, False]
 
 

@@ -42,7 +42,7 @@ def stored(storage: Storage, batches) -> bytes:
 
 async def test_a_buffer_is_not_reused_while_its_page_exists(storage, monkeypatch):
     request, batches = located(storage)
-    monkeypatch.setattr(disk_loader, "DISK_PAGE_BYTES", 3 * batches[0].length)
+    monkeypatch.setattr(disk_loader, "DISK_PAGE_BUFFER_BYTES", 3 * batches[0].length)
     monkeypatch.setattr(disk_loader, "DISK_PAGE_POOL_BYTES_MAX", 12 * batches[0].length)
     loader, kept = DiskLoader(storage.tier.store.payloads, storage.tier.windows), []
     for first in range(COUNT - 3):
@@ -95,10 +95,9 @@ async def test_a_direct_read_rejects_corrupt_and_truncated_files(storage):
 async def test_a_large_page_has_more_batches(storage, monkeypatch):
     request, batches = located(storage)
     monkeypatch.setattr(pages, "DISK_PAGE_BYTES", 2 * batches[0].length)
-    monkeypatch.setattr(pages, "DISK_LARGE_PAGE_BYTES", 5 * batches[0].length)
     small = await storage.tier.reader.page(request)
-    large = await storage.tier.reader.page(request._replace(records=pages.LARGE_PAGE))
-    assert (small.end, large.end) == (2, 5)
+    large = await storage.tier.reader.page(request._replace(records=pages.LARGE_PAGE + 4))
+    assert (small.end, large.end) == (2, 8)
 
 
 @pytest.mark.parametrize("is_stale", [False, True])

@@ -7,6 +7,7 @@ use crate::batch;
 use crate::envelope::{Envelope, ENVELOPE_LEN, FLAG_PLAIN, KIND_BATCH};
 use crate::log::{Batch, Partition};
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A page ends early once its batches have decompressed or expanded to this size.
@@ -56,6 +57,8 @@ pub struct Page {
     cached_end: u64,
     /// The log entries as they were read.
     stored: Slice,
+    /// The ranges of `stored` between its entries, in order. Direct I/O reads whole blocks.
+    padding: Vec<Range<usize>>,
     entries: Vec<Entry>,
     expanded_bytes: usize,
     /// Offset ranges that are unreadable because of corruption.
@@ -83,31 +86,43 @@ impl Page {
     /// # Errors
     /// Describes the first entry that is corrupt, truncated, out of order or from another partition.
     pub fn new(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
-        Self::from_slice(want, end, &bytes.into(), gaps)
+        Self::parse(want, end, &bytes.into(), Vec::new(), gaps, false)
     }
 
-    /// Like [`Page::new`], but shares the memory of `bytes`.
-    pub fn from_slice(want: &Want, end: u64, bytes: &Slice, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
-        Self::parse(want, end, bytes, gaps, false)
+    /// Like [`Page::new`], but shares `buffer`, which has the entries at the ascending `ranges`.
+    pub fn from_buffer(
+        want: &Want,
+        end: u64,
+        buffer: &Slice,
+        ranges: &[Range<usize>],
+    ) -> Result<Self, String> {
+        let start = ranges.first().map_or(0, |first| first.start);
+        let bytes = buffer.sub(start..ranges.last().map_or(0, |last| last.end));
+        let between = ranges.windows(2).map(|pair| pair[0].end - start..pair[1].start - start);
+        let padding = between.filter(|range| !range.is_empty()).collect();
+        Self::parse(want, end, &bytes, padding, Vec::new(), false)
     }
 
     /// Like [`Page::new`], but ends the page before a batch that repeats offsets. Up to version 0.4.0, a
     /// node sends such batches where the bucket and its disk overlap.
     pub fn from_peer(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
-        Self::parse(want, end, &bytes.into(), gaps, true)
+        Self::parse(want, end, &bytes.into(), Vec::new(), gaps, true)
     }
 
     fn parse(
         want: &Want,
         mut end: u64,
         bytes: &Slice,
+        mut padding: Vec<Range<usize>>,
         mut gaps: Vec<(u64, u64)>,
         may_repeat: bool,
     ) -> Result<Self, String> {
         let (mut entries, mut hidden, mut has_markers) = (Vec::new(), Vec::new(), false);
         let (mut inflated, mut removed) = (Vec::new(), Vec::new());
         let (mut at, mut expanded_bytes, mut next) = (0, 0, 0);
+        let mut upcoming = padding.iter().peekable();
         while at < bytes.len() {
+            at = upcoming.next_if(|range| range.start == at).map_or(at, |range| range.end);
             let found = Envelope::check(&bytes[at..]).map_err(|error| error.to_string())?;
             let (mut envelope, length) =
                 found.ok_or_else(|| format!("envelope at byte {at} is incomplete"))?;
@@ -175,6 +190,7 @@ impl Page {
             entries.push(Entry { base, envelope, bytes: bytes.sub(at + ENVELOPE_LEN..at + length) });
             at += length;
         }
+        padding.retain(|range| range.end <= at);
         let Want { topic_id, partition, offset: first, since_ns, .. } = *want;
         Ok(Self {
             topic_id,
@@ -184,6 +200,7 @@ impl Page {
             end,
             cached_end: 0,
             stored: bytes.sub(0..at),
+            padding,
             entries,
             expanded_bytes,
             gaps,
@@ -271,6 +288,7 @@ impl Page {
             hidden,
             is_filtered: true,
             lsns: self.lsns.clone(),
+            padding: self.padding.clone(),
             removed: self.removed.clone(),
             ..*self
         })
@@ -279,10 +297,19 @@ impl Page {
     /// Returns the log entries from which another node can build the same page.
     #[must_use]
     pub fn encode(&self) -> Cow<'_, [u8]> {
-        if !self.is_filtered {
+        if !self.is_filtered && self.padding.is_empty() {
             return Cow::Borrowed(&self.stored);
         }
         let mut out = Vec::with_capacity(self.stored.len());
+        if !self.is_filtered {
+            let mut at = 0;
+            for range in &self.padding {
+                out.extend_from_slice(&self.stored[at..range.start]);
+                at = range.end;
+            }
+            out.extend_from_slice(&self.stored[at..]);
+            return Cow::Owned(out);
+        }
         // The receiver may drop the last batches of a page, so the placeholders come first.
         for offsets in self.hidden.after(self.first) {
             write_placeholders(self.partition_id(), offsets.clone(), false, &mut out);
