@@ -105,6 +105,7 @@ services:
 
   minio:
     # Built from source, which takes a few minutes the first time.
+    image: sprawl-minio
     build: ./minio
     command: server /data --console-address :9001
     environment:
