@@ -28,6 +28,7 @@ x-environment: &environment
   SPRAWL_KAFKA_LISTENERS: DOCKER://:9092
   # All three, so that a node that lost its volume cannot bootstrap a second cluster.
   SPRAWL_CLUSTER_SEEDS: sprawl1:7946,sprawl2:7946,sprawl3:7946
+  SPRAWL_BOOTSTRAP_EXPECT: "3"
   SPRAWL_CLUSTER_SECRET_FILE: /secret/cluster
   SPRAWL_DATA_DIR: /data
   # Set to true to move old messages to MinIO. It cannot be disabled afterwards.

@@ -4,7 +4,7 @@
 #   kubectl -n sprawl create secret generic sprawl-cluster --from-literal=secret="$(openssl rand -hex 32)"
 #
 # Build `image` from the Dockerfile and push it to your registry. Raise `replicas` for more nodes.
-# For fewer than three, also remove the missing pods from SPRAWL_CLUSTER_SEEDS.
+# For fewer than three, also shorten SPRAWL_CLUSTER_SEEDS and lower SPRAWL_BOOTSTRAP_EXPECT.
 #
 # Clients are not authenticated, so the services are reachable only inside Kubernetes. Before you
 # expose `sprawl-lb`, create this secret and enable the commented variables below:
@@ -120,6 +120,7 @@ spec:
                 sprawl-0.sprawl.sprawl.svc.cluster.local:7946,
                 sprawl-1.sprawl.sprawl.svc.cluster.local:7946,
                 sprawl-2.sprawl.sprawl.svc.cluster.local:7946
+            - { name: SPRAWL_BOOTSTRAP_EXPECT, value: "3" }
             - { name: SPRAWL_DATA_DIR, value: /data }
             - { name: SPRAWL_CLUSTER_SECRET_FILE, value: /secret/cluster }
             # - { name: SPRAWL_AUTH_FILE, value: /access/auth.conf }

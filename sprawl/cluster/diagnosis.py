@@ -102,6 +102,13 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
     "job_failing": ("warning", "The node retries the job. Search the node's log for its name."),
     "auth_files_differ": ("warning", "Give every node the same auth file and JWT settings."),
+    "settings_differ": (
+        "warning",
+        (
+            "Give every node the same value. During the rolling restart, run: "
+            "sprawlctl doctor --ignore settings_differ"
+        ),
+    ),
     "limit_nearly_reached": ("warning", "{remedy}"),
     "credential_expiring": (
         "warning",
@@ -172,6 +179,7 @@ def diagnose(
         *_link_problems(unlinked),
         # Older nodes do not gossip a changed digest.
         *(_auth_file_problems(loads) if cluster.supports(Feature.USERS) else ()),
+        *_settings_problems(loads),
         *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
         *(
@@ -215,6 +223,22 @@ def _auth_file_problems(loads: Mapping[str, Load]) -> Iterator[Problem]:
         yield _problem(
             "auth_files_differ", f"these groups of nodes have different auth files: {groups}"
         )
+
+
+def _settings_problems(loads: Mapping[str, Load]) -> Iterator[Problem]:
+    reported = {
+        name: own for name in sorted(loads) if (own := loads[name].shared_settings) is not None
+    }
+    differences = []
+    for flag in sorted({flag for own in reported.values() for flag in own}):
+        nodes_by_value: dict[str, list[str]] = {}
+        for name, own in reported.items():
+            nodes_by_value.setdefault(own.get(flag, "the default"), []).append(name)
+        if len(nodes_by_value) > 1:
+            groups = (f"{value} on {', '.join(names)}" for value, names in nodes_by_value.items())
+            differences.append(f"-{flag} is {' but '.join(groups)}")
+    if differences:
+        yield _problem("settings_differ", "; ".join(differences))
 
 
 def _limit_problem(node_id: str, warning: LimitWarning, *, names_user: bool) -> Problem:

@@ -85,6 +85,7 @@ class Load(Struct, frozen=True, array_like=True):
         disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
         certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
         failing_jobs: The background jobs that have an internal or a persistent error.
+        shared_settings: See ``sprawl.settings.shared``. None from version 0.4.0 and earlier.
     """
 
     uptime_s: Figure
@@ -123,6 +124,7 @@ class Load(Struct, frozen=True, array_like=True):
     disk_full_in_s: Figure | None = None
     certificate_expires_at_s: int | None = None
     failing_jobs: tuple[FailingJob, ...] = ()
+    shared_settings: dict[str, str] | None = None
 
 
 class Reports(NamedTuple):

@@ -23,7 +23,11 @@ from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
 from sprawl.node.data.unused_data import reject_unused_restore
-from sprawl.node.network.peer_settings import check_peer_authentication, secret_warnings
+from sprawl.node.network.peer_settings import (
+    check_bootstrap_expect,
+    check_peer_authentication,
+    secret_warnings,
+)
 from sprawl.node.network.ports import bind_ports
 from sprawl.node.network.tls import load_certificate
 from sprawl.node.object_store import object_store
@@ -52,6 +56,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
         object_store(settings)
     check_authentication(settings)
     check_peer_authentication(settings)
+    check_bootstrap_expect(settings)
     reject_unused_restore(settings)
     use_single_arena()
     if kafka_listeners(settings):

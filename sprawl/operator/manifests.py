@@ -21,11 +21,12 @@ def secret(cluster: Cluster, name: str, data: Mapping[str, str]) -> Json:
 
 def config_map(cluster: Cluster, size: int, ca: str | None) -> Json:
     """Return the seed list, and the connection details that are not secret."""
-    seeds = (
+    seeds = [
         f"{cluster.pod_name(ordinal)}.{cluster.peer_domain}:{cluster.spec['ports']['peer']}"
         for ordinal in range(min(size, _SEEDS_COUNT_MAX))
-    )
-    data = {"seeds": ",".join(seeds), "url": cluster.url} | ({"ca.crt": ca} if ca else {})
+    ]
+    data = {"seeds": ",".join(seeds), "bootstrap-expect": str(len(seeds)), "url": cluster.url}
+    data |= {"ca.crt": ca} if ca else {}
     return _owned_manifest(cluster, "v1", "ConfigMap", cluster.config_map, data=data)
 
 

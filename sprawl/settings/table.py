@@ -136,6 +136,14 @@ class Settings:
         "SPRAWL_CLUSTER_SEEDS",
         "SEEDS",
     )
+    bootstrap_expect: int = _option(
+        1,
+        "integer",
+        "nodes that a new cluster waits for before it accepts writes",
+        "SPRAWL_BOOTSTRAP_EXPECT",
+        low=1,
+        high=limits.MEMBERS_COUNT_MAX,
+    )
 
     # Placement.
     processes: int = _option(

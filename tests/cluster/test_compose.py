@@ -124,6 +124,7 @@ def lose_the_first(containers: list[Container]) -> None:
     first, second, _ = containers
     for node in containers:
         node.settings["SPRAWL_CLUSTER_SEEDS"] = node.settings["SPRAWL_CLUSTER_SEEDS"].split(",")[0]
+        del node.settings["SPRAWL_BOOTSTRAP_EXPECT"]
         node.spawn()
     for node in containers:
         until(node.is_ready)

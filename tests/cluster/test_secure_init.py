@@ -152,6 +152,7 @@ def test_init_keeps_secrets_private_and_never_overwrites(tmp_path, capsys):
     assert (
         b'"a.test:7946,192.0.2.1:7946,[2001:db8::1]:7946"' in before[tmp_path / "node1/sprawl.toml"]
     )
+    assert b"bootstrapExpect = 3" in before[tmp_path / "node3/sprawl.toml"]
     assert {path.suffix for path in before if path.stat().st_mode & 0o077} <= {".crt", ".toml"}
     assert main(arguments) == 1
     assert "never overwritten" in capsys.readouterr().err and contents() == before

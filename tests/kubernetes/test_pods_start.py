@@ -96,6 +96,7 @@ def test_plain_manifest_passes_its_probes(tmp_path, ports, supplied, enabled):
         "SPRAWL_HEALTH_PORT": str(ports["health"]),
         "SPRAWL_BIND_PORT": str(ports["peer"]),
         "SPRAWL_CLUSTER_SEEDS": "",
+        "SPRAWL_BOOTSTRAP_EXPECT": "1",
     }
     with running(stateful_set["spec"]["template"]["spec"], secrets, tmp_path, overrides) as http:
         response = http.get(f"{scheme}://127.0.0.1:{ports['http']}/v1/topics")

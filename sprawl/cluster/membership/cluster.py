@@ -109,14 +109,20 @@ class Cluster:
         self._raft: Final = raft
         self._router: Final = Router(engine, forwarding, links, raft, peers)
         self.read_barrier: Final = ReadBarrier(raft)
-        self._quorum: Final = QuorumGate(
-            engine, links, raft, self._router, log, is_registered=self._is_registered
-        )
-
-        # Joining and identity checks.
         self._discovery: Final = Discovery(
             node, links, raft, log, clock=clock, spawn=spawn, describe_data=describe_data
         )
+        self._quorum: Final = QuorumGate(
+            engine,
+            links,
+            raft,
+            self._router,
+            log,
+            formation=self._discovery.formation,
+            is_registered=self._is_registered,
+        )
+
+        # Joining and identity checks.
         self._split_brain: Final = SplitBrainGuard(
             node,
             links,

@@ -56,6 +56,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     Attributes:
         has_records: The responder has user data, and will soon serve alone if it finds no cluster.
         may_resync: The cluster can do without the member in ``JoinRequest.replaces``.
+        is_forming: The cluster still waits for the nodes of ``-bootstrapExpect``.
     """
 
     version: _Version
@@ -65,6 +66,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     members: Annotated[tuple[Member, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
     voters: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
     may_resync: bool = False
+    is_forming: bool = False
 
     def boot_count_of(self, node_id: str) -> int | None:
         """Return a node's registered boot counter, or None if it is not a member."""

@@ -27,6 +27,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     http_port: int
     boots: BootHistory
     seeds: tuple[str, ...] = ()
+    bootstrap_expect: int = 1
     zone: str = ""
     host_label: str = ""
     process_group: str = ""

@@ -1,4 +1,4 @@
-"""Make the engine reject publishes while this node has no quorum."""
+"""Make the engine reject publishes while this node has no quorum or its cluster is forming."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,6 +9,7 @@ from sprawl._native import Engine
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.interfaces import Log
+from sprawl.cluster.membership.joining.formation import Formation
 from sprawl.cluster.membership.quorum import is_isolated, missing_quorum, missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.router import Router
@@ -33,6 +34,7 @@ class QuorumGate:
         router: Router,
         log: Log | None,
         *,
+        formation: Formation,
         is_registered: Callable[[], bool],
     ) -> None:
         self.reason: str | None = None
@@ -42,6 +44,7 @@ class QuorumGate:
         self._raft: Final = raft
         self._router: Final = router
         self._log: Final = log
+        self._formation: Final = formation
         self._is_registered: Final = is_registered
         self._leader_id: str | None = None
         self._is_transferring = False
@@ -82,7 +85,8 @@ class QuorumGate:
         reason = missing_quorum(effective, responsive)
         if reason and not state.is_writable:
             reason = _DISK_FULL.format(node=short_id(state.node_id))
-        self._engine.no_quorum = self.reason = reason
+        forming = self._formation.update(state)
+        self._engine.no_quorum = self.reason = reason or forming
         self._router.set_unresponsive(silent if self.reason else frozenset())
         self._engine.is_replaceable = is_replaceable = len(state.voters) > 2
         is_outdated = is_replaceable and not state.is_writable

@@ -31,6 +31,7 @@ from sprawl.node.network.peer_settings import (
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.delivery import Delivery
 from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.settings.shared import shared_settings
 
 if TYPE_CHECKING:
     from sprawl._native import Engine
@@ -79,6 +80,7 @@ class LazyCluster:
         self._storage = storage
         self._cloud = cloud
         self._settings = settings
+        self._shared_settings: Final = shared_settings(settings)
         self._view = view
         self._tasks = context.tasks
         self._directory = directory
@@ -148,6 +150,7 @@ class LazyCluster:
                 http_port=view.http_port,
                 boots=self._directory,
                 seeds=self._seeds,
+                bootstrap_expect=settings.bootstrap_expect,
                 process_group=settings.process_group,
                 zone=settings.zone,
                 host_label=settings.host_label or socket.gethostname(),
@@ -330,6 +333,7 @@ class LazyCluster:
             oldest_transaction_s=self._oldest_transaction_s(),
             limit_warnings=self.limit_warnings(),
             failing_jobs=jobs.current_supervisor().failing_jobs(),
+            shared_settings=self._shared_settings,
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=min(self.certificate_expiries_s().values(), default=None),
         )

@@ -8,6 +8,8 @@ from sprawl._native import SlotTable
 from sprawl.cluster.diagnosis import diagnose
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.settings import Settings
+from sprawl.settings.shared import shared_settings
 
 CLUSTER = ClusterView(
     members=tuple(MemberView(node_id=name, host=name, port=1, http_port=2) for name in "abcd"),
@@ -63,3 +65,31 @@ def test_missing_link_is_reported_once_and_degrades_the_slots_that_need_it():
     assert problems("abcd", b="c", c="b") == ([("link_down", "b")], 0)
     assert problems("abcd", d="b") == ([("link_down", "b"), DEGRADED], 96)
     assert ("link_down", "b") not in problems("abd", b="c")[0]
+
+
+@pytest.mark.parametrize(
+    ("usual", "other", "expected"),
+    [
+        ({}, {"kafka_port": 9092}, ["-kafkaPort is the default on a, b but set on c"]),
+        ({"kafka_port": 9092}, {"kafka_port": 9093}, []),
+        ({"push_allow": ("x", "y")}, {"push_allow": ("y", "x")}, []),
+        (
+            {"kafka_listeners": ("IN://:1",)},
+            {"kafka_listeners": ("OUT://:1",)},
+            ["-kafkaListeners is IN:PLAINTEXT on a, b but OUT:PLAINTEXT on c"],
+        ),
+        (
+            {"kafka_num_partitions": 3},
+            {"kafka_num_partitions": 6},
+            ["-kafkaNumPartitions is 3 on a, b but 6 on c"],
+        ),
+    ],
+)
+def test_settings_are_compared_among_the_nodes_that_report_them(usual, other, expected):
+    reported = [*(shared_settings(Settings(**one)) for one in (usual, usual, other)), None]
+    loads = {
+        name: Load(*[0] * 9, shared_settings=one)
+        for name, one in zip("abcd", reported, strict=True)
+    }
+    found = diagnose(CLUSTER, Reports(loads, frozenset("abcd")), None)
+    assert [one.detail for one in found.problems] == expected

@@ -59,6 +59,7 @@ def test_compose_file_has_expected_nodes_and_ports(number: int) -> None:
     ]
     settings = settings_of(COMPOSE.environment(f"sprawl{number}"))
     assert (settings.node_id, settings.seeds) == (f"node{number}", SEEDS)
+    assert settings.bootstrap_expect == len(SEEDS)
     assert (settings.http_port, settings.bind_port) == (8080, 7946)
     assert not settings.has_cloud
 
@@ -142,6 +143,7 @@ def test_pods_discover_each_other() -> None:
             environment[variable["name"]] = variable["value"]
     settings = settings_of(environment)
     name, space = stateful["spec"]["serviceName"], stateful["metadata"]["namespace"]
+    assert settings.bootstrap_expect == len(settings.seeds)
     assert settings.seeds == tuple(
         f"{stateful['metadata']['name']}-{ordinal}.{name}.{space}.svc.cluster.local:7946"
         for ordinal in range(stateful["spec"]["replicas"])

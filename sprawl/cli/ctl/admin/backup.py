@@ -120,7 +120,7 @@ def restore(
     """Restore the backup in DIRECTORY as the first node of a new cluster.
 
     Existing data is never overwritten. Cloud objects are uploaded below a new prefix in the bucket.
-    Start the node without seeds, then let other nodes join it with empty data directories.
+    The other nodes of the new cluster start with empty data directories.
     """
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest

@@ -104,5 +104,7 @@ def print_start_command(path: str, bind_port: int) -> None:
     """Print the flags that a node needs to find a restored directory."""
     flags = shlex.join([f"-bindPort={bind_port}", f"-diskStoragePath={path}"])
     print_stderr(f"start the node with: sprawl {flags} (and your other settings)")
-    print_stderr("start it before the other nodes, and without the seeds of a running cluster")
+    print_stderr(
+        "for a cluster, give every new node -seeds and -bootstrapExpect, and list no old node"
+    )
     print_stderr("TLS and the auth file are not restored: set them up with sprawlctl secure init")

@@ -303,6 +303,8 @@ def _node_settings(node: NodePlan, seeds: Sequence[NodePlan], layout: Layout) ->
         "cluster_secret_file": str(layout.root / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }
+    if node in seeds:
+        values["bootstrap_expect"] = len(seeds)
     if layout.is_flat:
         del values["disk_storage_path"]
     return "".join(

@@ -65,7 +65,8 @@ class Bootstrap:
     """The state of node ``me``'s search for a cluster.
 
     ``has_records`` means that the node stores topics, subscriptions or groups. ``was_member`` means
-    that it is rejoining after a resync and must not bootstrap.
+    that it is rejoining after a resync and must not bootstrap. An empty node waits for
+    ``expected_count`` seeds, or all if there are fewer, because any of them may have restored data.
     """
 
     me: str
@@ -73,6 +74,7 @@ class Bootstrap:
     has_records: bool
     now_ns: int
     was_member: bool = False
+    expected_count: int = 1
     _seed_states: dict[str, _Seed] = field(init=False)
     _probers: set[str] = field(init=False, default_factory=set)
     _majority_ns: int | None = field(init=False, default=None)
@@ -253,7 +255,7 @@ class Bootstrap:
         if len(agreed) == len(others):
             return True
         is_majority = 2 * (len(own) - len(others) + len(agreed)) > len(own)
-        if not is_majority:
+        if not is_majority or 1 + len(agreed) < self.expected_count:
             self._majority_ns = None
         elif self._majority_ns is None:
             self._majority_ns = self.now_ns

@@ -18,6 +18,7 @@ from sprawl.cluster.membership.join_protocol import (
     send_request,
 )
 from sprawl.cluster.membership.joining.bootstrap import Abort, Bootstrap, Serve
+from sprawl.cluster.membership.joining.formation import Formation
 from sprawl.cluster.membership.joining.join_errors import JoinErrors, data_loss_message
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
@@ -51,6 +52,7 @@ class Discovery:
         describe_data: Callable[[], str],
     ) -> None:
         self.errors: Final = JoinErrors()
+        self.formation: Final = Formation(node.directory, node.bootstrap_expect)
         self._node: Final = node
         self._links: Final = links
         self._raft: Final = raft
@@ -103,6 +105,7 @@ class Discovery:
                 seeds, decision = bootstrap.take()
                 if isinstance(decision, Serve):
                     if not self._raft.is_open:
+                        await asyncio.to_thread(self.formation.record, is_pending=True)
                         await self._raft.open()
                     return False, bootstrap.waiting_node_ids
                 if isinstance(decision, Abort):
@@ -126,7 +129,14 @@ class Discovery:
 
     def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
         node, now_ns = self._node, self._clock.monotonic_ns()
-        bootstrap = Bootstrap(node.node_id, node.seeds, has_data, now_ns, bool(node.boots.replaces))
+        bootstrap = Bootstrap(
+            node.node_id,
+            node.seeds,
+            has_data,
+            now_ns,
+            bool(node.boots.replaces),
+            node.bootstrap_expect,
+        )
         marker = node.raft_directory / CALLER_NAME
         if marker.exists() and (caller := marker.read_text()):
             bootstrap.add_caller(caller, is_awaited=True)
@@ -165,6 +175,9 @@ class Discovery:
         if set(seeds) != set(self._node.seeds):
             return f"{prefix}, with seeds {', '.join(seeds)}: give all nodes the same list"
         if bootstrap.is_reachable(first := min(seeds)):
+            count = min(self._node.bootstrap_expect, len(seeds))
+            if count > max(len(seeds) // 2, 1):
+                return f"{prefix}; {count} seeds must be running (-bootstrapExpect)"
             return f"{prefix}; a majority of the seeds must be running"
         return f"{prefix}; start {first}, which bootstraps it"
 
@@ -190,6 +203,7 @@ class Discovery:
         except SprawlError as error:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
+        await asyncio.to_thread(self.formation.record, is_pending=response.is_forming)
         await asyncio.to_thread(self._raft.save_join_response, response)
         self._node.boots.finish_resync()
         await self._raft.open()

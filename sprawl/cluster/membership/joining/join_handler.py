@@ -93,7 +93,12 @@ class JoinHandler:
         members, voters = tuple(state.members.values()), tuple(sorted(state.voters))
         return encode(
             JoinResponse(
-                VERSION, state.cluster_id, members=members, voters=voters, may_resync=may_resync
+                VERSION,
+                state.cluster_id,
+                members=members,
+                voters=voters,
+                may_resync=may_resync,
+                is_forming=self._discovery.formation.is_pending,
             )
         )
 

@@ -289,3 +289,18 @@ def test_former_member_does_not_bootstrap() -> None:
     assert decision(search) is None
     search.on_response("c:1", HAS_CLUSTER)
     assert decision(search) == JoinVia("c:1")
+
+
+@pytest.mark.parametrize("expected_count", [3, 5])
+@pytest.mark.parametrize(
+    ("last", "outcome"), [(NO_CLUSTER, Serve()), (HAS_CLUSTER, JoinVia("c:1"))]
+)
+def test_a_majority_waits_for_the_expected_seeds(expected_count, last, outcome) -> None:
+    search = Bootstrap("me", SEEDS, has_records=False, now_ns=0, expected_count=expected_count)
+    search.mark_self("a:1")
+    search.on_response("b:1", NO_CLUSTER)
+    for _ in range(3):
+        assert decision(search) is None
+        pass_time(search, 60)
+    search.on_response("c:1", last)
+    assert decision(search) == outcome
