@@ -38,6 +38,9 @@ BOUNDED = {"bytes": 32 * MIB}
 SMALL_DISK = Shape(1, flags=("-diskMaxSize=256MiB", "-memoryMaxSize=32MiB"))
 DISK_RUN_S = 200
 ONE_NODE = Shape(1)
+IDLE_S = 5
+NEIGHBOURS = 3
+SPIN = ("taskset", "-c", str(CORES[0]), sys.executable, "-c", "while 1: pass")
 
 
 @contextmanager
@@ -51,16 +54,32 @@ def started_node(retention: dict[str, int], shape: Shape = ONE_NODE) -> Iterator
         yield port, cluster.pids[0]
 
 
-def saturation_error(_folder: Path, workload: Workload) -> dict[str, float]:
-    """Compare the rate predicted at a third of saturation with that measured before and after."""
-    with started_node(BOUNDED) as (port, pid), cpu_quota(pid, QUOTA_CORES) as quota:
+@contextmanager
+def limited_node(*, is_host_busy: bool) -> Iterator[tuple[int, Quota | None]]:
+    """Start a node that gets a part of a core, because of a quota or of competing processes."""
+    shape = Shape(1, cpus=CORES[:1]) if is_host_busy else ONE_NODE
+    with started_node(BOUNDED, shape) as (port, pid), ExitStack() as stack:
+        for _ in range(NEIGHBOURS if is_host_busy else 0):
+            # The scheduler may share a CPU equally among sessions, not processes.
+            stack.callback(stack.enter_context(subprocess.Popen(SPIN, start_new_session=True)).kill)
+        quota = None if is_host_busy else stack.enter_context(cpu_quota(pid, QUOTA_CORES))
+        time.sleep(IDLE_S)
+        yield port, quota
+
+
+def saturation_error(
+    _folder: Path, workload: Workload, share: float = 1 / 3, *, is_host_busy: bool = False
+) -> dict[str, float]:
+    """Compare the rate predicted at ``share`` of saturation with that measured before and after."""
+    with limited_node(is_host_busy=is_host_busy) as (port, quota):
         # Fill the memory tier, because its first use costs page faults.
         run_load(port, BATCHES, SATURATION_S)
         if workload is JOBS:
             _put(port, f"subscriptions/{TOPIC}", {"topics": [TOPIC], "from": "latest"})
         before = _saturation_rate(port, workload, quota)
-        run_load(port, workload, ESTIMATE_S, before / 3)
-        predicted = get(port, "/v1/capacity")["saturation_per_s"]
+        run_load(port, workload, ESTIMATE_S, before * share)
+        if (predicted := get(port, "/v1/capacity")["saturation_per_s"]) is None:
+            raise Invalid(f"the node reported no limit at {share:.0%} of saturation")
         after = _saturation_rate(port, workload, quota)
     return {
         "value": _error_percent(predicted["value"], fmean((before, after))),
@@ -70,6 +89,24 @@ def saturation_error(_folder: Path, workload: Workload) -> dict[str, float]:
         "before_per_s": round(before),
         "after_per_s": round(after),
     }
+
+
+def low_load_error(folder: Path) -> dict[str, float]:
+    """Return the factor by which the prediction at 5% of saturation is too high or too low."""
+    found = saturation_error(folder, SINGLE, 0.05)
+    ratio = found["predicted_per_s"] / fmean((found["before_per_s"], found["after_per_s"]))
+    return found | {"value": round(max(ratio, 1 / ratio), 2)}
+
+
+def light_load_advice(_folder: Path) -> dict[str, float]:
+    """Count the reports with a limit or more nodes for 100 times a load of four messages a second."""
+    count = 0
+    with started_node(BOUNDED) as (port, _):
+        for _ in range(ESTIMATE_S // 10):
+            run_load(port, SINGLE, 10, 4)
+            report = get(port, "/v1/capacity?growth=100")
+            count += report["saturation_per_s"] is not None or report["recommended_nodes"] > 1
+    return {"value": count}
 
 
 def disk_error(_folder: Path) -> dict[str, float]:
@@ -116,7 +153,7 @@ def busy_host_advice(_folder: Path) -> dict[str, float]:
     """Count scale-up advice for a light load. There is no quota, which would hide the host."""
     cpu, count = CORES[0], 0
     # The neighbour takes only the CPU time that nothing else wants.
-    spin = ["chrt", "--idle", "0", "taskset", "-c", str(cpu), sys.executable, "-c", "while 1: pass"]
+    spin = ["chrt", "--idle", "0", *SPIN]
     with started_node(BOUNDED, Shape(1, cpus=(cpu,))) as (port, _), ExitStack() as stack:
         stack.callback(stack.enter_context(subprocess.Popen(spin)).kill)
         for _ in range(CAPACITY_SUSTAINED_S // 10 + 1):
@@ -146,7 +183,9 @@ def time_to_advice(_folder: Path, workload: Workload) -> dict[str, float]:
         }
 
 
-def _saturation_rate(port: int, workload: Workload, quota: Quota) -> float:
+def _saturation_rate(port: int, workload: Workload, quota: Quota | None) -> float:
+    if quota is None:
+        return run_load(port, workload, SATURATION_S)
     with ThreadPoolExecutor() as pool:
         shares = pool.submit(throttled_shares, [quota], SATURATION_S)
         rate = run_load(port, workload, SATURATION_S)
@@ -187,6 +226,13 @@ FIGURES: dict[str, Benchmark] = {
         partial(saturation_error, workload=BATCHES),
     ),
     "capacity-jobs": ("saturation rate, jobs", "% error", partial(saturation_error, workload=JOBS)),
+    "capacity-contended": (
+        "saturation rate on a busy host",
+        "% error",
+        partial(saturation_error, workload=SINGLE, is_host_busy=True),
+    ),
+    "capacity-low-load": ("saturation rate, predicted at 5% of it", "× error", low_load_error),
+    "capacity-light-load": ("a load that is too light to tell", "estimates", light_load_advice),
     "capacity-disk": ("time until the disk is full", "% error", disk_error),
     "capacity-retention": ("a disk that retention levels off", "warnings", retention_warnings),
     "capacity-busy-host": ("a light load on a busy host", "scale-ups", busy_host_advice),

@@ -48,6 +48,8 @@ class SystemSample(Struct, frozen=True, kw_only=True):
     """The CPU use of this process alone. 100 is one core, so it can be higher."""
     utilization_percent: float = 0.0
     """How busy the node is: the highest use of its event loop thread, CPU quota or allowed CPUs."""
+    loop_busy_percent: float = 0.0
+    """The time for which the event loop thread ran or waited for a CPU."""
 
 
 class Metric(Struct, frozen=True):

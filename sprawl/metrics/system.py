@@ -24,6 +24,7 @@ _TREND_POINTS: Final = 1.0
 # A node without client traffic and below this utilization reads the slow gauges less often.
 _IDLE_PERCENT: Final = 3
 _IDLE_GAUGES_NS: Final = 5 * SECOND_NS
+_SCHEDSTAT_PATH: Final = Path("/proc/thread-self/schedstat")
 
 
 class _SlowGauges(NamedTuple):
@@ -82,6 +83,7 @@ class SystemLoad:
         self._gc_ns = 0
         self._cpu_seconds = time.process_time()
         self._loop_seconds = time.thread_time()
+        self._wait_seconds = _run_queue_seconds() or 0.0
         self._cpu_trend = Trend()
         self._memory_trend = Trend()
         self.latest = self._sample(1.0)
@@ -111,6 +113,8 @@ class SystemLoad:
         cpu_seconds, loop_seconds = time.process_time(), time.thread_time()
         loop_s, self._loop_seconds = loop_seconds - self._loop_seconds, loop_seconds
         used_s, self._cpu_seconds = cpu_seconds - self._cpu_seconds, cpu_seconds
+        wait_seconds = _run_queue_seconds() or self._wait_seconds
+        wait_s, self._wait_seconds = wait_seconds - self._wait_seconds, wait_seconds
         utilization = max(loop_s, used_s / self._capacity.cpus_count) * 100 / elapsed_s
         if self._capacity.quota_cores:
             utilization = max(utilization, cpu_percent)
@@ -129,6 +133,7 @@ class SystemLoad:
             cpu_seconds=cpu_seconds,
             process_cpu_percent=round(100 * used_s / elapsed_s, 1),
             utilization_percent=round(min(utilization, 100.0), 1),
+            loop_busy_percent=round(min(100 * (loop_s + wait_s) / elapsed_s, 100.0), 1),
         )
 
     def _read_gauges(self, *, is_idle: bool) -> _SlowGauges:
@@ -170,6 +175,14 @@ class Trend:
         if abs(newer - older) < _TREND_POINTS:
             return 0
         return 1 if newer > older else -1
+
+
+def _run_queue_seconds() -> float | None:
+    """Return the total time that this thread has waited for a CPU, if the kernel reports it."""
+    try:
+        return int(_SCHEDSTAT_PATH.read_bytes().split()[1]) / SECOND_NS
+    except (OSError, IndexError, ValueError):
+        return None
 
 
 def _open_files() -> int:

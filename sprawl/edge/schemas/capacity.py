@@ -66,7 +66,8 @@ class Capacity(TypedDict):
     """The cluster at `growth` times its load.
 
     `resources` has the most constrained node of each resource, the most urgent first.
-    `saturation_per_s` is the publish rate at which the busiest node runs out of CPU.
+    `saturation_per_s` is the publish rate at which the busiest node runs out of CPU. It is null
+    while the load is too light to tell.
     `missing` has the reason for each node that did not report.
     """
 

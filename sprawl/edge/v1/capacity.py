@@ -41,7 +41,7 @@ async def get(call: Call) -> Response:
     nodes, outlooks = [], []
     async for report in paced(plan.reports):
         own = list(plan.outlooks(report))
-        nodes.append(_describe_node(report, own, growth))
+        nodes.append(_describe_node(report, own, plan))
         outlooks += own
     worst: dict[str, Outlook] = {}
     for outlook in sorted(outlooks, key=lambda one: one.urgency):
@@ -53,7 +53,7 @@ async def get(call: Call) -> Response:
         "nodes_count": plan.nodes_count,
         "recommended_nodes": plan.recommended_nodes(),
         "published_per_s": round(rate, 1),
-        "saturation_per_s": _saturation_rate(rate, outlooks),
+        "saturation_per_s": _saturation_rate(plan.reports),
         "resources": [_describe_resource(one) for one in worst.values()],
         "advice": [cast("schemas.CapacityAdvice", one._asdict()) for one in plan.advice()],
         "topics": _describe_topics(plan),
@@ -73,11 +73,13 @@ def _parse_growth(text: str) -> float:
     )
 
 
-def _saturation_rate(rate: float, outlooks: Sequence[Outlook]) -> schemas.Estimate | None:
-    cpus = [one for one in outlooks if one.resource == "cpu" and one.percent]
-    if not rate or not cpus:
+def _saturation_rate(reports: Sequence[NodeReport]) -> schemas.Estimate | None:
+    rate = sum(report.message_rate for report in reports)
+    cpus = (report.usage["cpu"] for report in reports if "cpu" in report.usage)
+    measured = [one for one in cpus if one.percent and not one.is_too_light]
+    if not rate or not measured:
         return None
-    busiest = max(cpus, key=lambda one: one.percent)
+    busiest = max(measured, key=lambda one: one.percent)
     low, high = (100 * rate / used if used else None for used in (busiest.high, busiest.low))
     return _estimate(100 * rate / busiest.percent, low, high)
 
@@ -95,7 +97,7 @@ def _describe_resource(outlook: Outlook) -> schemas.ResourceCapacity:
 
 
 def _describe_node(
-    report: NodeReport, outlooks: Sequence[Outlook], growth: float
+    report: NodeReport, outlooks: Sequence[Outlook], plan: Plan
 ) -> schemas.NodeCapacity:
     projection = None
     if disk := report.disk:
@@ -103,13 +105,14 @@ def _describe_node(
         span_s = CAPACITY_DISK_ADVICE_S if full_in_s is None else _PROJECTION_SPAN * full_in_s
         step_s = max(span_s, MINUTE) / _PROJECTION_STEPS
         sizes = (
-            projected_bytes(disk, report.topics, step * step_s, growth)
+            projected_bytes(disk, report.topics, step * step_s, plan.growth)
             for step in range(_PROJECTION_STEPS + 1)
         )
         projection = _series(0, step_s, (min(100 * size / disk.limit_bytes, 100) for size in sizes))
     start_s = (1 - len(report.history)) * CAPACITY_HISTORY_STEP_S
+    cpu = report.usage.get("cpu")
+    growth, forecast = (plan.factor("cpu", cpu), cpu.forecast) if cpu else (1, ())
     history = (None if value is None else value * growth for value in report.history)
-    forecast = report.usage["cpu"].forecast if "cpu" in report.usage else ()
     return {
         "node_id": report.node_id,
         "resources": [_describe_resource(one) for one in outlooks],

@@ -140,7 +140,7 @@ class Committer:
         self._log_writer = log
         self._source = source
         self._clock = clock
-        self._on_durable = self._on_durable_unobserved = on_durable
+        self._on_durable = on_durable
         self._on_full = on_full
         self._on_failed = on_failed
         self._loop = asyncio.get_running_loop()
@@ -191,16 +191,6 @@ class Committer:
     def check_jobs_stalled(self) -> bool:
         """Return True if a job has waited too long for a transaction; see ``_StallDetector``."""
         return self._job_stall_detector.check(is_waiting=bool(self._jobs))
-
-    def observe_commits(self, observer: Callable[[int], bool]) -> None:
-        """Call ``observer(end_lsn)`` after each ``on_durable``, until it returns False."""
-
-        def on_durable(end_lsn: int, tick: int) -> None:
-            self._on_durable_unobserved(end_lsn, tick)
-            if not observer(end_lsn):
-                self._on_durable = self._on_durable_unobserved
-
-        self._on_durable = on_durable
 
     def submit(
         self,

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 from sprawl.limits import DISK_REJECT_PERCENT
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.storage import Storage
-from sprawl.predictor.capacity.cpu import CommitSampler
 from sprawl.predictor.capacity.monitor import CapacityMonitor, Counters
 from sprawl.predictor.capacity.report import DiskUsage
 from sprawl.predictor.capacity.topics import TopicTracker
@@ -45,5 +44,4 @@ def build_capacity_monitor(
             is_offloaded=cloud is not None and cloud.fault()[0] in {"", "blocked"},
         )
 
-    commits = CommitSampler((lambda _: None) if disk is None else disk.committer.observe_commits)
-    return CapacityMonitor(read_counters, read_disk, commits, TopicTracker(engine), view.now_ns)
+    return CapacityMonitor(read_counters, read_disk, TopicTracker(engine), view.now_ns)

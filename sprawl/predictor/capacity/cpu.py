@@ -1,91 +1,94 @@
 """Estimate saturation: a node's load as a share of the highest load that its CPU can serve.
 
-Utilization overstates that share. A lightly loaded node spends most of its CPU time on the fixed
-cost of each group commit, which more load spreads over more requests. The model measures that cost
-and subtracts the part that larger groups would save.
+Busy time overstates that share. It includes timers, and a lightly loaded node spends most of the rest
+on wakeups and small commits, which more load spreads over more requests. The constants are
+empirical; ``python -m bench.capacity`` measures their error.
 """
 
-import time
-from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Sequence
-from itertools import accumulate, chain, pairwise
-from statistics import fmean
+from statistics import fmean, median
 from typing import Final, NamedTuple
 
-# Each second, this many consecutive commits are timed. A fit uses the latest runs.
-_RUN_COMMITS: Final = 32
-_RUNS_COUNT: Final = 30
-_COMMITS_MIN: Final = 32
-# Clients have a limited number of requests in flight, so groups are not expected to grow further.
-_GROUP_REQUESTS_MAX: Final = 32
-# CPU time beyond this between two commits is other work, such as reads.
-_FIXED_COST_S_MAX: Final = 0.001
+from sprawl.predictor.samples import MINUTE
+
+# Up to this much CPU time per commit is overhead. The rest is other work, such as reads.
+_COMMIT_OVERHEAD_S: Final = 0.0008
+# Larger groups than this save little.
+_GROUP_REQUESTS_MAX: Final = 16
+# The share of busy time that is never overhead, on an idle and on a constantly busy node.
+_IDLE_WORK_SHARE: Final = 0.17
+_BUSY_WORK_SHARE: Final = 0.47
+# The overhead falls to zero as the process's CPU use approaches this.
+_SATURATED_CORES: Final = 0.8
+# More CPU use without requests is work, such as a compaction or deliveries to open streams.
+_IDLE_CORES_MAX: Final = 0.03
+# Below any of these, timers and monitoring requests hide the cost of the load.
+_LOAD_CORES_MIN: Final = 0.015
+_OPERATIONS_PER_S_MIN: Final = 10
+_SATURATION_MIN: Final = 0.02
+# This saturation can be extrapolated, however few requests cause it.
+SIGNIFICANT_SATURATION: Final = 0.2
 
 
-class Commit(NamedTuple):
-    """The size of a commit, and the process's CPU time since the previous one."""
+class CpuSample(NamedTuple):
+    """One second of a node. ``busy`` is from 0 to 1, and includes waiting for a CPU."""
 
-    size_bytes: int
-    cpu_s: float
-
-
-class FixedCost(NamedTuple):
-    """The CPU time of a commit that does not depend on its size, and the share of all CPU time."""
-
-    cpu_s: float = 0.0
-    share: float = 0.0
-
-    def saturation(self, utilization: float, cpu_s: float, commits: int, requests: int) -> float:
-        """Convert the utilization of an interval with the given totals to saturation."""
-        saved_s = self.cpu_s * max(commits - requests / _GROUP_REQUESTS_MAX, 0)
-        return utilization * (1 - min(saved_s / cpu_s, self.share)) if cpu_s > 0 else utilization
+    busy: float
+    cores: float
+    commits: int
+    requests: int
 
 
-class CommitSampler:
-    """Times short runs of commits. ``observe`` is ``Committer.observe_commits``."""
+class CpuModel:
+    """Converts samples to saturation, and summarizes the last minute."""
 
-    def __init__(self, observe: Callable[[Callable[[int], bool]], None]) -> None:
-        self._observe: Final = observe
-        self._runs: Final[deque[list[Commit]]] = deque(maxlen=_RUNS_COUNT)
-        self._readings: list[tuple[int, float]] = []
+    def __init__(self) -> None:
+        self._samples: Final[deque[CpuSample]] = deque(maxlen=MINUTE)
+        self._saturations: Final[deque[float]] = deque(maxlen=MINUTE)
+        self._idle_samples: Final[deque[float]] = deque(maxlen=MINUTE)
+        self._idle_cores = 0.0
 
-    def start_run(self) -> None:
-        """End the current run and start another."""
-        self._runs.append([Commit(b[0] - a[0], b[1] - a[1]) for a, b in pairwise(self._readings)])
-        self._readings = []
-        self._observe(self._record)
+    def add(self, sample: CpuSample) -> float:
+        """Record a sample and return its saturation, from 0 to 1."""
+        # An idle node still serves probes.
+        if max(sample.commits, sample.requests) <= 1 and sample.cores <= _IDLE_CORES_MAX:
+            self._idle_samples.append(sample.cores)
+            self._idle_cores = median(self._idle_samples)
+        self._samples.append(sample)
+        self._saturations.append(_saturation(sample, self._idle_cores))
+        return self._saturations[-1]
 
-    def commits(self) -> list[Commit]:
-        """Return the commits of the latest runs."""
-        return list(chain.from_iterable(self._runs))
+    @property
+    def busy_percent(self) -> float:
+        """The mean busy time, which is the upper bound of the saturation."""
+        return 100 * fmean([one.busy for one in self._samples] or [0])
 
-    def _record(self, end_lsn: int) -> bool:
-        self._readings.append((end_lsn, time.process_time()))
-        return len(self._readings) <= _RUN_COMMITS
-
-
-def fit_fixed_cost(commits: Sequence[Commit]) -> tuple[FixedCost, FixedCost]:
-    """Return the estimated fixed cost and its upper bound. Both are zero with too few commits."""
-    costs_s = sorted(one.cpu_s for one in commits)
-    if len(commits) < _COMMITS_MIN or (mean_s := fmean(costs_s)) <= 0:
-        return FixedCost(), FixedCost()
-    highest_s = min(costs_s[len(costs_s) // 2], mean_s, _FIXED_COST_S_MAX)
-    fixed_s = 0.0
-    if (slope := _cost_per_byte_s(commits)) is not None:
-        intercept_s = mean_s - slope * fmean([one.size_bytes for one in commits])
-        # Pulls and acks write few bytes, so the intercept includes them. Cheap commits bound it.
-        fixed_s = max(min(intercept_s, costs_s[len(costs_s) // 4], highest_s), 0.0)
-    return FixedCost(fixed_s, fixed_s / mean_s), FixedCost(highest_s, highest_s / mean_s)
+    @property
+    def is_load_too_light(self) -> bool:
+        """Whether the saturation is too small to extrapolate to a limit."""
+        saturation = fmean(self._saturations or [0])
+        if saturation >= SIGNIFICANT_SATURATION:
+            return False
+        return (
+            saturation < _SATURATION_MIN
+            or fmean(one.cores for one in self._samples) - self._idle_cores < _LOAD_CORES_MIN
+            or fmean(max(one.commits, one.requests) for one in self._samples)
+            < _OPERATIONS_PER_S_MIN
+        )
 
 
-def _cost_per_byte_s(commits: Sequence[Commit]) -> float | None:
-    """Return the weighted Theil-Sen slope, which ignores outliers, or None if all sizes are equal."""
-    pairs = zip(commits, commits[len(commits) // 2 :], strict=False)
-    slopes = sorted(
-        ((b.cpu_s - a.cpu_s) / difference, abs(difference))
-        for a, b in pairs
-        if (difference := b.size_bytes - a.size_bytes)
+def _saturation(sample: CpuSample, idle_cores: float) -> float:
+    if not sample.cores:
+        # The process is starved, or others use up its quota.
+        return sample.busy
+    if (load_cores := sample.cores - idle_cores) <= 0:
+        return 0.0
+    idle_busy = sample.busy * idle_cores / sample.cores
+    busy = (sample.busy - idle_busy) / (1 - idle_busy)
+    avoidable_commits = sample.commits - sample.requests / _GROUP_REQUESTS_MAX
+    work_share = max(
+        1 - _COMMIT_OVERHEAD_S * avoidable_commits / load_cores,
+        _IDLE_WORK_SHARE + (_BUSY_WORK_SHARE - _IDLE_WORK_SHARE) * busy,
+        load_cores / _SATURATED_CORES,
     )
-    weights = list(accumulate(weight for _, weight in slopes))
-    return slopes[bisect_left(weights, weights[-1] / 2)][0] if slopes else None
+    return busy * min(work_share, 1)

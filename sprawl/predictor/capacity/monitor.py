@@ -18,7 +18,7 @@ from sprawl.limits import (
     DISK_FILLING_WARN_S,
 )
 from sprawl.metrics.registry import SystemSample
-from sprawl.predictor.capacity.cpu import CommitSampler, FixedCost, fit_fixed_cost
+from sprawl.predictor.capacity.cpu import CpuModel, CpuSample
 from sprawl.predictor.capacity.disk import time_to_full_s
 from sprawl.predictor.capacity.report import DiskUsage, TopicLoad
 from sprawl.predictor.capacity.topics import TopicTracker
@@ -28,8 +28,6 @@ from sprawl.predictor.samples import MINUTE
 _MESSAGE_OVERHEAD_BYTES_MAX: Final = 160
 # The window is split into this many parts to find the range of the write rate.
 _WINDOW_PARTS: Final = 3
-# Consecutive fits of the CPU model share most of their samples, so a fit serves this many updates.
-_UPDATES_PER_FIT: Final = 3
 
 
 class Counters(NamedTuple):
@@ -55,7 +53,6 @@ class CapacityMonitor:
         self,
         read_counters: Callable[[], Counters],
         read_disk: Callable[[], DiskUsage | None],
-        commits: CommitSampler,
         topics: TopicTracker,
         now_ns: Callable[[], int],
     ) -> None:
@@ -63,17 +60,12 @@ class CapacityMonitor:
         self.disk_full_in_s: float | None = None
         self.disk_warning_s: float | None = None
         """The same time, but only if it is short and the growth has been steady."""
-        self.lowest_saturations: Final[deque[float]] = deque(maxlen=MINUTE)
-        """The lower bound of the saturation in each recent second."""
+        self.cpu: Final = CpuModel()
         self._read_counters: Final = read_counters
         self._read_disk: Final = read_disk
-        self._commits: Final = commits
         self._tracker: Final = topics
         self._now_ns: Final = now_ns
         self._counters = read_counters()
-        self._cpu_seconds = 0.0
-        self._fixed_costs = FixedCost(), FixedCost()
-        self._updates_count = 0
         self._readings: Final[deque[_Reading]] = deque()
         self._throttled_ns = 0
 
@@ -85,15 +77,13 @@ class CapacityMonitor:
     def saturation_percent(self, sample: SystemSample) -> float:
         """Return the CPU saturation since the previous call. Called once a second."""
         before, now = self._counters, self._read_counters()
-        cpu_s = sample.cpu_seconds - self._cpu_seconds
-        self._counters, self._cpu_seconds = now, sample.cpu_seconds
+        self._counters = now
         if now.is_throttled or now.disk_rejections > before.disk_rejections:
             self._throttled_ns = self._now_ns()
-        self._commits.start_run()
         commits, requests = now.commits - before.commits, now.requests - before.requests
-        likely, highest = self._fixed_costs
-        self.lowest_saturations.append(sample.utilization_percent * (1 - highest.share))
-        return likely.saturation(sample.utilization_percent, cpu_s, commits, requests)
+        busy = max(sample.utilization_percent, sample.loop_busy_percent) / 100
+        cores = sample.process_cpu_percent / 100
+        return 100 * self.cpu.add(CpuSample(busy, cores, commits, requests))
 
     def disk(self) -> DiskUsage | None:
         """Return the current disk usage, with the range of the write rate."""
@@ -116,10 +106,7 @@ class CapacityMonitor:
         await asyncio.sleep(until_next_tick(CAPACITY_STEP_S))
 
     async def update(self) -> None:
-        """Fit the CPU model, and sample the topics and the disk."""
-        self._updates_count += 1
-        if self._updates_count % _UPDATES_PER_FIT == 0 or not self._fixed_costs[0].cpu_s:
-            self._fixed_costs = fit_fixed_cost(self._commits.commits())
+        """Sample the topics and the disk."""
         now_ns, disk, readings = self._now_ns(), self._read_disk(), self._readings
         now = _Reading(
             now_ns / SECOND_NS, self._read_counters().log_bytes, disk.used_bytes if disk else 0

@@ -13,6 +13,7 @@ from sprawl.limits import (
     PARTITIONS_MAX,
     REPLICAS_WANTED_COUNT,
 )
+from sprawl.predictor.capacity.cpu import SIGNIFICANT_SATURATION
 from sprawl.predictor.capacity.disk import added_bytes, projected_bytes, time_to_full_s
 from sprawl.predictor.capacity.report import DiskUsage, NodeReport, TopicLoad, Usage
 from sprawl.predictor.samples import MINUTE
@@ -78,7 +79,7 @@ class Plan(NamedTuple):
     def outlooks(self, report: NodeReport) -> Iterator[Outlook]:
         """Yield the outlook of each resource of a node."""
         for resource, usage in report.usage.items():
-            factor = self._factor(resource)
+            factor = self.factor(resource, usage)
             minutes = enumerate((usage.percent, *usage.forecast))
             full_in_s = next((at * MINUTE for at, value in minutes if value * factor >= 100), None)
             percent, low, high = (factor * one for one in (usage.percent, usage.low, usage.high))
@@ -120,15 +121,18 @@ class Plan(NamedTuple):
             strictest[key] = pick(strictest.get(key, one), one, key=lambda it: it.value or 0)
         return list(strictest.values())
 
-    def _factor(self, resource: str) -> float:
+    def factor(self, resource: str, usage: Usage) -> float:
+        """Return the factor by which the growth multiplies a resource's use."""
+        has_peak = max(usage.forecast, default=0) >= 100 * SIGNIFICANT_SATURATION
         # The memory tier has a fixed size.
-        return 1 if resource == "memory" else self.growth
+        return 1 if resource == "memory" or (usage.is_too_light and not has_peak) else self.growth
 
     def _demand(self, resource: str, usage: Usage) -> float:
         """Return the expected peak as a multiple of the scale-up threshold."""
         # A short burst must not resize a cluster, but a question about growth needs an answer now.
         measured = (usage.sustained or 0.0) if self.growth == 1 else usage.percent
-        return max((measured, *usage.forecast)) * self._factor(resource) / usage.threshold
+        peak = max((measured, *usage.forecast))
+        return peak * self.factor(resource, usage) / usage.threshold
 
     def _needed_nodes(self) -> tuple[int, str]:
         """Return the node count for an even load, and the resource that determines it."""

@@ -15,6 +15,7 @@ class Usage(Struct, frozen=True, kw_only=True):
         sustained: The lowest minute of the last five, or None until enough of them was measured.
         forecast: One value for each minute of the next hour. Empty unless it is trusted.
         may_scale_down: The resource does not prevent the removal of a node.
+        is_too_light: The use is too small to extrapolate to a higher load.
     """
 
     percent: Amount
@@ -24,6 +25,7 @@ class Usage(Struct, frozen=True, kw_only=True):
     sustained: Amount | None = None
     forecast: tuple[Amount, ...] = ()
     may_scale_down: bool = False
+    is_too_light: bool = False
 
 
 class TopicLoad(Struct, frozen=True, kw_only=True):

@@ -39,8 +39,9 @@ def node_report(
         sustained = sustained_load(samples, series, now_s)
         percent = low = high = scale * last_minute(series)
         if resource == "cpu":
-            low = min(_mean(monitor.lowest_saturations) or 0.0, percent)
-            high = last_minute("utilization")
+            high = max(monitor.cpu.busy_percent, percent)
+            # The error grows with the overhead that the model subtracts, up to a factor of two.
+            low = percent * max(percent / high, 0.5) if high else 0.0
         advice = advisor.fresh_advice(now_ns).get(resource)
         forecast = advice.trusted_forecast if advice else ()
         # Memory use does not fall with load.
@@ -53,6 +54,7 @@ def node_report(
             sustained=scale * sustained.value if advisor.trusts(sustained.confidence) else None,
             forecast=tuple(scale * max(value, 0) for value in forecast),
             may_scale_down=is_low and not monitor.was_throttled,
+            is_too_light=resource == "cpu" and monitor.cpu.is_load_too_light,
         )
     history = samples.series("saturation", SECOND, now_s + 1)
     return NodeReport(

@@ -76,6 +76,16 @@ def test_following_the_retention_advice_clears_a_filling_disk(nodes, capsys, cou
         assert (list(report["missing"]), report["recommended_nodes"]) == (["n0"], count)
 
 
+def test_an_idle_node_reports_no_cpu_limit(nodes, capsys):
+    node = nodes.start("n0", SPRAWL_ENABLE_AI="true")
+    store(node, "events", "one")
+    until(lambda: ask(node, "/v1/capacity")["observed_s"] >= 20, interval_s=2)
+    report = ask(node, "/v1/capacity?growth=100")
+    assert (report["saturation_per_s"], report["recommended_nodes"]) == (None, 1)
+    assert main(["capacity", "-n", node.url]) == 0
+    assert "too light to tell" in capsys.readouterr().out
+
+
 def test_growth_must_be_a_factor(cluster):
     for growth in ("0", "101", "nan", "3x", ""):
         response = httpx.get(f"{cluster[0].url}/v1/capacity?growth={growth}", timeout=60)

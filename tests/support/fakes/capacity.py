@@ -2,7 +2,6 @@
 
 from sprawl.clock import SECOND_NS
 from sprawl.limits import CAPACITY_STEP_S
-from sprawl.predictor.capacity.cpu import CommitSampler
 from sprawl.predictor.capacity.monitor import CapacityMonitor, Counters
 from sprawl.predictor.capacity.report import DiskUsage
 from sprawl.predictor.capacity.topics import TopicTracker
@@ -20,7 +19,6 @@ class FakeStorage:
         self.monitor = CapacityMonitor(
             lambda: Counters(0, 0, sum(self._sizes.values()), 0, self.is_throttled),
             lambda: DiskUsage(used_bytes=sum(self._sizes.values()), limit_bytes=1e9),
-            CommitSampler(lambda _: None),
             TopicTracker(self),
             clock.now_ns,
         )

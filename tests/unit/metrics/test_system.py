@@ -84,3 +84,16 @@ def test_idle_node_reads_slow_gauges_every_five_seconds(tmp_path, monkeypatch) -
         assert load.sample().memory_ratio == expected
     counters["bytes_in"] = 1
     assert load.sample().memory_ratio == 0.3
+
+
+def test_busy_time_includes_waiting_for_a_cpu(tmp_path, monkeypatch) -> None:
+    clock, used_s, path = ManualClock(), 0, tmp_path / "schedstat"
+    monkeypatch.setattr(time, "thread_time", lambda: used_s)
+    monkeypatch.setattr("sprawl.metrics.system._SCHEDSTAT_PATH", path)
+    load = SystemLoad(clock, str(tmp_path), dict, lambda: 0, lambda: 0)
+    load.close()
+    for text, expected in (("1 700000000 9", 95), ("", 25), ("1 800000000 9", 35)):
+        path.write_text(text)
+        clock.advance(SECOND_NS)
+        used_s += 0.25
+        assert load.sample().loop_busy_percent == expected

@@ -1,11 +1,9 @@
 """The CPU and disk models, and the advice that follows from them."""
 
-import random
-
 import pytest
 
 from sprawl.limits import CAPACITY_TOPICS_MAX
-from sprawl.predictor.capacity.cpu import Commit, FixedCost, fit_fixed_cost
+from sprawl.predictor.capacity.cpu import CpuModel, CpuSample
 from sprawl.predictor.capacity.disk import time_to_full_s
 from sprawl.predictor.capacity.plan import Plan
 from sprawl.predictor.capacity.report import DiskUsage, NodeReport, TopicLoad, Usage
@@ -31,22 +29,48 @@ def storage():
     return FakeStorage(ManualClock(1_800_000_000 * 10**9))
 
 
-def test_the_fixed_cost_of_commits_is_not_counted_as_load():
-    sizes = random.Random(1).choices(range(1, 6), k=500)
-    cost, _ = fit_fixed_cost([Commit(size, 200e-6 + 20e-6 * size) for size in sizes])
-    assert cost.cpu_s == pytest.approx(200e-6)
-    assert cost.saturation(78, 0.78, commits=3_000, requests=9_000) == pytest.approx(23.6, abs=0.1)
-    assert cost.saturation(100, 1, commits=1_000, requests=40_000) == 100
+def estimate(*sample):
+    model = CpuModel()
+    model.add(CpuSample(0.01, 0.008, 0, 0))
+    return [model.add(CpuSample(*sample)) for _ in range(60)][-1], model.is_load_too_light
+
+
+@pytest.mark.parametrize(
+    ("sample", "measured", "factor"),
+    [
+        ((0.33, 0.177, 583, 1_058), 0.055, 2),
+        ((0.56, 0.468, 545, 1_103), 0.34, 1.3),
+        ((0.95, 0.892, 414, 9_164), 1, 1.1),
+        # On a busy host.
+        ((0.18, 0.036, 17, 18), 0.049, 2),
+        ((0.87, 0.088, 110, 515), 0.36, 1.3),
+        ((0.98, 0.141, 33, 1_602), 1, 1.1),
+    ],
+)
+def test_saturation_of_recorded_loads(sample, measured, factor):
+    saturation, is_too_light = estimate(*sample)
+    assert measured / factor < saturation < measured * factor
+    assert not is_too_light
 
 
 def test_reads_between_rare_commits_are_counted_as_load():
-    cost, _ = fit_fixed_cost([Commit(size, 0.1) for size in range(100)])
-    assert cost.saturation(100, 1, commits=10, requests=20) > 98
+    assert estimate(1, 0.25, 2, 5) == (pytest.approx(1, abs=0.01), False)
 
 
-@pytest.mark.parametrize("commits", [[], [Commit(1, 1e-4)] * 100, [Commit(1, 0)] * 100])
-def test_no_fixed_cost_is_assumed_without_evidence(commits):
-    assert fit_fixed_cost(commits)[0] == FixedCost()
+def test_idle_cpu_is_not_counted_as_load():
+    assert estimate(0.06, 0.008, 0, 0) == (0, True)
+
+
+@pytest.mark.parametrize("sample", [(0.05, 0.04, 4, 6), (0.1, 0.02, 12, 12), (0.04, 0.04, 90, 90)])
+def test_a_light_load_gives_no_limit(sample):
+    assert estimate(*sample)[1]
+
+
+def test_a_light_load_is_extrapolated_only_with_a_forecast_peak():
+    light = plan([node(3, is_too_light=True)], growth=100)
+    assert (light.recommended_nodes(), light.advice()) == (1, [])
+    assert next(light.outlooks(light.reports[0])).full_in_s is None
+    assert plan([node(3, is_too_light=True, forecast=(50,))], growth=2).recommended_nodes() == 4
 
 
 @pytest.mark.parametrize(

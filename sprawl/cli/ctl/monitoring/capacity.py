@@ -112,6 +112,8 @@ def _print_report(found: _Capacity) -> None:
     out.line(f"Load:       {found.published_per_s:,.0f} messages/s{factor}")
     if found.saturation_per_s:
         out.line(f"CPU limit:  {found.saturation_per_s.text('{:,.0f}'.format)} messages/s")
+    else:
+        out.line("CPU limit:  unknown; the load is too light to tell")
     out.line(f"Nodes:      {found.nodes_count} now, {found.recommended_nodes} recommended\n")
     out.rows([one.row() for one in found.resources], "table")
     if found.topics:
@@ -119,6 +121,8 @@ def _print_report(found: _Capacity) -> None:
         out.rows([one.row() for one in found.topics[:_TOPICS_SHOWN]], "table")
     notes = [one.detail for one in found.advice]
     notes += [f"Node {name} is not included: {reason}" for name, reason in found.missing.items()]
+    if found.growth > 1 and not found.saturation_per_s:
+        notes.append("The load is too light to predict CPU use. Repeat this under a higher load.")
     if found.observed_s < CAPACITY_SUSTAINED_S:
         notes.append(f"These estimates are based on only {found.observed_s} s of measurements.")
     out.line("")

@@ -18,7 +18,7 @@ import { CpuChart, DiskChart } from "./capacity-charts.js";
  *   disk_growth_bytes_per_s: number }} Topic
  * @typedef {{ node_id: string, resources: Resource[], cpu_history: Series, cpu_forecast: Series,
  *   disk_projection: Series | null }} NodeCapacity
- * @typedef {{ observed_s: number, nodes_count: number, recommended_nodes: number, published_per_s: number,
+ * @typedef {{ growth: number, observed_s: number, nodes_count: number, recommended_nodes: number, published_per_s: number,
  *   saturation_per_s: Estimate | null, resources: Resource[], advice: { detail: string }[], topics: Topic[],
  *   nodes: NodeCapacity[], missing: Record<string, string> }} Report
  */
@@ -61,10 +61,11 @@ const TOPIC_COLUMNS = [
 ];
 
 /** @param {{ report: Report }} props */
-function Advice({ report: { advice, missing, observed_s } }) {
+function Advice({ report: { advice, missing, observed_s, growth, saturation_per_s } }) {
   const warnings = [
     ...advice.map((one) => one.detail),
     ...Object.entries(missing).map(([node, reason]) => `Node ${node} is not included: ${reason}`),
+    ...(growth > 1 && !saturation_per_s ? ["The load is too light to predict CPU use."] : []),
   ];
   return html`
     ${warnings.map((text) => html`<${Notice} tone="warn">${text}<//>`)}
@@ -84,7 +85,8 @@ function details(report) {
       ["CPU saturation", percent(cpu?.used_percent.value)],
       ["Disk used", percent(disk?.used_percent.value)],
       ["Load", compact(report.published_per_s), "msg/s"],
-      ["CPU limit, msg/s", compact(report.saturation_per_s?.value), range(report.saturation_per_s, compact)],
+      ["CPU limit, msg/s", compact(report.saturation_per_s?.value),
+        report.saturation_per_s ? range(report.saturation_per_s, compact) : "load too light to tell"],
       ["Nodes recommended", report.recommended_nodes, `currently ${String(report.nodes_count)}`],
     ]} />
     <${Advice} report=${report} />

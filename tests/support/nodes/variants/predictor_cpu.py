@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine, Generator
 from pathlib import Path
 from typing import Any, Final
 
-from sprawl.predictor.capacity.cpu import CommitSampler
 from sprawl.predictor.capacity.monitor import CapacityMonitor
 from sprawl.predictor.predictor import Predictor
 from sprawl.predictor.slots import SlotForecasts
@@ -17,7 +16,6 @@ _ENTRY_POINTS: Final = (
     (Predictor, "observe"),
     (Predictor, "tick"),
     (CapacityMonitor, "run"),
-    (CommitSampler, "_record"),
     (SlotForecasts, "add"),
     (SlotForecasts, "run"),
 )
