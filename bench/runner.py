@@ -28,20 +28,22 @@ def run_benchmarks(
     words: Sequence[str] | None = None,
     *,
     uses_load_generator: bool = True,
+    default_rounds: Mapping[str, int] | None = None,
 ) -> int:
     """Run the benchmarks named on the command line (default: all); print and save results."""
     parser = argparse.ArgumentParser(prog=f"python -m {program}", description=description)
     parser.add_argument("figures", nargs="*", metavar="figure")
-    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--rounds", type=int)
     parser.add_argument("--results", type=Path, default=RESULTS)
     options = parser.parse_args(words)
     if uses_load_generator:
         build_load()
     for name in options.figures or figures:
         title, unit, take = figures[name]
+        rounds = options.rounds or (default_rounds or {}).get(name, 1)
         takers = take if isinstance(take, Mapping) else {"sprawl": take}
         samples: dict[str, list[dict[str, float]]] = {system: [] for system in takers}
-        for number in range(options.rounds):
+        for number in range(rounds):
             for system in list(takers)[:: -1 if number % 2 else 1]:
                 with tempfile.TemporaryDirectory(prefix="sprawl-bench-") as folder, on_core(1):
                     try:
@@ -61,8 +63,8 @@ def run_benchmarks(
                 system: {"median": medians[system], "samples": samples[system]} for system in takers
             },
             "date": now.isoformat(timespec="seconds"),
-            "rounds": options.rounds,
-            "reproduce": f"python -m {program} {name} --rounds {options.rounds}",
+            "rounds": rounds,
+            "reproduce": f"python -m {program} {name} --rounds {rounds}",
             "machine": describe(["sprawl"]),
         }
         options.results.mkdir(parents=True, exist_ok=True)
@@ -70,5 +72,7 @@ def run_benchmarks(
         (options.results / f"{now:%Y-%m-%d}-{name}.json").write_text(text + "\n")
         for system, middle in medians.items():
             label = title if len(medians) == 1 else f"{title}, {system}"
-            print(f"{name}: {label}: {middle['value']:,.2f} {unit}  {middle}", flush=True)
+            values = [sample["value"] for sample in samples[system]]
+            spread = f" ({min(values):,.2f} to {max(values):,.2f})" if rounds > 1 else ""
+            print(f"{name}: {label}: {middle['value']:,.2f}{spread} {unit}  {middle}", flush=True)
     return 0

@@ -923,8 +923,8 @@ PREDICTOR_SLOT_QUARTERS_COUNT: Final = 576
 PREDICTOR_SLOT_WORK_MIN: Final = 100
 # Slot models trained per minute at each resolution.
 PREDICTOR_SLOT_TRAININGS_MAX: Final = 8
-# Minutes of the forecast that the balancer uses.
-PREDICTOR_SLOT_STEPS_COUNT: Final = 2
+# Minutes of the forecast that the balancer uses. Forecasting and moving can each take a minute.
+PREDICTOR_SLOT_STEPS_COUNT: Final = 3
 
 # --- Node lifecycle. ---
 

@@ -8,8 +8,9 @@ method.
 import sys
 from pathlib import Path
 
+from bench.balancing.bursts import bursts
 from bench.balancing.cost import predictor_cost
-from bench.balancing.latency import bursts, skew
+from bench.balancing.latency import skew
 from bench.runner import Benchmark, run_benchmarks
 from tests.support.fakes.burst_loads import irregular, model_forecast, no_forecast, simulate
 
@@ -37,4 +38,12 @@ FIGURES: dict[str, Benchmark] = {
 }
 
 if __name__ == "__main__":
-    sys.exit(run_benchmarks("bench.balancing", __doc__ or "", FIGURES, uses_load_generator=False))
+    sys.exit(
+        run_benchmarks(
+            "bench.balancing",
+            __doc__ or "",
+            FIGURES,
+            uses_load_generator=False,
+            default_rounds={"balancing-bursts": 3},
+        )
+    )

@@ -83,6 +83,10 @@ class Publisher:
             "moved_early": self.moved["forecast"],
         }
 
+    def leader_port(self, partition: int) -> int:
+        """Return the port of a partition's last known leader."""
+        return self._ports[slot_of(TOPIC, partition)]
+
     @asynccontextmanager
     async def _connected(self, *, follows_moves: bool) -> AsyncIterator[None]:
         self._queues = {port: asyncio.Queue() for port in self._cluster.ports.values()}
@@ -99,7 +103,7 @@ class Publisher:
 
     def _submit(self, group: _Group) -> None:
         self._pending_count += 1
-        self._queues[self._ports[slot_of(TOPIC, group.partition)]].put_nowait(group)
+        self._queues[self.leader_port(group.partition)].put_nowait(group)
 
     async def _send(self, port: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -107,7 +111,7 @@ class Publisher:
             while True:
                 group = await self._queues[port].get()
                 left = group.messages
-                if self._ports[slot_of(TOPIC, group.partition)] == port:
+                if self.leader_port(group.partition) == port:
                     writer.write(_request(group.partition) * left)
                     left -= await _count_accepted(reader, left)
                 if left:

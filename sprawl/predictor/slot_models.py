@@ -27,6 +27,8 @@ from sprawl.predictor.serving import LoadedModel
 from sprawl.predictor.slot_history import QUARTER_MINUTES
 
 _HORIZON: Final = PREDICTOR_SLOT_STEPS_COUNT
+# Validation uses fewer steps, or the peak of a short period would always equal the recent maximum.
+_VALIDATED_STEPS: Final = 2
 _DAY_QUARTERS: Final = 24 * 60 // QUARTER_MINUTES
 # The baseline is the maximum of this many recent steps, whichever count has the lowest error.
 _BASELINE_STEPS: Final = (1, 4, 15, 60)
@@ -59,11 +61,14 @@ class _Model:
     def _beats_recent_maximum(self, series: Floats, values: Floats) -> bool:
         """Compare the errors of peak forecasts over the holdout, and over its last two seasons."""
         first = len(series) - _holdout_count(series)
-        actual = sliding_window_view(series[first:], _HORIZON).max(axis=1)
+        actual = sliding_window_view(series[first:], _VALIDATED_STEPS).max(axis=1)
         origins, past = first - 1 + np.arange(len(actual)), History(values)
         steps = np.mean([model.forecast(past, origins) for model in self.forecaster.models], axis=0)
         recent = values[np.maximum(origins - np.arange(_BASELINE_STEPS[-1])[:, None], 0)]
-        peaks = [steps.max(axis=1), *(recent[:count].max(axis=0) for count in _BASELINE_STEPS)]
+        peaks = [
+            steps[:, :_VALIDATED_STEPS].max(axis=1),
+            *(recent[:count].max(axis=0) for count in _BASELINE_STEPS),
+        ]
         errors = np.abs(np.stack(peaks) - actual)[:, np.isfinite(actual)]
         overall, latest = errors.sum(axis=1), errors[:, -2 * self.season :].sum(axis=1)
         return bool(
@@ -130,7 +135,9 @@ class SlotModels:
 
     def __init__(self) -> None:
         # A period that is chosen among many must recur twice in the holdout.
-        self._minutes: Final = _Resolution(lambda count: range(_HORIZON + 1, count // 2 + 1))
+        self._minutes: Final = _Resolution(
+            lambda count: range(_VALIDATED_STEPS + 1, count // 2 + 1)
+        )
         self._quarters: Final = _Resolution(
             lambda count: (_DAY_QUARTERS,) if count >= _DAY_QUARTERS else ()
         )

@@ -90,8 +90,11 @@ class Outcome(NamedTuple):
     causes: set[str]
 
 
-def simulate(bursts: Bursts, forecast: Forecast, minutes: range) -> Outcome:
-    """Balance a steady load plus ``bursts`` during ``minutes``. The history starts at minute 0."""
+def simulate(bursts: Bursts, forecast: Forecast, minutes: range, delay_s: float = 0) -> Outcome:
+    """Balance a steady load plus ``bursts`` during ``minutes``. The history starts at minute 0.
+
+    Each forecast arrives ``delay_s`` after the start of its minute.
+    """
     history = history_of(bursts, range(minutes.start))
     work: Mapping[int, float] = {}
     peaks: Mapping[int, float] = {}
@@ -99,8 +102,10 @@ def simulate(bursts: Bursts, forecast: Forecast, minutes: range) -> Outcome:
     world = World(lambda _: work, peaks=lambda _: peaks, leaders=leaders)
     highest, causes = 0.0, set[str]()
     for minute in minutes:
-        work, peaks = {**STEADY, **bursts(minute)}, forecast(history)
-        for _ in range(round(60 / BALANCE_CHECK_S)):
+        work, latest = {**STEADY, **bursts(minute)}, forecast(history)
+        for step in range(round(60 / BALANCE_CHECK_S)):
+            if step * BALANCE_CHECK_S >= delay_s:
+                peaks = latest
             highest = max(highest, *world.totals().values())
             if (plan := world.step()).moves:
                 causes.add(plan.cause)

@@ -27,7 +27,7 @@ def test_a_daily_peak_is_forecast_shortly_before_it_starts(day: int) -> None:
         if forecast(history).get(HOT, 0) > 0.8 * BURST_WORK:
             found.append(minute)
         history.append(day * DAY + minute, loads.daily(day * DAY + minute))
-    assert found == list(range(29, 60))
+    assert found == list(range(28, 60))
 
 
 def test_a_pattern_that_only_the_training_data_has_is_not_used() -> None:
