@@ -18,7 +18,6 @@ start of each run of values more than five standard deviations from the previous
 import argparse
 import csv
 import datetime as dt
-import json
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -27,8 +26,8 @@ from pathlib import Path
 
 import numpy as np
 
-from bench.forecast import RESULTS
 from bench.peers.machine import describe
+from bench.results import RESULTS, save_result
 from sprawl.clock import SECOND_NS
 from sprawl.predictor.anomalies import INCIDENT_GAP_MINUTES, Detector
 from sprawl.predictor.models import Flags, Floats
@@ -209,9 +208,7 @@ def main() -> None:
         "reproduce": "python -m bench.anomalies --wsd DIR --microsoft DIR",
         "machine": describe(["sprawl"]),
     }
-    options.results.mkdir(parents=True, exist_ok=True)
-    text = json.dumps(document, indent=1, ensure_ascii=False)
-    (options.results / f"{now:%Y-%m-%d}-anomalies.json").write_text(text + "\n")
+    save_result(options.results, document)
 
 
 if __name__ == "__main__":

@@ -16,7 +16,6 @@ import datetime as dt
 import importlib.metadata
 import importlib.util
 import io
-import json
 import math
 import os
 import subprocess
@@ -36,11 +35,11 @@ import numpy as np
 
 from bench.peers.machine import describe
 from bench.peers.systems import ROOT
+from bench.results import RESULTS, save_result
 from sprawl.predictor.models import Floats
 from sprawl.predictor.selection import fill_gaps, select_forecaster
 
 ROW, TITLE, UNIT = "forecast", "forecast error relative to the better baseline", "ratio"
-RESULTS = ROOT / "perf" / "results"
 WHEELS = ROOT / "build" / "forecast-data"
 PACKAGES = ("statsmodels==0.15.0", "river==0.26.1", "sktime==1.2.0", "aeon==1.6.0")
 ORIGINS = 20
@@ -276,9 +275,7 @@ def main() -> None:
     }
     if options.series or options.others:
         return
-    options.results.mkdir(parents=True, exist_ok=True)
-    text = json.dumps(document, indent=1, ensure_ascii=False)
-    (options.results / f"{now:%Y-%m-%d}-forecast.json").write_text(text + "\n")
+    save_result(options.results, document)
 
 
 if __name__ == "__main__":

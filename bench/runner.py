@@ -2,7 +2,6 @@
 
 import argparse
 import datetime as dt
-import json
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -11,9 +10,8 @@ from statistics import median
 from bench.peers.machine import describe
 from bench.peers.measure import Missing, build_load
 from bench.peers.process import on_core
-from bench.peers.systems import ROOT
+from bench.results import RESULTS, format_round_ratios, round_ratios, save_result
 
-RESULTS = ROOT / "perf" / "results"
 Sampler = Callable[[Path], dict[str, float]]
 Benchmark = tuple[str, str, Sampler]
 """A benchmark: title, unit, and a function that takes one sample in an empty directory."""
@@ -55,24 +53,24 @@ def run_benchmarks(
             system: {key: median(sample[key] for sample in taken) for key in taken[0]}
             for system, taken in samples.items()
         }
+        systems = {one: {"median": medians[one], "samples": samples[one]} for one in takers}
         document = {
             "row": name,
             "title": title,
             "unit": unit,
-            "systems": {
-                system: {"median": medians[system], "samples": samples[system]} for system in takers
-            },
+            "systems": systems,
+            "round_ratios": round_ratios(systems),
             "date": now.isoformat(timespec="seconds"),
             "rounds": rounds,
             "reproduce": f"python -m {program} {name} --rounds {rounds}",
             "machine": describe(["sprawl"]),
         }
-        options.results.mkdir(parents=True, exist_ok=True)
-        text = json.dumps(document, indent=1, ensure_ascii=False).replace(str(ROOT), ".")
-        (options.results / f"{now:%Y-%m-%d}-{name}.json").write_text(text + "\n")
+        save_result(options.results, document)
         for system, middle in medians.items():
             label = title if len(medians) == 1 else f"{title}, {system}"
             values = [sample["value"] for sample in samples[system]]
             spread = f" ({min(values):,.2f} to {max(values):,.2f})" if rounds > 1 else ""
             print(f"{name}: {label}: {middle['value']:,.2f}{spread} {unit}  {middle}", flush=True)
+        for line in format_round_ratios(document):
+            print(line, flush=True)
     return 0

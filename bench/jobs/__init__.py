@@ -5,6 +5,9 @@ default settings, or Redis with ``appendfsync always``. A worker has a concurren
 empty handler, and starts on a backlog. The enqueue row makes one blocking call at a time. The
 Celery rows run the app of ``celery_jobs.py`` on both brokers, with its pool on CPU 1 too.
 
+Rows that end in ``2ms`` or ``20ms`` add that round trip with ``bench.network``, which needs root,
+and also run Sprawl on loopback. At 20 ms, each handler sleeps for 20 ms.
+
 ``value`` is jobs per second after a warm-up. Both systems run in every round, in alternating order.
 Install the peers with ``scripts/bench-peers.sh``.
 """

@@ -4,15 +4,16 @@ import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from bench.network.link import delayed_network
 from bench.nodes import node
 from bench.peers.measure import Missing
-from bench.peers.process import Server
+from bench.peers.process import Server, on_core
 from bench.peers.systems import ROOT, redis_aof
-from bench.runner import Comparison, run_benchmarks
+from bench.runner import Comparison, Sampler, run_benchmarks
 from tests.support.ports import free_port
 
 HERE = Path(__file__).parent
@@ -47,32 +48,68 @@ def on_redis(command: list[object], folder: Path) -> dict[str, float]:
         return run_client([*command, port], server)
 
 
-def python_row(work: str) -> dict[str, Callable[[Path], dict[str, float]]]:
+def python_row(work: str, *arguments: object) -> dict[str, Sampler]:
     return {
-        "sprawl": partial(on_sprawl, [sys.executable, PYTHON_JOBS, f"sprawl-{work}"]),
-        "dramatiq": partial(on_redis, [PEERS / "bin/python", PYTHON_JOBS, f"dramatiq-{work}"]),
+        "sprawl": partial(on_sprawl, [sys.executable, PYTHON_JOBS, f"sprawl-{work}", *arguments]),
+        "dramatiq": partial(
+            on_redis, [PEERS / "bin/python", PYTHON_JOBS, f"dramatiq-{work}", *arguments]
+        ),
     }
 
 
-def celery_row(work: str) -> dict[str, Callable[[Path], dict[str, float]]]:
+def celery_row(work: str) -> dict[str, Sampler]:
     return {
         "sprawl": partial(on_sprawl, [sys.executable, CELERY_JOBS, work, "sprawl"]),
         "redis": partial(on_redis, [PEERS / "bin/python", CELERY_JOBS, work, "redis"]),
     }
 
 
+def with_delay(round_trip_ms: float, take: Sampler, folder: Path) -> dict[str, float]:
+    with ExitStack() as stack:
+        # The relay shares the server's CPU, because the client's is the bottleneck.
+        with on_core(0):
+            stack.enter_context(delayed_network(round_trip_ms))
+        return take(folder)
+
+
+def delayed_row(round_trip_ms: float, systems: dict[str, Sampler]) -> dict[str, Sampler]:
+    """Return the systems with a network delay, and Sprawl without one."""
+    delayed = {name: partial(with_delay, round_trip_ms, take) for name, take in systems.items()}
+    return {"sprawl-loopback": systems["sprawl"], **delayed}
+
+
+def javascript_row(handler_ms: int) -> dict[str, Sampler]:
+    return {
+        "sprawl": partial(on_sprawl, ["node", NODE_JOBS, "sprawl", handler_ms]),
+        "bullmq": partial(on_redis, ["node", NODE_JOBS, "bullmq", handler_ms]),
+    }
+
+
 ROWS: dict[str, Comparison] = {
-    "jobs-python-worker": ("plain Python handler", "jobs/s", python_row("worker")),
+    "jobs-python-worker": ("plain Python handler", "jobs/s", python_row("worker", 0)),
     "jobs-enqueue": ("blocking enqueue", "jobs/s", python_row("enqueue")),
     "celery-enqueue": ("Celery delay()", "tasks/s", celery_row("enqueue")),
     "celery-worker": ("Celery prefork worker", "tasks/s", celery_row("worker")),
-    "jobs-js-worker": (
-        "JavaScript worker",
+    "jobs-js-worker": ("JavaScript worker", "jobs/s", javascript_row(0)),
+    "jobs-python-2ms": (
+        "plain Python handler, 2 ms round trip",
         "jobs/s",
-        {
-            "sprawl": partial(on_sprawl, ["node", NODE_JOBS, "sprawl"]),
-            "bullmq": partial(on_redis, ["node", NODE_JOBS, "bullmq"]),
-        },
+        delayed_row(2, python_row("worker", 0)),
+    ),
+    "jobs-python-20ms": (
+        "Python handler of 20 ms, 20 ms round trip",
+        "jobs/s",
+        delayed_row(20, python_row("worker", 20)),
+    ),
+    "jobs-js-20ms": (
+        "JavaScript handler of 20 ms, 20 ms round trip",
+        "jobs/s",
+        delayed_row(20, javascript_row(20)),
+    ),
+    "celery-worker-2ms": (
+        "Celery prefork worker, 2 ms round trip",
+        "tasks/s",
+        delayed_row(2, celery_row("worker")),
     ),
 }
 

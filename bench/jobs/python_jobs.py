@@ -1,4 +1,4 @@
-"""One measurement with a Python client: ``python_jobs.py SYSTEM-WORK PORT``.
+"""One measurement with a Python client: ``python_jobs.py SYSTEM-WORK [HANDLER_MS] PORT``.
 
 It runs in the environment of the system under test, so it imports nothing from ``bench``.
 """
@@ -9,9 +9,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 CONCURRENCY = 8
+SLOW_JOBS_COUNT = 1_000
 PAYLOAD = {"user": 12345, "action": "resize"}
 
 
@@ -60,12 +62,14 @@ def sprawl_enqueue(port: int) -> Meter:
     return meter
 
 
-def sprawl_worker(port: int) -> Meter:
+def sprawl_worker(handler_ms: int, port: int) -> Meter:
     from sprawl.client.sync import Client, Outgoing
 
-    meter = Meter(30_000)
+    meter = Meter(SLOW_JOBS_COUNT if handler_ms else 50_000)
 
     def handle(message: object) -> None:
+        if handler_ms:
+            time.sleep(handler_ms / 1000)
         if meter.tick():
             worker.stop()
 
@@ -90,17 +94,19 @@ def dramatiq_enqueue(port: int) -> Meter:
     return time_calls(lambda: actor.send(PAYLOAD))
 
 
-def dramatiq_worker(port: int) -> Meter:
+def dramatiq_worker(handler_ms: int, port: int) -> Meter:
     from dramatiq import Worker
 
-    meter = Meter(8_000)
+    meter = Meter(SLOW_JOBS_COUNT if handler_ms else 8_000)
 
     def handle(payload: object) -> None:
+        if handler_ms:
+            time.sleep(handler_ms / 1000)
         meter.tick()
 
     actor = dramatiq_actor(port, handle)
-    for _ in range(meter.total):
-        actor.send(PAYLOAD)
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(actor.send, [PAYLOAD] * meter.total))
     actor.broker.emit_after("process_boot")
     worker = Worker(actor.broker, worker_threads=CONCURRENCY, worker_timeout=100)
     worker.start()
@@ -109,7 +115,7 @@ def dramatiq_worker(port: int) -> Meter:
     return meter
 
 
-PROGRAMS = {
+PROGRAMS: dict[str, Callable[..., Meter]] = {
     "sprawl-enqueue": sprawl_enqueue,
     "sprawl-worker": sprawl_worker,
     "dramatiq-enqueue": dramatiq_enqueue,
@@ -117,4 +123,4 @@ PROGRAMS = {
 }
 
 if __name__ == "__main__":
-    print(json.dumps(PROGRAMS[sys.argv[1]](int(sys.argv[2])).result()))
+    print(json.dumps(PROGRAMS[sys.argv[1]](*map(int, sys.argv[2:])).result()))

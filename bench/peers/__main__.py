@@ -2,7 +2,6 @@
 
 import argparse
 import datetime as dt
-import json
 import sys
 from pathlib import Path
 from typing import Any
@@ -11,9 +10,8 @@ from bench.peers.machine import describe
 from bench.peers.measure import Invalid, Missing, NotReady, Sample, build_load, load_command, take
 from bench.peers.result import document
 from bench.peers.rows import ROWS, Row
-from bench.peers.systems import ROOT, SYSTEMS
-
-RESULTS = ROOT / "perf" / "results"
+from bench.peers.systems import SYSTEMS
+from bench.results import RESULTS, save_result
 
 
 def say(text: str) -> None:
@@ -69,7 +67,6 @@ def run(options: argparse.Namespace) -> int:
         return 2
     build_load()
     missing = 0
-    options.results.mkdir(parents=True, exist_ok=True)
     for row in [ROWS[name] for name in options.rows or ROWS]:
         systems = [name for name in row.loads if not options.systems or name in options.systems]
         now = dt.datetime.now(dt.UTC)
@@ -84,10 +81,7 @@ def run(options: argparse.Namespace) -> int:
             f" --seconds {options.seconds:g}",
             "machine": machine,
         }
-        path = options.results / f"{now:%Y-%m-%d}-{row.name}.json"
-        # Keep local paths out of the results.
-        text = json.dumps(found, indent=1, ensure_ascii=False).replace(str(ROOT), ".")
-        path.write_text(text + "\n")
+        save_result(options.results, found)
         print(table(found), flush=True)
         missing += "median" not in found["systems"].get("sprawl", {})
     return 1 if missing else 0

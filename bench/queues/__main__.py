@@ -8,7 +8,8 @@ from itertools import product
 from bench.peers.measure import Invalid
 from bench.queues import delays, fair, key_order, retries
 from bench.queues.workload import Workload
-from bench.runner import RESULTS, Benchmark, Comparison, run_benchmarks
+from bench.results import RESULTS
+from bench.runner import Benchmark, Comparison, run_benchmarks
 
 TITLE = "queues with many retrying, delayed or blocked jobs"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import soak
-from bench.runner import RESULTS
+from bench.results import RESULTS
 from bench.soak.run import Soak
 from bench.sustained.report import ResultFile
 from bench.sustained.runner import exit_on_sigterm

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from bench import sustained
 from bench.peers.measure import build_load
-from bench.runner import RESULTS
+from bench.results import RESULTS
 from bench.sustained import report
 from bench.sustained.meter import FULL_RUN_S
 from bench.sustained.rows import ROWS
@@ -56,7 +56,9 @@ def main() -> int:
         if names := [name for name in row.sides if name in wanted]:
             results.append(runner.measure(row, names))
             print(report.table(results[-1]), end="\n\n", flush=True)
-            if options.results:
+            # A failed run must not replace the published result.
+            has_failed = any("note" in entry for entry in results[-1]["systems"].values())
+            if options.results and not (has_failed and options.results == RESULTS):
                 report.ResultFile(options.results, row.name, names).write(results[-1])
     print(report.against_targets(results))
     return int(any("note" in entry for one in results for entry in one["systems"].values()))

@@ -13,7 +13,7 @@ from typing import Any
 
 from bench.cloud import NAP_US
 from bench.peers.measure import Overloaded, Sample, build_load
-from bench.runner import RESULTS
+from bench.results import RESULTS
 from bench.sustained.meter import FULL_RUN_S
 from bench.sustained.report import ResultFile
 from bench.sustained.rows import SYNCED, SYNCED_SINGLES

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.peers.systems import ROOT
-from bench.runner import RESULTS
+from bench.results import RESULTS
 from bench.sustained.curve import ROW
 
 WIDTH, HEIGHT = 720, 420

@@ -3,6 +3,8 @@
 ``ProductionLoad.java`` runs Kafka's Java clients. Half of a sample measures the peak rate at which
 all groups receive the records. The other half measures the end-to-end latency at half of Kafka's
 peak rate, so Kafka always runs first. The brokers and the clients share both cores.
+
+With a network delay, every connection has it: between brokers, and between clients and brokers.
 """
 
 import json
@@ -12,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from bench.network.link import Link, delayed_network
 from bench.peers.measure import Invalid, Sample
 from bench.peers.process import Server
 from bench.sustained import jvm
@@ -33,6 +36,7 @@ CLIENT_PROPERTIES = {"compression.type": "lz4", "auto.offset.reset": "earliest"}
 CLIENT_JVM = ("-Xms512m", "-Xmx512m", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
 CLIENT_SOURCE = Path(__file__).with_name("ProductionLoad.java")
 PEAK_RATE = 0
+ZONE_ROUND_TRIP_MS = 2
 # The longest further warm-up of the brokers, as a multiple of the run. Three JVMs on two cores may
 # still be compiling then, which ``compiler_cpu_s`` shows.
 WARMUP_RUNS_MAX = 4
@@ -78,7 +82,9 @@ def _start_clients(run: Run, topic: Topic) -> Iterator[_Clients]:
             process.kill()
 
 
-def _measure(run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: float | None) -> Sample:
+def _measure(
+    run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: float | None, link: Link | None
+) -> Sample:
     os.sync()
     with _start_clients(run, topic) as clients:
         # The clients' own JVM warms up first.
@@ -87,11 +93,14 @@ def _measure(run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: floa
             servers, lambda: clients.run(PEAK_RATE, jvm.STEP_S), WARMUP_RUNS_MAX * run.seconds
         )
         cpu_s, compiler_s = cpu_seconds(servers), jvm.compiler_seconds(servers)
+        relay_s = link.cpu_seconds() if link else 0
         peak = clients.run(PEAK_RATE, run.seconds / 2)
         cpu_s, compiler_s = cpu_seconds(servers) - cpu_s, jvm.compiler_seconds(servers) - compiler_s
         sample = usage(
             peak["count"], RECORD_BYTES, peak["seconds"], cpu_s, anonymous_bytes(servers)
         )
+        if link:
+            sample["relay_cpu_share"] = (link.cpu_seconds() - relay_s) / peak["seconds"]
         rate = (kafka_peak or sample["value"]) / 2
         # A lower rate takes other code paths, which the JVMs compile first.
         clients.run(rate, jvm.STEP_S)
@@ -105,23 +114,29 @@ def _measure(run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: floa
     }
 
 
-def _kafka(run: Run, credentials: Credentials) -> Sample:
+def _kafka(run: Run, credentials: Credentials, link: Link | None) -> Sample:
     with start_kafka(run.directory, NODES_COUNT, credentials=credentials) as cluster:
         topic = cluster.create_topic(PARTITIONS, RETENTION_BYTES)
         cluster.authorize_application()
-        return _measure(run, cluster.servers, topic, None)
+        return _measure(run, cluster.servers, topic, None, link)
 
 
-def _sprawl(run: Run, credentials: Credentials, kafka_peak: float) -> Sample:
+def _sprawl(run: Run, credentials: Credentials, kafka_peak: float, link: Link | None) -> Sample:
     with start_sprawl(run.directory, NODES_COUNT, BOTH_CORES, credentials=credentials) as cluster:
         topic = cluster.create_topic(
             partitions=PARTITIONS, durability="quorum-disk", retention={"bytes": RETENTION_BYTES}
         )
-        return _measure(run, cluster.servers, topic, kafka_peak)
+        return _measure(run, cluster.servers, topic, kafka_peak, link)
 
 
-def kafka_and_sprawl(run: Run) -> dict[str, Sample]:
+def kafka_and_sprawl(run: Run, link: Link | None = None) -> dict[str, Sample]:
     """Return the samples ``kafka`` and ``sprawl``."""
     credentials = Credentials(run.directory / "credentials", NAME)
-    kafka = _kafka(run, credentials)
-    return {"kafka": kafka, "sprawl": _sprawl(run, credentials, kafka["value"])}
+    kafka = _kafka(run, credentials, link)
+    return {"kafka": kafka, "sprawl": _sprawl(run, credentials, kafka["value"], link)}
+
+
+def across_zones(run: Run) -> dict[str, Sample]:
+    """Like ``kafka_and_sprawl``, with the round trip between availability zones."""
+    with delayed_network(ZONE_ROUND_TRIP_MS) as link:
+        return kafka_and_sprawl(run, link)

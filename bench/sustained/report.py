@@ -1,13 +1,13 @@
 """Format sustained results for the terminal, and save them."""
 
 import datetime as dt
-import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 from bench.peers.machine import describe
-from bench.peers.systems import ROOT, SYSTEMS
+from bench.peers.systems import SYSTEMS
+from bench.results import format_round_ratios, save_result
 from perf import compare
 
 # The heading, metric, scale and decimals of each column.
@@ -30,6 +30,7 @@ REMARKS = {
     "generator_limited": "limited by the load generator",
     "disk_read_share": "{:.2f} bytes read from disk per byte delivered",
     "compiler_cpu_s": "{:.1f} s of CPU in the JIT compiler",
+    "relay_cpu_share": "{:.2f} cores for the network delay",
     "copy_mb_per_s": "copies at {:.0f} MB/s",
     "idle_percent": "{:.2f}% of a core per node",
     "busiest_percent": "{:.2f}% on the busiest",
@@ -62,7 +63,7 @@ def table(result: Mapping[str, Any]) -> str:
         )
         lines.append(f"  {name:16}" + "".join(f"{cell:>12}" for cell in cells))
         remarks.append(f"  {name}: {_remarks(entry)}")
-    return "\n".join(lines + remarks)
+    return "\n".join(lines + remarks + format_round_ratios(result))
 
 
 def against_targets(results: Iterable[Mapping[str, Any]]) -> str:
@@ -85,12 +86,8 @@ class ResultFile:
         now = dt.datetime.now(dt.UTC)
         programs = sorted({name.removesuffix("-always") for name in systems} & set(SYSTEMS))
         self._context = {"date": now.isoformat(timespec="seconds"), "machine": describe(programs)}
-        self._path = directory / f"{now:%Y-%m-%d}-{row}.json"
-        directory.mkdir(parents=True, exist_ok=True)
+        self._directory, self._row = directory, row
 
     def write(self, result: Mapping[str, Any]) -> None:
-        """Replace the file atomically."""
-        text = json.dumps({**result, **self._context}, indent=1, ensure_ascii=False)
-        staged = self._path.with_suffix(".tmp")
-        staged.write_text(text.replace(str(ROOT), ".") + "\n")
-        staged.replace(self._path)
+        """Replace the row's result."""
+        save_result(self._directory, {"row": self._row, **result, **self._context})

@@ -284,6 +284,14 @@ ROWS = {
             },
         ),
         Row(
+            "production-2ms",
+            "the production row with a round trip of 2 ms on every connection",
+            {
+                "sprawl": Side(production.across_zones, QUORUM_SYNCED, part="sprawl"),
+                "kafka": Side(production.across_zones, REPLICATED_PAGE_CACHE, part="kafka"),
+            },
+        ),
+        Row(
             "cloud-batch",
             "batches of 100 x 1 KiB through a 1 GiB disk to a directory bucket, against no cloud tier",
             {

@@ -9,6 +9,7 @@ from typing import Any
 
 from bench.peers.measure import Invalid, Missing, NotReady, Sample
 from bench.peers.result import ratios, summary
+from bench.results import round_ratios
 from bench.sustained.idle_disk import wait_for_idle_disk
 from bench.sustained.meter import Run
 from bench.sustained.rows import Row
@@ -64,6 +65,7 @@ class Runner:
             "unit": row.unit,
             "systems": systems,
             "ratios": ratios(systems),
+            "round_ratios": round_ratios(systems),
             "seconds": self._seconds,
             "rounds": self._rounds,
             "reproduce": f"python -m bench.sustained {row.name} {options}",
