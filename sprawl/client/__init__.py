@@ -24,6 +24,7 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Subscriptions | ``subscription``, ``lease``, ``ack_batcher``, ``seeks`` |
 | Silently dropped connections | ``_stale_connection`` |
 | Workers | ``worker``, ``worker_setup``, ``worker_puller``, ``_worker_name``, ``stop_signals`` |
+| A worker's buffers | ``_worker_source``, ``_prefetch`` |
 | Handlers | ``job_runner``, ``handler_threads`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters`` |
 | Result types | ``explain``, ``cancellation``, ``_jobs`` |

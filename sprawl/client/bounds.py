@@ -76,6 +76,8 @@ HOLD_S_MAX: Final = 3_600.0
 DRAIN_S_MAX: Final = 5.0
 # Time that a stopping worker waits for its handlers. Kubernetes sends SIGKILL after 30 s.
 WORKER_DRAIN_S: Final = 25.0
+# Default limit of the messages that a worker prefetches from one subscription.
+WORKER_PREFETCH_MAX: Final = 512
 # Messages that a worker starts from its first subscription before the second gets a turn.
 PRIORITY_RATIO: Final = 10
 # Handler threads that may outlive their timeout before the worker stops.

@@ -489,6 +489,7 @@ class Client:
         *,
         topics: WorkerTopics | None = None,
         concurrency: int = 1,
+        max_prefetch: int = bounds.WORKER_PREFETCH_MAX,
         timeout_s: Seconds | None = None,
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
@@ -506,7 +507,9 @@ class Client:
             handler: A coroutine function, or a plain function, which runs in a thread.
             topics: Topics or patterns with which to create the subscription if it does not exist.
                 For several subscriptions, a mapping from their names to such lists.
-            concurrency: Maximum number of messages that are leased and handled at once.
+            concurrency: Maximum number of messages that are handled at once.
+            max_prefetch: Maximum number of further messages to lease from each subscription. The
+                worker prefetches only what it expects to start within three round trips.
             timeout_s: Time after which a running handler fails its attempt.
             drain_timeout_s: Time that running handlers get to finish when the worker stops.
             update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
@@ -530,6 +533,7 @@ class Client:
             handler,
             topics=topics,
             concurrency=concurrency,
+            max_prefetch=max_prefetch,
             drain_timeout_s=to_seconds(drain_timeout_s),
             options=options,
             update=update,

@@ -106,7 +106,7 @@ class Subscription:
         self.outage_retry: Final = outage_retry or retry_during_outage(caller.retry, name)
         self._acks = AckBatcher(caller, self._path, self.outage_retry)
         self._seek_counter = caller.seeks.counter(name)
-        # The values of ``_revocation_count`` when the pulls of the page and of ``_pull_task`` started.
+        # The values of ``revocation_count`` when the pulls of the page and of ``_pull_task`` started.
         self._page_revocations = self._pull_revocations = 0
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
         self._lease_s = 0.0
@@ -216,7 +216,7 @@ class Subscription:
         while self._is_open:
             if not self._page:
                 await self._load_page()
-            elif self._page_revocations != self._revocation_count:
+            elif self._page_revocations != self.revocation_count:
                 await self._release_page()
             elif not (message := self._page.popleft()).lease.is_lost:
                 return message
@@ -279,7 +279,7 @@ class Subscription:
     # Pulling.
 
     @property
-    def _revocation_count(self) -> int:
+    def revocation_count(self) -> int:
         """A number that grows whenever prefetched messages may have lost their leases."""
         # Without explicit acks, a pulled message is settled and would not be delivered again.
         return self._seek_counter.value + self._acks.stale_count if self._is_explicit else 0
@@ -297,7 +297,7 @@ class Subscription:
         self._pull_task = None
         self._page.extend(pulling.result())
         self._page_revocations = self._pull_revocations
-        if self._prefetch and self._page and self._page_revocations == self._revocation_count:
+        if self._prefetch and self._page and self._page_revocations == self.revocation_count:
             self._pull_ahead()
 
     async def _release_page(self) -> None:
@@ -306,7 +306,7 @@ class Subscription:
         await self._release([message.lease for message in left], untried=True)
 
     def _pull_ahead(self) -> None:
-        self._pull_revocations = self._revocation_count
+        self._pull_revocations = self.revocation_count
         self._pull_task = asyncio.get_running_loop().create_task(
             self._pull(max(self._prefetch, 1), bounds.FOLLOW_WAIT_S), name=f"pull of {self.name}"
         )

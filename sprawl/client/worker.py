@@ -1,25 +1,29 @@
 """Run a handler for each message of a subscription.
 
-A worker leases only as many messages as it can start at once, so other workers get the rest.
+A worker leases only as many messages as it can start within a few round trips, so other workers
+get the rest.
 """
 
 import asyncio
 import inspect
 import logging
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client import bounds
+from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client._threads import is_gevent_patched
+from sprawl.client._worker_source import Source, release
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
-from sprawl.client.worker_puller import Puller, Source, release
+from sprawl.client.worker_puller import Puller
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import InvalidRequest, Timeout
 
@@ -57,6 +61,7 @@ class Worker:
         options: SubscriptionOptions,
         update: bool = False,
         runner: JobRunner | None = None,
+        max_prefetch: int = bounds.WORKER_PREFETCH_MAX,
     ) -> None:
         if not callable(handler):
             raise TypeError(f"handler must be callable, not {type(handler).__name__}")
@@ -69,6 +74,8 @@ class Worker:
         self._topics = _topics_by_name(names, topics)
         if not isinstance(concurrency, int) or concurrency < 1:
             raise _invalid(f"concurrency must be a positive integer, not {concurrency!r}")
+        if not isinstance(max_prefetch, int) or max_prefetch < 0:
+            raise _invalid(f"max_prefetch must be an integer of at least 0, not {max_prefetch!r}")
         if not drain_timeout_s >= 0:
             raise _invalid(f"drain_timeout_s must be at least 0, not {drain_timeout_s}")
         if options and not update and len(self._topics) < len(names):
@@ -84,6 +91,7 @@ class Worker:
         self._update = update
         self._options = options
         self._concurrency = concurrency
+        self._max_prefetch = max_prefetch
         self._drain_timeout_s = drain_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_task: asyncio.Task[Any] | None = None
@@ -124,9 +132,12 @@ class Worker:
                     stack.enter_context(on_stop_signal(self._on_signal))
                 if (configs := await self._connect()) is None:
                     return
+                sources: list[Source] = []
                 for subscription, config in zip(self._subscriptions, configs, strict=True):
                     _check_ack_mode(config.ack)
                     stack.push_async_exit(subscription.open_with(config, for_worker=True))
+                    window = PrefetchWindow(config, self._concurrency, self._max_prefetch)
+                    sources.append(Source(subscription, len(sources), window))
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.
@@ -135,7 +146,7 @@ class Worker:
                     threads = self._threads = HandlerThreads(handler)
                     stack.callback(threads.close)
                     handler = threads.handle
-                await self._consume(handler)
+                await self._consume(sources, handler)
         finally:
             self._loop = self._run_task = None
 
@@ -176,9 +187,9 @@ class Worker:
             for one in self._subscriptions
         ]
 
-    async def _consume(self, handler: AsyncHandler) -> None:
+    async def _consume(self, sources: Sequence[Source], handler: AsyncHandler) -> None:
         self._puller = Puller(
-            self._subscriptions, self._free_count, partial(self._start, handler), _PULL_WAIT_S
+            sources, self._free_count, partial(self._start, handler), _PULL_WAIT_S
         )
         puller = asyncio.create_task(self._puller.run(), name=f"worker of {self.name}")
         puller.add_done_callback(lambda _: self._changed.set())
@@ -198,9 +209,13 @@ class Worker:
             tasks, unfinished = [puller, *self._running], list(self._running.values())
             for message in unfinished:
                 message.lease.is_interrupted = True
-            for task in tasks:
+            for task in self._running:
                 task.cancel()
             try:
+                try:
+                    await self._puller.wait_for_refills()
+                finally:
+                    puller.cancel()
                 await asyncio.wait(tasks, timeout=bounds.DRAIN_S_MAX)
             finally:
                 # A handler may not have started, or may ignore its cancellation.
@@ -228,11 +243,12 @@ class Worker:
         assert self._loop is not None
         task = self._loop.create_task(self._process(handler, source, message))
         self._running[task] = message
-        task.add_done_callback(self._on_task_done)
+        task.add_done_callback(partial(self._on_task_done, source, time.monotonic()))
 
-    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, source: Source, began_s: float, task: "asyncio.Task[None]") -> None:
         assert self._puller is not None
         del self._running[task]
+        source.window.record_job(time.monotonic() - began_s)
         self._puller.wake()
         if not self._running and self._puller.is_stopping:
             self._changed.set()

@@ -161,7 +161,7 @@ export class Driver {
     })().catch((error) => this.log.push(["error", error.code]));
   }
 
-  start_worker(name, { concurrency, timeout_s, drain_timeout_s, outage_timeout_s, update, worker_name, ...settings }) {
+  start_worker(name, { concurrency, max_prefetch, timeout_s, drain_timeout_s, outage_timeout_s, update, worker_name, ...settings }) {
     const handler = async (job) => {
       const [action, argument] = job.text.split(" ");
       this.log.push(["start", job.text, job.attempt]);
@@ -184,6 +184,7 @@ export class Driver {
       topics: Array.isArray(name) ? undefined : [name],
       workerName: worker_name,
       concurrency,
+      maxPrefetch: max_prefetch,
       timeoutMs: timeout_s && timeout_s * 1000,
       outageTimeoutMs: outage_timeout_s === null ? Infinity : outage_timeout_s && outage_timeout_s * 1000,
       drainTimeoutMs: drain_timeout_s && drain_timeout_s * 1000,

@@ -1,5 +1,6 @@
 """An HTTP proxy that records, delays and loses publishes, and a TCP relay that can freeze."""
 
+import re
 import select
 import socket
 import threading
@@ -75,17 +76,20 @@ class Relay(ThreadingTCPServer):
         is_down: Close every connection.
         generation: Raise it to make the open connections silent, as a load balancer can.
         rejected_count: Number of connections that were closed because of ``is_down``.
+        delay_s: Time for which data is held in each direction.
+        pull_sizes: The ``max`` of each pull.
     """
 
     request_queue_size = 128
     daemon_threads = True
     is_frozen = is_down = False
-    rejected_count = generation = 0
+    rejected_count = generation = delay_s = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _RelayHandler)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.target = ("127.0.0.1", int(target.rpartition(":")[2]))
+        self.pull_sizes = []
 
     def server_close(self):
         self.is_down = True
@@ -102,6 +106,8 @@ class _RelayHandler(BaseRequestHandler):
                     if relay.is_frozen or relay.is_down or relay.generation != generation:
                         time.sleep(0.05)
                     elif data := source.recv(65_536):
+                        relay.pull_sizes.extend(map(int, re.findall(rb'{"max":(\d+)', data)))
+                        time.sleep(relay.delay_s)
                         peers[source].sendall(data)
                     else:
                         return

@@ -353,6 +353,7 @@ async def test_undecryptable_message_is_a_failed_attempt(node, client, name):
         ({"handler": None}, "callable"),
         ({"handler": lambda m: (yield m)}, "generator"),
         ({"concurrency": 0}, "concurrency"),
+        ({"max_prefetch": -1}, "max_prefetch"),
         ({"drain_timeout_s": -1}, "drain_timeout_s"),
         ({"topics": "jobs"}, "list of names"),
         ({"prefetch": 5}, "prefetch"),

@@ -52,7 +52,9 @@ async def test_one_slow_job_does_not_split_all_later_pulls(client, pull_sizes):
         if len(pull_sizes) == 10:
             worker.stop()
 
-    worker = client.worker(await create_queue(client, "job"), handle, concurrency=50)
+    worker = client.worker(
+        await create_queue(client, "job"), handle, concurrency=50, max_prefetch=0
+    )
     await worker.run()
     assert sum(pull_sizes[:10]) >= 400, pull_sizes
 

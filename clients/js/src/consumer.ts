@@ -4,6 +4,7 @@ import { decryptAll } from "./encrypted-messages.js";
 import { describeError, SprawlError } from "./errors.js";
 import { ACK, Lease } from "./job.js";
 import type { Settlement, WireJob } from "./job.js";
+import { PrefetchWindow } from "./prefetch.js";
 import { subscriptionPath } from "./subscriptions.js";
 import type { SubscriptionConfig } from "./subscriptions.js";
 
@@ -11,6 +12,8 @@ import type { SubscriptionConfig } from "./subscriptions.js";
 export interface ConsumerContext {
   caller: Caller;
   workerName: string;
+  concurrency: number;
+  maxPrefetch: number;
   /** The time after which a lease is no longer extended, so that a stuck handler loses it. */
   holdMsMax: number;
   outageTimeoutMs: number;
@@ -39,8 +42,13 @@ const BUFFER_MS_MIN = 1_000;
 export class Consumer {
   /** Leased messages whose handlers have not started. */
   readonly buffer: Lease[] = [];
-  /** When to release the buffered messages to other workers. */
-  bufferExpiryMs = 0;
+  readonly window: PrefetchWindow;
+  /** The fraction of the worker's capacity that it can expect: less than 1 while it takes turns. */
+  share = 1;
+  /** The background pull that refills the buffer. */
+  refill?: Promise<void>;
+  /** Whether the last pull prefetched, and returned all that it asked for. */
+  canRefill = false;
   isLongPolling = false;
   readonly #context: ConsumerContext;
   readonly #path: string;
@@ -53,6 +61,7 @@ export class Consumer {
   readonly #finished: Lease[] = [];
   readonly #extender: ReturnType<typeof setInterval>;
   #extensionsCount = 0;
+  #hasPrefetched = false;
   #isStopping = false;
 
   constructor(
@@ -61,6 +70,7 @@ export class Consumer {
     readonly config: SubscriptionConfig,
   ) {
     this.#context = context;
+    this.window = new PrefetchWindow(config, context.concurrency, context.maxPrefetch);
     this.#path = subscriptionPath(name);
     this.#headers = { "Worker-Name": context.workerName };
     const extend = () => this.#extensionsCount || void this.extendLeases();
@@ -71,11 +81,22 @@ export class Consumer {
     return this.#finished.length > 0;
   }
 
+  /** The number of messages to lease beyond the free capacity. */
+  get prefetchCount(): number {
+    return Math.ceil(this.window.size * this.share);
+  }
+
+  /** Whether a pull or the release of the buffer will soon send the pending acks. */
+  get isPrefetching(): boolean {
+    return !!this.refill || (this.#hasPrefetched && this.buffer.length > 0);
+  }
+
   /** Acknowledges the finished messages, and leases up to `count` into the buffer. */
-  async pull(count: number, waitS = 0): Promise<void> {
+  async pull(count: number, { waitS = 0, isPrefetch = false } = {}): Promise<void> {
     if (this.#isStopping) return;
     const { lease_s, max_rate, topics } = this.config;
     const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
+    const beganMs = performance.now();
     const page = await this.#post<Page>("pull", body, this.#finished.splice(0, REQUEST_MESSAGES_MAX));
     const topic = page.topic ?? topics[0] ?? "";
     const { encryption } = this.#context.caller;
@@ -85,9 +106,15 @@ export class Consumer {
         this.#settle({ verb: "nack", fields: { reason: error.message } }, [new Lease(wire, topic)]);
       });
     }
-    for (const wire of page.messages) this.#accept(wire, topic);
+    const pullMs = performance.now() - beganMs;
+    if (!waitS) this.window.recordPull(pullMs, body.max, page.messages.length);
+    // A seek may have revoked the leases of the buffered messages too.
+    if (page.results?.includes("stale")) this.releaseBuffer();
     // A released message has used up its share of `max_rate`, so it is kept until the next is due.
-    this.bufferExpiryMs = performance.now() + Math.max(BUFFER_MS_MIN, max_rate ? 1000 / max_rate : 0);
+    const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, max_rate ? 1000 / max_rate : 0);
+    for (const wire of page.messages) this.#accept(wire, topic, holdMs);
+    this.#hasPrefetched = isPrefetch;
+    this.canRefill = isPrefetch && page.messages.length === body.max;
     if (this.#isStopping) this.releaseBuffer();
   }
 
@@ -95,10 +122,17 @@ export class Consumer {
   async longPoll(count: number): Promise<void> {
     this.isLongPolling = true;
     try {
-      await this.#context.caller.longPoll(PULL_WAIT_S, (waitS) => this.pull(count, waitS));
+      await this.#context.caller.longPoll(PULL_WAIT_S, (waitS) => this.pull(count, { waitS }));
     } finally {
       this.isLongPolling = false;
     }
+  }
+
+  /** Removes the next message that may start from the buffer. */
+  take(): Lease | undefined {
+    // No timer fires while handlers block the event loop.
+    if (this.#hasPrefetched && this.buffer[0] && this.buffer[0].startByMs <= performance.now()) this.releaseBuffer();
+    return this.buffer.shift();
   }
 
   /** Settles a message whose handler has ended. */
@@ -146,13 +180,14 @@ export class Consumer {
   }
 
   releaseBuffer(): void {
+    this.flushAcks();
+    this.window.reset();
     this.#release(this.buffer.splice(0));
   }
 
   /** Stops pulling. Running handlers keep their leases. */
   stop(): void {
     this.#isStopping = true;
-    this.flushAcks();
     this.releaseBuffer();
   }
 
@@ -164,7 +199,7 @@ export class Consumer {
     for (const lease of unfinished) lease.controller.abort(new Error("the worker has stopped"));
   }
 
-  #accept(wire: WireJob, topic: string): void {
+  #accept(wire: WireJob, topic: string, holdMs: number): void {
     const held = this.#leases.get(wire.id);
     if (held) {
       held.ackId = wire.ack_id; // The lease expired, but the handler is still running.
@@ -176,6 +211,7 @@ export class Consumer {
     if (earlier && wire.attempt > earlier.attempt) return this.finish(lease, earlier.settlement);
     if (earlier) this.#unconfirmed.delete(wire.id);
     this.#leases.set(wire.id, lease);
+    lease.startByMs = lease.sinceMs + holdMs;
     this.buffer.push(lease);
   }
 

@@ -28,6 +28,8 @@ export class Lease {
   hasEnded = false;
   /** Whether the worker has returned the message without using an attempt. */
   isReleased = false;
+  /** When to release the message to other workers if its handler has not started. */
+  startByMs = 0;
   readonly sinceMs = performance.now();
   #controller?: AbortController;
 

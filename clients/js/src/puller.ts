@@ -3,6 +3,8 @@
  *
  * A subscription with a backlog is pulled without waiting, and that request also acknowledges the
  * messages that have finished since the last one. An empty one has a long poll in the background.
+ * If handlers are quick, a pull also prefetches, and further pulls refill the buffer in the
+ * background. Priorities apply when a message starts.
  */
 import { Condition } from "./condition.js";
 import type { Consumer } from "./consumer.js";
@@ -45,8 +47,9 @@ export class Puller {
   async run(): Promise<void> {
     while (!this.#isStopping) {
       this.#hasChanged = false;
-      if (await this.#fillCapacity()) continue;
-      if (!this.#hasChanged) await this.#changed.waitFor(() => this.#hasChanged, this.#expireBuffers());
+      if ((await this.#fillCapacity()) || this.#hasChanged) continue;
+      for (const consumer of this.#consumers) if (!consumer.isPrefetching) consumer.flushAcks();
+      await this.#changed.waitFor(() => this.#hasChanged, this.#expireBuffers());
     }
   }
 
@@ -76,10 +79,10 @@ export class Puller {
     }
     for (const [rank, consumer] of this.#consumers.entries()) {
       // A long poll returns a backlog at once too, but a lower priority would not wait for it.
-      const needsPull = rank < lastRank || consumer.hasPendingAcks || consumer.buffer.length;
+      const needsPull = rank < lastRank || consumer.hasPendingAcks || consumer.buffer.length || consumer.refill;
       if (this.#freeCount && needsPull && (await this.#pull(rank, Infinity))) return true;
       if (!this.#freeCount) break;
-      if (consumer.hasPendingAcks || consumer.isLongPolling || consumer.buffer.length) continue;
+      if (consumer.hasPendingAcks || consumer.isLongPolling || consumer.buffer.length || consumer.refill) continue;
       this.#executor.track(consumer.longPoll(this.#freeCount).then(() => this.wake()));
     }
     return false;
@@ -92,16 +95,38 @@ export class Puller {
     const wasBuffered = consumer.buffer.length > 0;
     this.#skippedCounts[rank] = 0;
     const beganMs = performance.now();
-    if (!wasBuffered && !consumer.isLongPolling) await consumer.pull(count);
+    consumer.share = countMax === Infinity ? 1 : 1 / (PRIORITY_RATIO * rank);
+    if (!wasBuffered && !consumer.isLongPolling) {
+      if (!consumer.refill && consumer.prefetchCount) this.#startRefill(consumer, count + consumer.prefetchCount);
+      await (consumer.refill ?? consumer.pull(count));
+    }
     const pullMs = performance.now() - beganMs;
     const startedCount = await this.#startHandlers(consumer, count);
-    if (!startedCount) return false;
+    if (!startedCount) return wasBuffered;
+    this.#refill(consumer);
     this.#consumers.forEach((other, otherRank) => {
       if (otherRank > rank) this.#skippedCounts[otherRank]! += startedCount;
-      if (other !== consumer) other.flushAcks(); // Its next pull may be far off.
+      if (other !== consumer && !other.isPrefetching) other.flushAcks(); // Its next pull may be far off.
     });
-    if (startedCount === count) await this.#linger(count, pullMs / 2);
-    return wasBuffered || startedCount === count;
+    if (startedCount === count && !consumer.isPrefetching) await this.#linger(count, pullMs / 2);
+    return wasBuffered || startedCount === count || consumer.canRefill;
+  }
+
+  /** Pulls in the background once a third of the prefetch window is unused. */
+  #refill(consumer: Consumer): void {
+    if (consumer.refill || !consumer.canRefill || consumer.isLongPolling || this.#isStopping) return;
+    const size = consumer.prefetchCount;
+    const count = size + Math.floor(this.#freeCount * consumer.share) - consumer.buffer.length;
+    if (size && count >= size / 3) this.#startRefill(consumer, count);
+  }
+
+  #startRefill(consumer: Consumer, count: number): void {
+    consumer.refill = consumer.pull(count, { isPrefetch: true }).then(() => {
+      consumer.refill = undefined;
+      this.#refill(consumer);
+      this.wake();
+    });
+    this.#executor.track(consumer.refill);
   }
 
   /**
@@ -120,8 +145,10 @@ export class Puller {
 
   async #startHandlers(consumer: Consumer, countMax: number): Promise<number> {
     let count = 0;
-    for (let sinceMs = performance.now(); count < countMax && consumer.buffer.length; count++) {
-      this.#executor.start(consumer, consumer.buffer.shift()!);
+    for (let sinceMs = performance.now(); count < countMax; count++) {
+      const lease = consumer.take();
+      if (!lease) break;
+      this.#executor.start(consumer, lease);
       if (performance.now() - sinceMs < this.#blockedMsMax) continue;
       // No timer fires while handlers block the event loop, so the leases would expire.
       await new Promise((resolve) => setTimeout(resolve));
@@ -136,7 +163,7 @@ export class Puller {
     let nextMs: number | undefined;
     for (const consumer of this.#consumers) {
       if (!consumer.buffer.length) continue;
-      const leftMs = consumer.bufferExpiryMs - performance.now();
+      const leftMs = consumer.buffer[0]!.startByMs - performance.now();
       if (leftMs <= 0) consumer.releaseBuffer();
       else nextMs = Math.min(nextMs ?? WAIT_MS_MAX, leftMs);
     }

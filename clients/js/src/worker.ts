@@ -21,6 +21,8 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   topics?: string[] | Record<string, string[]>;
   /** Maximum number of messages that are handled at once. The default is 1. */
   concurrency?: number;
+  /** Maximum number of further messages to lease per subscription, for quick handlers. The default is 512. */
+  maxPrefetch?: number;
   /** Time after which a running handler fails its attempt. */
   timeoutMs?: number;
   /** Time that running handlers get to finish after `stop`. The default is 25,000. */
@@ -36,7 +38,7 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
 }
 
 const OPTIONS =
-  "topics settings update concurrency timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError".split(" ");
+  "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
 const HOLD_MS_MAX = 3_600_000;
@@ -92,6 +94,8 @@ export class Worker {
     this.#context = {
       caller,
       workerName,
+      concurrency: this.#concurrency,
+      maxPrefetch: Math.floor(checkRange("maxPrefetch", options.maxPrefetch ?? 512, 0)),
       holdMsMax: Math.max(HOLD_MS_MAX, timeoutMs ?? 0),
       outageTimeoutMs: checkRange("outageTimeoutMs", options.outageTimeoutMs ?? OUTAGE_MS_MAX, 1, Infinity),
       report: this.#report,
@@ -143,7 +147,9 @@ export class Worker {
       track: this.#track,
       start: async (consumer, lease) => {
         this.#runningCount++;
+        const beganMs = performance.now();
         const settlement = await this.#runner.run(lease);
+        consumer.window.recordJob(performance.now() - beganMs);
         this.#runningCount--;
         if (!lease.isReleased) consumer.finish(lease, settlement);
         this.#puller!.wake();

@@ -1,0 +1,67 @@
+/**
+ * Decides how many messages a worker leases before it has the capacity to start them.
+ *
+ * `docs/design/delivery.md` gives the reasons. `sprawl/client/_prefetch.py` has the same rules.
+ */
+import type { SubscriptionConfig } from "./subscriptions.js";
+
+const ROUND_TRIPS = 3;
+const HORIZON_MS_MAX = 500;
+const HOLD_MS_MIN = 250;
+const PULL_SAMPLES = 8;
+const JOB_SAMPLES = 16;
+const DEFAULT_MAX_IN_FLIGHT = 1_000;
+
+/** Estimates the jobs of one subscription that a worker finishes in three round trips. */
+export class PrefetchWindow {
+  readonly #sizeMax: number;
+  readonly #concurrency: number;
+  readonly #leaseMs: number;
+  readonly #pullsMs: number[] = [];
+  #horizonMs = 0;
+  #jobMs = 0;
+  /** Grows by one with each finished job, as in TCP slow start. */
+  #limit = -JOB_SAMPLES;
+
+  constructor(config: SubscriptionConfig, concurrency: number, sizeMax: number) {
+    this.#sizeMax = allowsPrefetch(config) ? sizeMax : 0;
+    this.#concurrency = concurrency;
+    this.#leaseMs = config.lease_s * 1000;
+  }
+
+  /** The number of messages to keep buffered or requested. */
+  get size(): number {
+    const wanted = Math.floor((this.#concurrency * this.#horizonMs) / Math.max(this.#jobMs, 0.001));
+    return Math.max(Math.min(wanted, this.#limit), 0);
+  }
+
+  /** Returns how long the messages of a pull that took `pullMs` may wait for a handler. */
+  holdMs(pullMs: number): number {
+    // If the event loop was blocked during the pull, their leases may have expired already.
+    return Math.min(Math.max(2 * this.#horizonMs, HOLD_MS_MIN), this.#leaseMs / 2 - pullMs);
+  }
+
+  /** Records the time for which a job used the worker's capacity. */
+  recordJob(durationMs: number): void {
+    this.#jobMs += (durationMs - this.#jobMs) / (this.#jobMs ? JOB_SAMPLES : 1);
+    if (this.#limit < this.#sizeMax) this.#limit++;
+  }
+
+  /** Records a pull that did not wait. After a short one, other workers may be idle. */
+  recordPull(durationMs: number, requestedCount: number, receivedCount: number): void {
+    if (this.#pullsMs.push(durationMs) > PULL_SAMPLES) this.#pullsMs.shift();
+    this.#horizonMs = Math.min(ROUND_TRIPS * Math.min(...this.#pullsMs), HORIZON_MS_MAX);
+    if (receivedCount < requestedCount) this.#limit = Math.min(this.#limit, Math.floor(receivedCount / 2));
+  }
+
+  /** Stops prefetching until enough jobs have finished for a new estimate. */
+  reset(): void {
+    this.#limit = -JOB_SAMPLES;
+  }
+}
+
+function allowsPrefetch(config: SubscriptionConfig): boolean {
+  const { max_rate, max_in_flight_per_key, max_in_flight = DEFAULT_MAX_IN_FLIGHT, max_attempts } = config;
+  // A buffered message counts against these limits, and a crash would use its only attempt.
+  return !(max_rate || max_in_flight_per_key || max_in_flight < DEFAULT_MAX_IN_FLIGHT || max_attempts === 1);
+}

@@ -1,0 +1,68 @@
+"""Decide how many messages a worker leases before it has the capacity to start them.
+
+``docs/design/delivery.md`` gives the reasons. ``clients/js/src/prefetch.ts`` has the same rules.
+"""
+
+from collections import deque
+from typing import Final
+
+from sprawl.client.subscriptions import SubscriptionConfig
+
+_ROUND_TRIPS: Final = 3
+_HORIZON_S_MAX: Final = 0.5
+_HOLD_S_MIN: Final = 0.25
+_PULL_SAMPLES: Final = 8
+_JOB_SAMPLES: Final = 16
+_DEFAULT_MAX_IN_FLIGHT: Final = 1_000
+
+
+class PrefetchWindow:
+    """Estimates the jobs of one subscription that a worker finishes in three round trips."""
+
+    def __init__(self, config: SubscriptionConfig, concurrency: int, size_max: int) -> None:
+        self._size_max = size_max if _allows_prefetch(config) else 0
+        self._concurrency = concurrency
+        self._lease_s = config.lease_s
+        self._pulls_s: deque[float] = deque(maxlen=_PULL_SAMPLES)
+        self._horizon_s = 0.0
+        self._job_s = 0.0
+        # Grows by one with each finished job, as in TCP slow start.
+        self._limit = -_JOB_SAMPLES
+
+    @property
+    def size(self) -> int:
+        """The number of messages to keep buffered or requested."""
+        wanted = int(self._concurrency * self._horizon_s / max(self._job_s, 1e-6))
+        return max(min(wanted, self._limit), 0)
+
+    def hold_s(self, pull_s: float) -> float:
+        """Return how long the messages of a pull that took ``pull_s`` may wait for a handler."""
+        # If the process was blocked during the pull, their leases may have expired already.
+        return min(max(2 * self._horizon_s, _HOLD_S_MIN), self._lease_s / 2 - pull_s)
+
+    def record_job(self, duration_s: float) -> None:
+        """Record the time for which a job used the worker's capacity."""
+        self._job_s += (duration_s - self._job_s) / (_JOB_SAMPLES if self._job_s else 1)
+        if self._limit < self._size_max:
+            self._limit += 1
+
+    def record_pull(self, duration_s: float, requested_count: int, received_count: int) -> None:
+        """Record a pull that did not wait. After a short one, other workers may be idle."""
+        self._pulls_s.append(duration_s)
+        self._horizon_s = min(_ROUND_TRIPS * min(self._pulls_s), _HORIZON_S_MAX)
+        if received_count < requested_count:
+            self._limit = min(self._limit, received_count // 2)
+
+    def reset(self) -> None:
+        """Stop prefetching until enough jobs have finished for a new estimate."""
+        self._limit = -_JOB_SAMPLES
+
+
+def _allows_prefetch(config: SubscriptionConfig) -> bool:
+    # A buffered message counts against these limits, and a crash would use its only attempt.
+    return not (
+        config.max_rate
+        or config.max_in_flight_per_key
+        or config.max_in_flight < _DEFAULT_MAX_IN_FLIGHT
+        or config.max_attempts == 1
+    )

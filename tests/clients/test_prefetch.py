@@ -1,0 +1,172 @@
+"""Prefetching by the Python and JavaScript workers over a slow network."""
+
+import asyncio
+import subprocess
+import sys
+import uuid
+from contextlib import suppress
+
+import pytest
+
+from sprawl.client import Client as AsyncClient
+from sprawl.client.subscription import Subscription
+from sprawl.client.sync import Client, Outgoing
+from sprawl.testing import Node
+from tests.clients.drivers import JAVASCRIPT, node_driver, python_driver
+from tests.clients.proxy import Relay, open_proxy
+from tests.support.programs.child_process import wait_for
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("node")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def admin(node):
+    with Client(node.url) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module", params=["python", pytest.param("node", marks=JAVASCRIPT)])
+def driver(request):
+    if request.param == "node":
+        request.getfixturevalue("compiled_client")
+    with {"python": python_driver, "node": node_driver}[request.param]() as opened:
+        yield opened
+
+
+@pytest.fixture
+def relay(node):
+    with open_proxy(node.url, Relay) as running:
+        running.delay_s = 0.005
+        yield running
+
+
+@pytest.fixture
+def client(driver, relay):
+    driver.open([relay.url], None)
+    yield driver
+    driver.close()
+
+
+def create_queue(admin, jobs, **settings):
+    name = uuid.uuid4().hex
+    admin.subscriptions().put(name, topics=[name], lease_s=settings.pop("lease_s", 600), **settings)
+    admin.publish_batch(name, jobs)
+    return name
+
+
+def started(client):
+    return [event[1] for event in client.events() if event[0] == "start"]
+
+
+def pull_attempts(admin, name):
+    messages = admin.post(f"/v1/subscriptions/{name}:pull", {"max": 1_000, "wait_s": 0})["messages"]
+    return [message["attempt"] for message in messages]
+
+
+def test_jobs_go_to_other_workers_when_handlers_become_slow(client, admin, relay):
+    name = create_queue(admin, ["quick"] * 300 + ["sleep 600"] * 100)
+    client.start_worker(name, {"concurrency": 2, "drain_timeout_s": 0})
+
+    def holds_only_running_jobs():
+        details = admin.subscriptions().get(name)
+        return (details.backlog, details.in_flight) == (100, 2)
+
+    wait_for(holds_only_running_jobs, "the release of the prefetched jobs")
+    assert max(relay.pull_sizes) > 2
+    assert pull_attempts(admin, name) == [1] * 98
+    assert len(started(client)) == 302
+
+
+def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, relay):
+    name = create_queue(admin, ["sleep 0.005"] * 1_000)
+    client.start_worker(name, {"concurrency": 4})
+    wait_for(lambda: max(relay.pull_sizes, default=0) > 4, "a prefetch")
+    client.stop_worker()
+    assert pull_attempts(admin, name) == [1] * (1_000 - len(started(client)))
+
+
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [
+        ({"max_attempts": 1}, {}),
+        ({"max_in_flight": 100}, {}),
+        ({"max_rate": 10_000}, {}),
+        ({"fair": True, "order": "none", "max_in_flight_per_key": 2}, {}),
+        ({}, {"max_prefetch": 0}),
+    ],
+)
+def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
+    name = create_queue(admin, ["quick"] * 1_000, **settings)
+    client.start_worker(name, {"concurrency": 8} | options)
+    wait_for(lambda: len(started(client)) >= 64, "64 jobs")
+    assert max(relay.pull_sizes) == 8
+
+
+def test_prefetched_jobs_keep_their_key_order_through_retries(client, admin, relay):
+    texts = ["fail 1" if n % 97 == 96 else f"job {n}" for n in range(600)]
+    jobs = [Outgoing(data=text, key=str(n % 50)) for n, text in enumerate(texts)]
+    name = create_queue(admin, jobs, retry=[0.05])
+    client.start_worker(name, {"concurrency": 4})
+    wait_for(lambda: not admin.subscriptions().get(name).backlog, "an empty backlog")
+    numbers = [int(text[4:]) for text in started(client) if text != "fail 1"]
+    assert len(numbers) == 594 and max(relay.pull_sizes) > 4
+    assert sorted(numbers, key=lambda n: n % 50) == sorted(numbers, key=lambda n: (n % 50, n))
+
+
+def test_priorities_apply_to_prefetched_jobs(client, admin, relay):
+    names = [create_queue(admin, [text] * 600) for text in ("high", "low")]
+    client.start_worker(names, {"concurrency": 4})
+    wait_for(lambda: len(started(client)) == 1_200, "all jobs")
+    assert 30 <= started(client)[:600].count("low") <= 60
+    assert max(relay.pull_sizes) > 4
+
+
+@pytest.mark.long
+def test_jobs_whose_leases_expired_in_the_buffer_do_not_start(client, admin, relay):
+    name = create_queue(admin, ["quick"] * 100 + ["block 8"] + ["late"] * 100, lease_s=2)
+    # Another process skips the jobs, because the Python handler blocks this one.
+    program = f"""
+import time
+from sprawl.client.sync import Client
+with Client("127.0.0.1:{relay.target[1]}") as client:
+    print(flush=True)
+    while client.subscriptions().get("{name}").backlog > 190:
+        time.sleep(0.05)
+    time.sleep(5)
+    client.post("/v1/subscriptions/{name}:seek", {{"from": "latest"}})
+"""
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as other:
+        other.stdout.readline()
+        client.start_worker(name, {})
+        assert other.wait(60) == 0
+    admin.publish(name, "last")
+    wait_for(lambda: "last" in started(client), "the last job")
+    assert started(client)[100:] == ["block 8", "last"] and max(relay.pull_sizes) > 1
+
+
+async def test_a_cancelled_worker_returns_the_jobs_of_its_pending_prefetch(
+    admin, relay, monkeypatch
+):
+    request_page, handled = Subscription._request_page, []
+
+    async def cancel_during_prefetch(self, count, *arguments):
+        page = await request_page(self, count, *arguments)
+        if count > 4:
+            task.cancel()
+            await asyncio.sleep(0.05)
+        return page
+
+    async def handle(message):
+        handled.append(message.offset)
+
+    monkeypatch.setattr(Subscription, "_request_page", cancel_during_prefetch)
+    name = create_queue(admin, ["quick"] * 500)
+    async with AsyncClient(relay.url) as client:
+        task = asyncio.create_task(client.worker(name, handle, concurrency=4).run())
+        with suppress(asyncio.CancelledError):
+            await task
+    assert pull_attempts(admin, name) == [1] * (500 - len(handled))
