@@ -9,6 +9,7 @@ Only ``prepare`` creates the bucket directory, so writes fail if a network share
 
 import contextlib
 import errno
+import io
 import os
 import secrets
 from collections.abc import Iterator
@@ -145,9 +146,20 @@ class FolderStore:
         """Read a byte range of an object."""
         require_key(key)
         self._check_deadline(deadline)
-        with self._translating_os_errors(f"get {key}", key), (self._root / key).open("rb") as file:
-            file.seek(start)
-            return file.read(-1 if length is None else length)
+        try:
+            with io.FileIO(f"{self._root}/{key}") as file:
+                if length is None:
+                    if start:
+                        file.seek(start)
+                    return file.readall()
+                data = b""
+                while len(data) < length and (
+                    more := os.pread(file.fileno(), length - len(data), start + len(data))
+                ):
+                    data += more
+                return data
+        except OSError as error:
+            raise self._translate_os_error(error, f"get {key}", key) from error
 
     def head(self, key: str, deadline: Deadline) -> ObjectInfo:
         """Return an object's metadata."""
@@ -169,12 +181,12 @@ class FolderStore:
             require_key(folder)
         found: list[ObjectInfo] = []
         with self._translating_os_errors(f"list {prefix}"):
-            for key in self._list_keys(folder and f"{folder}/", prefix, after):
+            for key, entry in self._list_files(folder and f"{folder}/", prefix, after):
                 if len(found) == limit:
                     break
                 # Skip files that were deleted during the walk.
                 with contextlib.suppress(FileNotFoundError):
-                    found.append(_object_info(key, (self._root / key).stat()))
+                    found.append(_object_info(key, entry.stat()))
         return found
 
     def delete(self, key: str, deadline: Deadline) -> None:
@@ -214,22 +226,24 @@ class FolderStore:
     def close(self) -> None:
         """Do nothing: this store keeps no files open."""
 
-    def _list_keys(self, folder: str, prefix: str, after: str) -> Iterator[str]:
-        """Yield keys in order, without opening the folders that precede ``after``."""
+    def _list_files(
+        self, folder: str, prefix: str, after: str
+    ) -> Iterator[tuple[str, os.DirEntry[str]]]:
+        """Yield keys and files in order, without opening the folders that precede ``after``."""
         try:
             with os.scandir(self._root / folder) as entries:
-                keys = sorted(
-                    f"{folder}{entry.name}{'/' if entry.is_dir() else ''}"
+                found = {
+                    f"{folder}{entry.name}{'/' if entry.is_dir() else ''}": entry
                     for entry in entries
                     if entry.name != _UPLOADS_FOLDER and not (entry.is_symlink() and entry.is_dir())
-                )
+                }
         except (FileNotFoundError, NotADirectoryError):
             return
-        for key in (key for key in keys if key.startswith(prefix)):
+        for key in sorted(key for key in found if key.startswith(prefix)):
             if key.endswith("/") and (key > after or after.startswith(key)):
-                yield from self._list_keys(key, prefix, after)
+                yield from self._list_files(key, prefix, after)
             elif key > after:
-                yield key
+                yield key, found[key]
 
     def _check_deadline(self, deadline: Deadline) -> None:
         if deadline.has_passed:

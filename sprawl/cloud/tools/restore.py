@@ -10,9 +10,8 @@ The bucket is not modified. The restored log takes it over when a node starts.
 import hashlib
 import math
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from operator import itemgetter
 from typing import Final
 
 from sprawl._native import SegmentManifest, state_entries
@@ -21,7 +20,6 @@ from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import (
     RECEIPTS_PREFIX,
     SUBSCRIPTIONS_KEY,
-    manifest_key,
     receipts_expiry_ns,
     unpack_values,
 )
@@ -30,21 +28,21 @@ from sprawl.cloud.store.transaction_index import BuildTransactions, decode_index
 from sprawl.cloud.tools.concurrency import read_concurrently, run_concurrently
 from sprawl.cloud.tools.listing import (
     Fault,
-    ListedSegment,
     list_segments,
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offsets
 from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
+from sprawl.cloud.tools.restore_segments import read_segments
 from sprawl.cloud.tools.restore_time_index import TimeIndexBuilder
 from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
 from sprawl.errors import LogDamaged, ObjectDamaged
-from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, MIB, SLOTS_COUNT, STATES_PUT_MAX
+from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
 from sprawl.log.catalogue.manifest_records import (
-    MANIFEST_PART_KEY,
     WATERMARK_STATE,
+    Record,
 )
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.node_time import time_state
@@ -128,13 +126,14 @@ def restore_states(
 
     segments = list_segments(bucket, skip, progress).segments
     topics = {one.build: one.topics for one in segments if one.topics is not None}
-    time_index = TimeIndexBuilder(bucket)
-    for cover, manifest in time_index.add_all(_valid_manifests(bucket, segments, skip, progress)):
+    time_index = TimeIndexBuilder()
+    for cover, manifest, parts, spans in read_segments(bucket, segments, skip, progress):
+        time_index.add(manifest, spans)
         if cover not in topics:
             unfinished.add(cover)
         elif totals.add(cover, manifest):
             _add_to_summary(found, manifest)
-            states.put_manifest(manifest)
+            states.put_parts(parts)
         else:
             skip(manifest.key, "the manifests of its build contradict each other")
     for pages in time_index.states(totals.ends):
@@ -183,14 +182,11 @@ class _StateWriter:
         self._buffered_parts: list[tuple[bytes, bytes, int]] = []
         self._buffered_bytes = 0
 
-    def put_manifest(self, manifest: SegmentManifest) -> None:
-        """Buffer a segment's entries of the catalogue, flushing when the buffer is full."""
-        for slot, parts in filter(itemgetter(1), manifest.slots(MANIFEST_PART_BYTES)):
-            ((_, _, _, last),) = SegmentManifest(parts[0]).covers
-            for number, part in enumerate(parts):
-                key = MANIFEST_PART_KEY.pack(slot, last, manifest.part[0], number)
-                self._buffered_parts.append((key, part, _RESTORED_WINDOW_END_LSN))
-                self._buffered_bytes += len(part)
+    def put_parts(self, parts: Iterable[Record]) -> None:
+        """Buffer a segment's manifest parts, flushing when the buffer is full."""
+        for key, part in parts:
+            self._buffered_parts.append((key, part, _RESTORED_WINDOW_END_LSN))
+            self._buffered_bytes += len(part)
         if self._buffered_bytes >= _PUT_BYTES_MAX:
             self.flush()
 
@@ -349,30 +345,6 @@ def _restore_metadata(
     states.put({RESTORED_STATE: encode_counter(created_ns)})
     # The time since the recovery point counts as downtime, which retention ignores.
     states.put(time_state(now_ns))
-
-
-def _valid_manifests(
-    bucket: Bucket, segments: Sequence[ListedSegment], fault: Fault, progress: Progress
-) -> Iterator[tuple[str, SegmentManifest]]:
-    """Yield (build name, manifest) for each valid manifest whose segment has the expected size."""
-    progress.start("Restoring manifests", len(segments), "segments")
-    for segment, data in run_concurrently(
-        lambda one: bucket.read(one.manifest_key), segments, lambda one: one.manifest_bytes
-    ):
-        progress.advance(1)
-        try:
-            manifest = SegmentManifest(data.result())
-            matches_key = manifest_key(manifest.key) == segment.manifest_key
-        except (LogDamaged, ObjectDamaged) as error:
-            fault(segment.manifest_key, error.detail)
-            continue
-        if not matches_key:
-            fault(segment.manifest_key, f"it describes {manifest.key}")
-        elif (size := segment.size_bytes) != manifest.size:
-            has = "is missing" if size is None else f"has {size} bytes"
-            fault(manifest.key, f"it {has}, its manifest says {manifest.size}")
-        else:
-            yield segment.build, manifest
 
 
 def _add_to_summary(found: RestoreSummary, manifest: SegmentManifest) -> None:

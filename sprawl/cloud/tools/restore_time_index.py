@@ -5,34 +5,29 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from sprawl._native import SegmentManifest
-from sprawl.cloud.store.bucket_reader import Bucket
-from sprawl.cloud.tools.concurrency import run_concurrently
-from sprawl.errors import SprawlError
 from sprawl.log.checkpoint.records import slot_state_prefix
 from sprawl.log.checkpoint.time_index import NO_TIMESTAMP, PartitionId, Span, build_pages, clip
 
-_Listed = tuple[str, SegmentManifest]
-# An estimate of the memory for a footer and its decoded form, per encoded byte.
-_FOOTER_MEMORY_FACTOR: Final = 8
+RowGroupSpan = tuple[PartitionId, int, int, int]
+"""A partition, and the fields of its ``Span`` in one row group."""
 
 
 class TimeIndexBuilder:
     """Collects a span for each partition in each row group."""
 
-    def __init__(self, bucket: Bucket) -> None:
-        self._bucket: Final = bucket
+    def __init__(self) -> None:
         self._slots: Final[dict[PartitionId, int]] = {}
         # The three fields of each span, in any order of spans.
         self._fields: Final[dict[PartitionId, array[int]]] = {}
 
-    def add_all(self, manifests: Iterable[_Listed]) -> Iterator[_Listed]:
-        """Add the segment of each (build name, manifest), and pass the pairs on."""
-        for listed, spans in run_concurrently(self._read_spans, manifests, _footer_memory_bytes):
-            for partition_id, *fields in spans.result():
+    def add(self, manifest: SegmentManifest, spans: Iterable[RowGroupSpan]) -> None:
+        """Add the spans of one segment."""
+        for partition_id, start, end, bound_ms in spans:
+            if (fields := self._fields.get(partition_id)) is None:
+                fields = self._fields[partition_id] = array("q")
                 if partition_id not in self._slots:
-                    self._slots.update((one.partition_id, one.slot) for one in listed[1].partitions)
-                self._fields.setdefault(partition_id, array("q")).extend(fields)
-            yield listed
+                    self._slots.update((one.partition_id, one.slot) for one in manifest.partitions)
+            fields.fromlist([start, end, bound_ms])
 
     def states(self, ends: dict[PartitionId, int]) -> Iterator[dict[bytes, bytes]]:
         """Yield the state records of each partition's index, up to its restored end offset."""
@@ -41,22 +36,6 @@ class TimeIndexBuilder:
             spans = _join(sorted(zip(fields[::3], fields[1::3], fields[2::3], strict=True)))
             if spans := clip(spans, 0, ends.get(partition_id, 0)):
                 yield {prefix + key: page for key, page in build_pages(partition_id, spans)}
-
-    def _read_spans(self, listed: _Listed) -> list[tuple[PartitionId, int, int, int]]:
-        _, manifest = listed
-        try:
-            footer = self._bucket.read_range(
-                manifest.key, manifest.footer_at, manifest.size - manifest.footer_at
-            )
-        except SprawlError:
-            # Nodes read without the footer, and index these offsets when they first search them.
-            footer = b""
-        return manifest.time_spans(footer)
-
-
-def _footer_memory_bytes(listed: _Listed) -> int:
-    _, manifest = listed
-    return _FOOTER_MEMORY_FACTOR * (manifest.size - manifest.footer_at)
 
 
 def _join(ordered: Iterable[tuple[int, int, int]]) -> list[Span]:

@@ -2,6 +2,7 @@
 
 import struct
 import zlib
+from functools import cached_property
 from typing import Final, NamedTuple, Self
 
 from msgspec import Struct, msgpack
@@ -64,7 +65,7 @@ class Usage(Struct, array_like=True, frozen=True):
     is_unreadable: bool
 
 
-class Segment(Struct, array_like=True):
+class Segment(Struct, array_like=True, dict=True):
     """One revision of a segment."""
 
     id: int
@@ -76,7 +77,7 @@ class Segment(Struct, array_like=True):
     usage: Usage | None = None
     """None while all of the segment's ranges are intact."""
 
-    @property
+    @cached_property
     def manifest(self) -> SegmentManifest:
         """The object's key, size and times."""
         return SegmentManifest(self.template)
@@ -122,10 +123,6 @@ class PartRow(NamedTuple):
         """The slot's last sequence in the segment."""
         return int.from_bytes(self.key[SLOT_BYTES : SLOT_BYTES + 8])
 
-    def encode_value(self) -> bytes:
-        """Return the row without its key."""
-        return segment_id_key(self.segment_id) + self.end_lsn.to_bytes(8) + self.compressed
-
 
 class RangeRow(NamedTuple):
     """The offsets of one partition in one manifest part."""
@@ -168,12 +165,24 @@ class PartitionSummary(Struct, array_like=True):
     ttl_ranges_count: int = 0
     has_overlap: bool = False
     """Whether two ranges have ever shared offsets, which the totals would count twice."""
+    ttl_ns_min: int = 0
+    """The shortest time ever from a range's first append to its first expiry, or 0 without TTLs."""
 
     def add(self, row: RangeRow, sign: int = 1) -> None:
         """Add a range to the totals, or subtract it if ``sign`` is -1."""
         self.records += sign * row.records
         self.log_bytes += sign * row.log_bytes
         self.ttl_ranges_count += sign * row.has_ttl
+
+
+def earlier_ns(one_ns: int, other_ns: int) -> int:
+    """Return the earlier of two times, where 0 means never."""
+    return min(one_ns, other_ns) if one_ns and other_ns else one_ns or other_ns
+
+
+def encode_part_value(segment_id: int, end_lsn: int, compressed: bytes) -> bytes:
+    """Return a ``PartRow`` without its key."""
+    return segment_id_key(segment_id) + end_lsn.to_bytes(8) + compressed
 
 
 def ranges_table(partition: Partition) -> bytes:

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from copy import copy
-from itertools import islice
 from typing import Final
 
 from msgspec import msgpack
@@ -16,11 +15,12 @@ from sprawl.log.catalogue.schema import (
     SLOT_BYTES,
     Partition,
     PartitionSummary,
-    PartRow,
     RangeRow,
     Segment,
     Totals,
     Usage,
+    earlier_ns,
+    encode_part_value,
     ranges_table,
     reference_row,
     segment_id_key,
@@ -45,6 +45,10 @@ class CatalogueWriter(CatalogueReader):
         # The changed segments as they were at the start, by id.
         self._old_segments: Final[dict[int, Segment]] = {}
         self._segments_by_object: Final[dict[tuple[str, bytes], Segment]] = {}
+        # The segments of the original keys that were unknown at the start.
+        self._new_revisions: Final[dict[str, list[Segment]]] = {}
+        # A partition's last range, if this writer has appended it.
+        self._last_ranges: Final[dict[Partition, RangeRow]] = {}
 
     def put_parts(self, parts: Iterable[tuple[bytes, bytes, int]]) -> None:
         """Insert or overwrite parts, each given as its key, its value and its window's end."""
@@ -72,6 +76,7 @@ class CatalogueWriter(CatalogueReader):
                 self._tables.delete(ranges_table(partition), row.encode()[0])
                 if row.last >= (summary := self._edit_summary(partition)).start_offset:
                     summary.add(row, -1)
+                self._last_ranges.pop(partition, None)
                 removed.setdefault(partition, []).append(row)
             self._tables.delete(schema.PARTS + key[:SLOT_BYTES], rest)
             self._tables.delete(schema.PARTS_BY_SEGMENT, reference_row(stored.segment_id, key))
@@ -124,42 +129,48 @@ class CatalogueWriter(CatalogueReader):
         manifest, (slot,), rest = SegmentManifest(part), SLOT_KEY.unpack_from(key), key[SLOT_BYTES:]
         segment, spans = self._find_or_add_segment(manifest, part, slot), manifest.partitions
         segment.parts_count += 1
-        stored = PartRow(key, segment.id, end_lsn, segment.compress(part))
-        self._tables.put(schema.PARTS + key[:SLOT_BYTES], rest, stored.encode_value())
+        value = encode_part_value(segment.id, end_lsn, segment.compress(part))
+        self._tables.put(schema.PARTS + key[:SLOT_BYTES], rest, value)
         self._tables.put(schema.PARTS_BY_SEGMENT, reference_row(segment.id, key))
-        due_times = [segment.due_ns if spans and segment.usage is None else DUE_NOW]
+        if not spans or segment.usage is not None:
+            segment.due_ns = DUE_NOW
         for span in spans:
-            partition = slot, span.topic_id, span.partition
-            expiries = [span.expiry_ns, *(one.expiry_ns for one in manifest.spans(*partition[1:]))]
-            # Recovery compares this position with those of crashes, so a rewrite must keep it.
-            lsns = (old.end_lsn for old in replaced.get(partition, ()) if old.first <= span.last)
+            topic_id, number, _, first, last, records, oldest_ns, newest_ns, log_bytes, _ = span
+            partition, lsn, expiry_ns = (slot, topic_id, number), end_lsn, span.expiry_ns
+            for run in manifest.spans(topic_id, number):
+                expiry_ns = earlier_ns(expiry_ns, run.expiry_ns)
+            if partition in replaced:
+                # Recovery compares this position with those of crashes, so a rewrite must keep it.
+                lsns = (old.end_lsn for old in replaced[partition] if old.first <= last)
+                lsn = max(lsns, default=end_lsn)
             row = RangeRow(
-                last=span.last,
-                part=rest,
-                first=span.first,
-                records=span.records,
-                log_bytes=span.log_bytes,
-                newest_ns_max=span.newest_ns,
-                has_ttl=any(expiries),
-                segment_id=segment.id,
-                end_lsn=max(lsns, default=end_lsn),
+                last, rest, first, records, log_bytes, newest_ns, bool(expiry_ns), segment.id, lsn
             )
             summary = self._edit_summary(partition)
             self._insert_range(partition, summary, row)
-            due_times += [DUE_NOW] if span.first < summary.start_offset else expiries
-        segment.due_ns = min(filter(None, due_times), default=0)
+            if expiry_ns:
+                summary.ttl_ns_min = earlier_ns(summary.ttl_ns_min, max(1, expiry_ns - oldest_ns))
+            if due_ns := DUE_NOW if first < summary.start_offset else expiry_ns:
+                segment.due_ns = earlier_ns(segment.due_ns, due_ns)
 
     def _insert_range(self, partition: Partition, summary: PartitionSummary, row: RangeRow) -> None:
-        table = ranges_table(partition)
-        for previous in islice(self.ranges_before(partition, row.last), 1):
+        table, previous = ranges_table(partition), self._last_ranges.pop(partition, None)
+        following: Iterable[RangeRow] = ()
+        if previous is None or previous.last >= row.last:
+            previous = next(self.ranges_before(partition, row.last), None)
+            following = self.ranges(partition, row.last)
+        if previous is not None:
             summary.has_overlap |= previous.last >= row.first
             if previous.newest_ns_max > row.newest_ns_max:
                 row = row._replace(newest_ns_max=previous.newest_ns_max)
-        for later in self.ranges(partition, row.last):
+        later = None
+        for later in following:
             summary.has_overlap |= later.first <= row.last
             if later.newest_ns_max >= row.newest_ns_max:
                 break
             self._tables.put(table, *later._replace(newest_ns_max=row.newest_ns_max).encode())
+        if later is None:
+            self._last_ranges[partition] = row
         self._tables.put(table, *row.encode())
         if row.last >= summary.start_offset:
             summary.add(row)
@@ -169,7 +180,12 @@ class CatalogueWriter(CatalogueReader):
         identity = manifest.key, manifest.sha256
         if (segment := self._segments_by_object.get(identity)) is not None:
             return segment
-        for segment in self.revisions(manifest.key):
+        key = original_key(identity[0])
+        prefix = key.encode() + b"\0"
+        if not next(self._tables.rows(schema.SEGMENTS_BY_KEY, prefix), b"").startswith(prefix):
+            self._new_revisions[key] = []
+        new = self._new_revisions.get(key)
+        for segment in self.revisions(key) if new is None else ():
             if ((known := segment.manifest).key, known.sha256) == identity:
                 break
         else:
@@ -178,6 +194,8 @@ class CatalogueWriter(CatalogueReader):
             self._totals.next_segment_id += 1
             self._segments[segment.id] = segment
             self._tables.put(schema.SEGMENTS_BY_KEY, segment.key_row)
+            if new is not None:
+                new.append(segment)
         self._segments_by_object[identity] = segment
         return self._edit_segment(segment.id)
 
@@ -209,7 +227,9 @@ class CatalogueWriter(CatalogueReader):
                     tables.put(table, row)
                 changed_keys.add(original_key(new.manifest.key))
         stored = CatalogueReader(self._view)
-        for key in changed_keys:
+        for revisions in self._new_revisions.values():
+            self._count_newest([one for one in revisions if one.parts_count], 1)
+        for key in changed_keys.difference(self._new_revisions):
             self._count_newest(stored.revisions(key), -1)
             self._count_newest(self.revisions(key), 1)
 

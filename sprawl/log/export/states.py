@@ -7,9 +7,7 @@ from typing import Final, TypeVar
 
 from sprawl._native import SegmentManifest
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
-from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY, SLOT_KEY, Record
-from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.catalogue.slot_export import export_cloud_index
+from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY, Record
 from sprawl.log.checkpoint.records import dedup_state_names, load_subscriptions
 from sprawl.log.checkpoint.transactions import records_of_slots
 from sprawl.log.index.windows import Window
@@ -58,29 +56,6 @@ def transaction_items(
     """List the transaction checkpoints of the slots' partitions."""
     for slot, (key, value) in records_of_slots(store.state, slots):
         yield (slot, key), len(key) + len(value), (key, value)
-
-
-def manifest_record_items(
-    store: LogStore, catalogue: Catalogue, slots: Iterable[int], first: Position
-) -> Iterator[tuple[Position, int, tuple[int, Record]]]:
-    """List the manifest records of the uploads that have left the local disk, for one page."""
-    for slot in slots:
-        first_key = b""
-        if slot == first[0] and first[1]:
-            is_past_parts = first[1][0]
-            first_key = slot.to_bytes(2) + b"\xff" if is_past_parts else first[1][1:]
-        # A watermark implies all parts below it, and a merge can add some between two pages. It
-        # therefore has the position of the next part, from which the parts are read again.
-        after_parts = slot, b"\0" + SLOT_KEY.pack(slot)
-        if first_key:
-            after_parts = slot, min(first[1], b"\1" + SLOT_KEY.pack(slot))
-        for key, value in export_cloud_index(store, catalogue, slot, first_key):
-            if len(key) == MANIFEST_PART_KEY.size:
-                position = slot, b"\0" + key
-                after_parts = slot, b"\0" + (int.from_bytes(key) + 1).to_bytes(len(key))
-            else:
-                position = after_parts if len(key) == SLOT_KEY.size else (slot, b"\1" + key)
-            yield position, len(value), (slot, (key, value))
 
 
 def cloud_partitions(records: Iterable[tuple[int, Record]]) -> set[tuple[int, int]]:

@@ -356,6 +356,8 @@ def _restore_cloud_ranges(
     """
     local_lsn = found.windows[0].first_lsn if found.windows else found.end_lsn
     for slot in catalogue.used_slots():
+        if catalogue.watermark(slot) < 0:
+            continue  # An unfinished snapshot loads the slot when its watermark arrives.
         deleted = last_deleted_sequence(store, slot)
         load_cloud_totals(engine, catalogue, slot, local_lsn=local_lsn, last_deleted=deleted)
 

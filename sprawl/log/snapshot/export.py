@@ -9,9 +9,9 @@ from bisect import bisect_left
 from enum import IntEnum
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Annotated, Final
 
-from msgspec import Struct, msgpack
+from msgspec import Meta, Struct, msgpack
 
 from sprawl._native import Engine, Replicas
 from sprawl.errors import Unavailable
@@ -22,6 +22,8 @@ from sprawl.limits import (
     SNAPSHOT_PAGE_ENTRIES_MAX,
 )
 from sprawl.log.catalogue.locator import PartitionLocator
+from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY
+from sprawl.log.catalogue.slot_export import export_cloud_page
 from sprawl.log.checkpoint.publisher_ids import saved_publisher_ids
 from sprawl.log.checkpoint.transactions import trim_count
 from sprawl.log.export import states
@@ -31,7 +33,7 @@ from sprawl.log.index.floors import load_floors
 from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted
 from sprawl.log.snapshot.messages import Page, PageContent, Request, decode
 from sprawl.log.tier import DiskTier
-from sprawl.log.wire_types import Number
+from sprawl.log.wire_types import Number, Slot
 from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of
 
 _MANIFEST_TOPIC_ID: Final = 2
@@ -64,6 +66,8 @@ class _Cursor(Struct, array_like=True):
     position: states.Position = states.START
     trim_count: Number = 0
     """How often aborted ranges had been deleted when the transfer began."""
+    cloud_positions: dict[Slot, Annotated[bytes, Meta(max_length=MANIFEST_PART_KEY.size)]] = {}
+    """The progress of the unfinished slots in the cloud phase, after its first page."""
 
     def advance(self, position: states.Position | None) -> None:
         """Continue at ``position``, or with the next phase."""
@@ -283,8 +287,12 @@ class SnapshotExporter:
         rest = None
         match cursor.phase:
             case _Phase.CLOUD if disk.catalogue is not None:
-                items = states.manifest_record_items(store, disk.catalogue, remaining, first)
-                content.cloud, rest = await run(lambda: states.take_page(items, first))
+                known = cursor.cloud_positions or dict.fromkeys(slots, b"")
+                positions = {slot: known[slot] for slot in slots if slot in known}
+                content.cloud, cursor.cloud_positions = await run(
+                    partial(export_cloud_page, store, disk.catalogue, positions)
+                )
+                rest = states.START if cursor.cloud_positions else None
                 partitions = await run(partial(states.cloud_partitions, content.cloud))
                 self._add_partition_metadata(sorted(partitions), content)
             case _Phase.OFFSETS:

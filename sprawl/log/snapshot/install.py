@@ -4,16 +4,18 @@ A page is durable when ``install`` returns, and installing it again changes noth
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from typing import Final
 
-from sprawl._native import Engine, Replicas, key_hash_range
+from sprawl._native import Engine, Replicas, SegmentManifest, key_hash_range
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.engine_totals import load_cloud_totals
-from sprawl.log.catalogue.updates import overwriting_updates
+from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY
+from sprawl.log.catalogue.updates import SlotUpdate, overwriting_updates
 from sprawl.log.checkpoint.publisher_ids import imported_publisher_id_states
 from sprawl.log.checkpoint.records import dedup_state_of, imported_dedup_states
 from sprawl.log.checkpoint.slot_ends import resume_state, slot_end_states
@@ -28,8 +30,8 @@ from sprawl.log.snapshot.messages import Page, PageContent, Record, decode
 from sprawl.log.store.index_store import Section
 from sprawl.log.tier import DiskTier
 
-# Each part changes another segment. A whole page would delay commits like a stalled disk.
-_CLOUD_RECORDS_PER_TRANSACTION: Final = 512
+# A whole page would delay commits like a stalled disk.
+_CLOUD_RECORDS_PER_TRANSACTION: Final = 1_024
 
 
 class SnapshotInstaller:
@@ -97,9 +99,7 @@ class SnapshotInstaller:
             raise Unavailable("the cloud tier is off on this node", retry_after_s=1)
         # Recovery loads the cloud index only for the topics of sealed windows.
         await self._seal()
-        for at in range(0, len(page), _CLOUD_RECORDS_PER_TRANSACTION):
-            records = [record for _, record in page[at : at + _CLOUD_RECORDS_PER_TRANSACTION]]
-            updates = await disk.pool.run(partial(overwriting_updates, records, 0))
+        for updates in await disk.pool.run(partial(_cloud_transactions, page)):
             await disk.committer.execute(partial(catalogue.apply, updates))
             # A slot's watermark follows its last part.
             for slot in (update.slot for update in updates if update.watermark >= 0):
@@ -160,6 +160,20 @@ class SnapshotInstaller:
             else:
                 self._engine.recovery.restore_producers(0, value)
         return states, keys
+
+
+def _cloud_transactions(page: list[tuple[int, Record]]) -> list[list[SlotUpdate]]:
+    """Split a page so that a segment's parts stay together, and the watermarks come last."""
+
+    def order(record: Record) -> float:
+        key, value = record
+        return SegmentManifest(value).oldest_ns if len(key) == MANIFEST_PART_KEY.size else math.inf
+
+    records = sorted((record for _, record in page), key=order)
+    return [
+        overwriting_updates(records[at : at + _CLOUD_RECORDS_PER_TRANSACTION], 0)
+        for at in range(0, len(records), _CLOUD_RECORDS_PER_TRANSACTION)
+    ]
 
 
 def _by_slot(page: Iterable[tuple[int, Record]]) -> Iterator[tuple[int, list[Record]]]:

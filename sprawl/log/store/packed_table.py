@@ -35,6 +35,9 @@ class PackedTables:
         # The table of each changed block.
         self._changed: Final[dict[bytes, bytes]] = {}
         self._shrunk: Final[set[bytes]] = set()
+        # Consecutive operations mostly use the same block, and each LMDB call releases the GIL.
+        self._last_used: Final[dict[bytes, bytes]] = {}
+        self._next_names: Final[dict[bytes, bytes]] = {}
 
     def get(self, table: bytes, key: bytes) -> bytes | None:
         """Return the value of a row, or None."""
@@ -45,8 +48,7 @@ class PackedTables:
         """Yield the rows from the key ``start`` on."""
         name, rows, at = self._seek(table, start)
         yield from rows[at:]
-        while following := self._view.key_ge(name + b"\0", table):
-            name = following
+        while name := self._next_name(table, name):
             yield from self._load(name)[:]
 
     def rows_with_prefix(self, table: bytes, prefix: bytes) -> Iterator[bytes]:
@@ -95,9 +97,19 @@ class PackedTables:
         return (states, deletes), after_bytes - before_bytes
 
     def _seek(self, table: bytes, key: bytes) -> tuple[bytes, list[bytes], int]:
-        name = self._view.key_le(table + key, table) or table
-        rows = self._load(name)
+        name, target = self._last_used.get(table), table + key
+        if name is None or target < name or b"" < self._next_name(table, name) <= target:
+            name = self._view.key_le(target, table) or table
+            self._load(name)
+            self._last_used[table] = name
+        rows = self._blocks[name]
         return name, rows, bisect_left(rows, key)
+
+    def _next_name(self, table: bytes, name: bytes) -> bytes:
+        """Return the state key of the next stored block, or b"" after the last one."""
+        if (following := self._next_names.get(name)) is None:
+            following = self._next_names[name] = self._view.key_ge(name + b"\0", table) or b""
+        return following
 
     def _load(self, name: bytes) -> list[bytes]:
         if (rows := self._blocks.get(name)) is None:
@@ -121,7 +133,7 @@ class PackedTables:
         rows, first, size = self._blocks[name], 0, 0
         if (total := _packed_bytes(rows)) > _BLOCK_BYTES:
             # The last block grows by appends, so it is split into full blocks.
-            is_last = self._view.key_ge(name + b"\0", table) is None
+            is_last = not self._next_name(table, name)
             target = _BLOCK_BYTES if is_last else total // (total // _BLOCK_BYTES + 1)
             for at, row in enumerate(rows):
                 row_bytes = len(row) + _ROW_OVERHEAD_BYTES

@@ -4,6 +4,7 @@ Kept separate from ``tier`` so that other commands do not import the storage mod
 """
 
 import base64
+import gc
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -135,6 +136,8 @@ def show_restored(
             raise ObjectDamaged(f"{key}: {why} (use --skip-damaged to skip it)")
         out.print_stderr(f"skipped: {key}: {why}")
 
+    # Each full collection would traverse the listing of the bucket, which has no cycles.
+    gc.set_threshold(100_000)
     with source.opened() as (_, bucket):
         found = restore_directory(
             bucket,

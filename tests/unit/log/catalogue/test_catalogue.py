@@ -15,6 +15,7 @@ from sprawl.cloud.commit.usage_tracking import (
     unreadable_candidates,
 )
 from sprawl.errors import DiskFull
+from sprawl.log.catalogue import slot_export
 from sprawl.log.catalogue.conversion import convert_manifest_states
 from sprawl.log.catalogue.engine_totals import count_cloud_totals, load_cloud_totals
 from sprawl.log.catalogue.manifest_records import (
@@ -27,7 +28,6 @@ from sprawl.log.catalogue.manifest_records import (
 from sprawl.log.catalogue.schema import Segment
 from sprawl.log.catalogue.segments import Catalogue, dropped_slots_state
 from sprawl.log.catalogue.updates import overwriting_updates
-from sprawl.log.export import states
 from sprawl.log.store.log_store import LogStore
 from tests.unit.log.engine.world import NOW, SECOND, World, fresh
 
@@ -173,12 +173,10 @@ def test_an_interrupted_conversion_resumes_and_snapshots_get_the_same_parts(stor
     convert_manifest_states(store, catalogue)
     assert not store.state.names(b"cold:")
 
-    for module in ("export.states", "catalogue.slot_export"):
-        monkeypatch.setattr(f"sprawl.log.{module}.SNAPSHOT_PAGE_ENTRIES_MAX", 100)
-    exported, position = [], states.START
-    while position is not None:
-        items = states.manifest_record_items(store, catalogue, [SLOT], position)
-        page, position = states.take_page(items, position)
+    monkeypatch.setattr(slot_export, "SNAPSHOT_PAGE_ENTRIES_MAX", 100)
+    exported, positions = [], {SLOT: b""}
+    while positions:
+        page, positions = slot_export.export_cloud_page(store, catalogue, positions)
         exported += [record for _, record in page]
     assert exported == history.records[::2] + history.records[-1:]
 
@@ -190,18 +188,17 @@ def test_a_snapshot_has_a_merge_that_precedes_its_watermark(store, monkeypatch):
     catalogue.apply(overwriting_updates(history.records[2:], 1 << 40))
 
     def page_at(position):
-        items = states.manifest_record_items(store, catalogue, [SLOT], position)
-        page, position = states.take_page(items, position)
+        page, position = slot_export.export_cloud_page(store, catalogue, position)
         return [record for _, record in page], position
 
     with monkeypatch.context() as patch:
-        patch.setattr(states, "SNAPSHOT_PAGE_ENTRIES_MAX", 1)
-        first, position = page_at(states.START)
-    assert (first, page_at(position)) == (history.records[:1], (history.records[1:2], None))
+        patch.setattr(slot_export, "SNAPSHOT_PAGE_ENTRIES_MAX", 1)
+        first, position = page_at({SLOT: b""})
+    assert (first, page_at(position)) == (history.records[:1], (history.records[1:2], {}))
     output, _ = history.build(1, 3)
     ((_, records),) = slot_records(output.covers, [output])
     applied(store, replacement_records(SLOT, NOW, history.keys[1:], records[:-1]))
-    assert page_at(position) == (records, None)
+    assert page_at(position) == (records, {})
 
 
 def test_dropping_a_slot_leaves_nothing(store, monkeypatch):

@@ -37,6 +37,7 @@ class Node(Replica):
 async def nodes(tmp_path, monkeypatch):
     monkeypatch.setattr("sprawl.log.export.batches.SNAPSHOT_PAGE_BYTES", 40_000)
     monkeypatch.setattr("sprawl.log.export.states.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    monkeypatch.setattr("sprawl.log.catalogue.slot_export.SNAPSHOT_PAGE_BYTES", 700)
     monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_PAGE_ENTRIES_MAX", 3)
     monkeypatch.setattr("sprawl.log.snapshot.export.SNAPSHOT_HOLD_S", 0)
     source, receiver = made = Node(tmp_path / "source", 1), Node(tmp_path / "receiver", 1)
