@@ -520,6 +520,9 @@ class SummaryBuilder:
 def restore_summary(engine: Engine, runs: bytes, ttls: bytes, sequences: bytes) -> None:
     """Do the work of ``restore_batches`` and ``restore_sequences`` for all summarized windows."""
 
+def retained_run_bytes(engine: Engine, runs: bytes) -> int:
+    """Return the size of a summary's runs that no log start offset has entered."""
+
 def has_trimmed_run(runs: bytes, start_offsets: bytes) -> bool:
     """Return whether an offset is inside a run, given sorted ``>QHQ`` rows by topic and partition."""
 
@@ -1506,6 +1509,26 @@ class Engine:
     def may_have_compacted(self, topic_id: int) -> bool:
         """Return whether compaction may have removed records from a topic."""
 
+    def due_expiries(
+        self, ahead_ns: int, count_max: int
+    ) -> list[tuple[tuple[int, int, int], tuple[int, int]]]:
+        """List the deferred cloud ranges that may expire within ``ahead_ns``, earliest first.
+
+        Each is ((slot, topic id, partition), (first offset, end offset)).
+        """
+
+    def schedule_deferred(
+        self,
+        partition: tuple[int, int],
+        offsets: tuple[int, int],
+        manifest: SegmentManifest | None,
+        due_ns: int | None,
+    ) -> None:
+        """Schedule the expiries in the first manifest of deferred ``offsets``, unless they changed.
+
+        The remaining offsets expire from ``due_ns`` on. None means that they have no records.
+        """
+
     def recount_cloud(
         self,
         partition: tuple[int, int],
@@ -1969,10 +1992,12 @@ class LogRecovery:
         totals: tuple[int, int],
         times_ns: tuple[int, int],
         end_lsn: int,
+        due_ns: int,
     ) -> None:
-        """Recover several ranges without a TTL at once, like ``restore_cloud``.
+        """Recover several ranges at once, like ``restore_cloud``.
 
-        The pairs are (first, end), (records, log bytes) and (oldest, newest).
+        The pairs are (first, end), (records, log bytes) and (oldest, newest). ``due_ns`` is 0 if the
+        ranges have no TTL. Otherwise it is a lower bound of their expiries, which are deferred.
         """
 
     def restore_topics(self, value: _Buffer) -> None:

@@ -101,6 +101,7 @@ impl LogRecovery {
         totals: (u64, u64),
         times_ns: (i64, i64),
         end_lsn: u64,
+        due_ns: i64,
     ) {
         let range = CloudRange {
             topic_id: partition_id.0,
@@ -113,7 +114,11 @@ impl LogRecovery {
             newest_ns: times_ns.1,
             last_expiry_ns: 0,
         };
-        self.state.lock().edge.log.storage.restore_cloud(&[range], end_lsn);
+        let storage = &mut self.state.lock().edge.log.storage;
+        if due_ns != 0 {
+            storage.partitions.defer_expiries(&range, due_ns, &storage.topics);
+        }
+        storage.restore_cloud(&[range], end_lsn);
     }
 
     fn restore_sequences(&self, value: View) -> PyResult<()> {

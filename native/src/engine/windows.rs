@@ -1,7 +1,8 @@
 //! Measures, cleans, compacts and deletes sealed windows, one index value at a time.
-use super::Engine;
+use super::{cloud_range, Engine};
 use crate::errors::to_py;
 use crate::named_tuples::{CompactedPartition, ResizedBatch};
+use crate::segment::SegmentManifest;
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
@@ -13,6 +14,9 @@ type PyNeeded = (usize, (u64, u16, u64), u32, u32);
 
 /// Index in its value, log start offset, expired offset ranges.
 type PyErasable = (usize, u64, Vec<(u64, u64)>);
+
+/// (slot, topic id, partition), (first offset, end offset).
+type PyDeferred = ((u16, u64, u16), (u64, u64));
 
 #[pymethods]
 impl Engine {
@@ -184,6 +188,29 @@ impl Engine {
                 &after.inner,
                 &log.storage.topics,
             );
+        }
+    }
+
+    fn due_expiries(&self, ahead_ns: i64, count_max: usize) -> Vec<PyDeferred> {
+        let inner = self.lock();
+        let storage = &inner.edge.log.storage;
+        let until_ns = storage.clock.now_ns() + ahead_ns;
+        storage.partitions.due_expiries(until_ns, &storage.topics).take(count_max).collect()
+    }
+
+    #[pyo3(signature = (partition, offsets, manifest, due_ns))]
+    fn schedule_deferred(
+        &self,
+        partition: (u64, u16),
+        offsets: (u64, u64),
+        manifest: Option<&SegmentManifest>,
+        due_ns: Option<i64>,
+    ) {
+        let spans = manifest.and_then(|it| Some(it.inner.spans(it.inner.find(partition.0, partition.1)?)));
+        let ranges: Vec<_> = spans.iter().flatten().map(cloud_range).collect();
+        let log = &mut self.lock().edge.log;
+        if let Some(handle) = log.topics().find_partition(partition.0, partition.1) {
+            log.storage.partitions.schedule_deferred(handle, offsets, &ranges, due_ns);
         }
     }
 

@@ -1,16 +1,21 @@
 """Give the engine each partition's offsets and totals in the cloud tier.
 
-A partition's summary stands for all ranges between its first and its last one. Ranges with a TTL
-are loaded one by one, because the engine schedules their expiry.
+A partition's summary stands for all ranges between its first and its last one. The engine gets
+the expiries of a range only shortly before they can be due.
 """
 
 from collections.abc import Callable
 from itertools import islice, takewhile
+from typing import Final
 
-from sprawl._native import Engine
+from sprawl._native import Engine, SegmentManifest
+from sprawl.clock import SECOND_NS
 from sprawl.log.catalogue.reader import CatalogueReader
 from sprawl.log.catalogue.schema import Partition, PartitionSummary, PartRow, RangeRow
 from sprawl.log.catalogue.segments import Catalogue
+
+_SCHEDULE_AHEAD_NS: Final = 3_600 * SECOND_NS
+_SCHEDULED_RANGES_MAX: Final = 64
 
 
 def load_cloud_totals(
@@ -29,6 +34,22 @@ def load_cloud_totals(
         for partition, summary in reader.summaries(slot):
             loader = _PartitionLoader(engine, reader, partition, local_lsn)
             loader.load(summary, has_left_disk)
+
+
+def has_due_expiries(engine: Engine) -> bool:
+    """Return whether ``schedule_due_expiries`` has work."""
+    return bool(engine.due_expiries(_SCHEDULE_AHEAD_NS, 1))
+
+
+def schedule_due_expiries(engine: Engine, catalogue: Catalogue) -> None:
+    """Give the engine the next deferred range of some partitions that may expire soon. Blocks."""
+    for partition, offsets in engine.due_expiries(_SCHEDULE_AHEAD_NS, _SCHEDULED_RANGES_MAX):
+        ranges, due_ns = list(islice(catalogue.ranges(*partition, offsets[0]), 2)), None
+        for following in ranges[1:]:
+            with catalogue.reading() as reader:
+                due_ns = following.oldest_ns + reader.summary(partition).ttl_ns_min
+        manifest = SegmentManifest(ranges[0].manifest_part) if ranges else None
+        engine.schedule_deferred(partition[1:], offsets, manifest, due_ns)
 
 
 def count_cloud_totals(
@@ -89,11 +110,21 @@ class _PartitionLoader:
         self._load_range(last)
 
     def _load_before(self, last: RangeRow, rest: PartitionSummary) -> None:
-        """Load the retained ranges before ``last``, whose totals are ``rest``."""
+        """Load the retained ranges before ``last``, whose totals are ``rest``.
+
+        If it defers their expiries, it includes ``last``, so that later uploads can be deferred too.
+        """
         ranges = self._reader.ranges(self._partition, rest.start_offset)
         rows = takewhile(lambda row: row != last, ranges)
         plain: list[RangeRow] = []
         for number, row in enumerate(rows):
+            # Append times ascend, so this is a bound for all later ranges too.
+            if number and not (plain or rest.has_overlap):
+                due_ns = self._oldest_ns(row) + rest.ttl_ns_min
+                if due_ns > last.newest_ns_max + _SCHEDULE_AHEAD_NS:
+                    rest.add(last)
+                    self._load_totals(row, last, (rest.records, rest.log_bytes), due_ns)
+                    return
             rest.add(row, -1)
             # The log start offset can be inside the first range.
             if number and not (row.has_ttl or rest.has_overlap):
@@ -110,15 +141,24 @@ class _PartitionLoader:
             previous = next(self._reader.ranges_before(self._partition, last.last))
             self._load_totals(first, previous, (rest.records, rest.log_bytes))
 
-    def _load_totals(self, first: RangeRow, last: RangeRow, totals: tuple[int, int]) -> None:
-        """Load consecutive ranges without a TTL as one, given their records and log bytes."""
-        manifest = self._reader.manifest(self._reader.part_of(self._partition, first))
+    def _oldest_ns(self, row: RangeRow) -> int:
+        span = self._reader.manifest(self._reader.part_of(self._partition, row)).partition(
+            *self._id
+        )
+        assert span is not None, "a range is stored together with its part"
+        return span.oldest_ns
+
+    def _load_totals(
+        self, first: RangeRow, last: RangeRow, totals: tuple[int, int], due_ns: int = 0
+    ) -> None:
+        """Load consecutive ranges as one. If they have TTLs, none of those ends before ``due_ns``."""
         self._engine.recovery.restore_cloud_totals(
             self._id,
             (first.first, last.last + 1),
             totals,
-            (manifest.spans(*self._id)[0].oldest_ns, last.newest_ns_max),
+            (self._oldest_ns(first), last.newest_ns_max),
             min(last.end_lsn, self._local_lsn),
+            due_ns,
         )
 
     def _load_range(self, row: RangeRow) -> None:

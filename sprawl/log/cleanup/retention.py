@@ -20,6 +20,7 @@ from sprawl.limits import (
     RETIRE_RECORDS_MAX,
     RETIRE_ROUND_S_MAX,
 )
+from sprawl.log.catalogue.engine_totals import has_due_expiries, schedule_due_expiries
 from sprawl.log.index.windows import BatchSummary, IndexCorrupted, IndexedBatch, Windows
 from sprawl.log.open_log import OpenLog
 from sprawl.native_types import CloudSpan, PartitionOverRetention
@@ -69,6 +70,8 @@ class RetentionPass:
         # Finish expiry first. With many TTLs ending each second, some are usually still counted.
         has_more = True
         while has_more:
+            if log.catalogue is not None and has_due_expiries(log.engine):
+                await log.pool.run(partial(schedule_due_expiries, log.engine, log.catalogue))
             has_more = log.engine.expire()
             await asyncio.sleep(0)
         found = log.engine.overdue(RETIRE_PARTITIONS_MAX)

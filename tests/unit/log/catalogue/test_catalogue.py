@@ -17,7 +17,12 @@ from sprawl.cloud.commit.usage_tracking import (
 from sprawl.errors import DiskFull
 from sprawl.log.catalogue import slot_export
 from sprawl.log.catalogue.conversion import convert_manifest_states
-from sprawl.log.catalogue.engine_totals import count_cloud_totals, load_cloud_totals
+from sprawl.log.catalogue.engine_totals import (
+    count_cloud_totals,
+    has_due_expiries,
+    load_cloud_totals,
+    schedule_due_expiries,
+)
 from sprawl.log.catalogue.manifest_records import (
     MANIFEST_PART_KEY,
     next_revision_key,
@@ -32,20 +37,22 @@ from sprawl.log.store.log_store import LogStore
 from tests.unit.log.engine.world import NOW, SECOND, World, fresh
 
 SLOT = slot_of("t", 0)
+DAY_S = 86_400
 
 
 class History:
     """Uploads of three messages of one partition each, a second apart."""
 
-    def __init__(self, count, ttl_uploads=()):
+    def __init__(self, count, ttl_uploads=(), ttl_s=1000, pause_s=0):
         self.world, self.entries = World(), []
         self.world.engine.topic_put("t", {"partitions": 1})
         self.id = topic_id_parse(self.world.engine.topic_get("t")["topic_id"])
         self.topics = self.world.engine.topics_for_segment([self.id])
         for number in range(count):
             first_lsn = len(self.world.log)
-            self.world.publish("t", 3, ',"ttl_s":1000' if number in ttl_uploads else "")
+            self.world.publish("t", 3, f',"ttl_s":{ttl_s}' if number in ttl_uploads else "")
             self.world.sync()
+            self.world.now_ns += pause_s * SECOND
             self.entries.append(self.world.log[first_lsn:])
         self.manifests = [self.build(n, n + 1)[0] for n in range(count)]
         self.keys = [one.key for one in self.manifests]
@@ -134,6 +141,69 @@ def test_summaries_give_the_engine_the_same_totals_as_all_ranges(store, ttl_uplo
             for engine in engines:
                 engine.sweep(now_ns)
             assert found.topic_get("t") == expected.topic_get("t")
+
+
+def expire_until(engine, catalogue, now_ns):
+    engine.sweep(now_ns)
+    while has_due_expiries(engine):
+        schedule_due_expiries(engine, catalogue)
+    assert not engine.expire()
+    (partition,) = engine.topic_get("t")["partitions"]
+    return partition["records"], partition["bytes"]
+
+
+@pytest.mark.parametrize("ttl_uploads", [range(40), range(5, 40, 3), (39,), (0, 20)])
+@pytest.mark.parametrize("start_offset", [0, 7])
+def test_distant_expiries_are_loaded_when_they_are_due(
+    store, decompress, ttl_uploads, start_offset
+):
+    history = History(40, ttl_uploads, ttl_s=50 * DAY_S, pause_s=DAY_S)
+    catalogue = applied(store, history.records)
+    expected, found = history.engine(start_offset), history.engine(start_offset)
+    for _, part in history.records[::2]:
+        expected.recovery.restore_cloud(part, (history.id, 0), 0)
+    decompress.reset_mock()
+    load_cloud_totals(found, catalogue, SLOT)
+    assert decompress.call_count <= 4
+    for elapsed_s in (49 * DAY_S, 55 * DAY_S + 17, 56 * DAY_S, 80 * DAY_S, 99 * DAY_S):
+        # A snapshot page may be installed twice.
+        load_cloud_totals(found, catalogue, SLOT)
+        now_ns = NOW + elapsed_s * SECOND
+        assert expire_until(found, catalogue, now_ns) == expire_until(expected, catalogue, now_ns)
+
+
+def test_uploads_defer_their_distant_expiries(store):
+    world = World()
+    world.engine.topic_put("t", {"partitions": 1})
+    for ttl_s in (10 * DAY_S, 5 * DAY_S, 60, 7 * DAY_S):
+        world.publish("t", 3, f',"ttl_s":{ttl_s}')
+        world.engine.sweep(world.now_ns)
+        world.seal()
+        world.move()
+    records = [dict(slot_records(one.covers, [one]))[SLOT] for one, _ in world.segments]
+    engine, catalogue = world.engine, applied(store, chain(*records))
+    assert [offsets for _, offsets in engine.due_expiries(6 * DAY_S * SECOND, 9)] == [(0, 6)]
+    assert expire_until(engine, catalogue, NOW + DAY_S * SECOND)[0] == 9
+    engine.sweep(NOW + 6 * DAY_S * SECOND)
+    assert engine.expire(), "retention waits while expired records may still be counted"
+    counts = [expire_until(engine, catalogue, NOW + d * DAY_S * SECOND)[0] for d in (6, 8, 11)]
+    assert counts == [6, 3, 0]
+
+
+def test_a_snapshot_sends_the_parts_of_a_segment_together(store, monkeypatch):
+    world = World()
+    for _ in range(5):
+        for topic in "abc":
+            world.publish(topic, 1)
+        world.seal()
+        world.move()
+    uploads = [slot_records(one.covers, [one]) for one, _ in world.segments]
+    catalogue = applied(store, [r for upload in uploads for _, records in upload for r in records])
+    monkeypatch.setattr(slot_export, "SNAPSHOT_PAGE_ENTRIES_MAX", 3)
+    positions = dict.fromkeys(catalogue.used_slots(), b"")
+    for manifest, _ in world.segments[:4]:
+        page, positions = slot_export.export_cloud_page(store, catalogue, positions)
+        assert [SegmentManifest(part).key for _, (_, part) in page] == [manifest.key] * 3
 
 
 @pytest.mark.parametrize("steps_per_window", [1, 2, 3, 4])

@@ -66,12 +66,14 @@ impl Partitions {
             self.count_compacted(handle, std::mem::take(&mut usage).records, Tier::Disk, topics);
         }
         let number = self[handle].cloud.as_ref().map_or(start + 1, |cloud| cloud.number);
-        for &(at_ns, records) in &usage.expiries {
-            self.expiry.schedule_evicted(at_ns, handle, number, Expiring { records, bytes: 0 });
-        }
-        if usage.last_ns != 0 {
-            let expiring = Expiring { records: 0, bytes: usage.bytes };
-            self.expiry.schedule_evicted(usage.last_ns, handle, number, expiring);
+        if !self.defer_batch(handle, (start, batch.end()), &usage) {
+            for &(at_ns, records) in &usage.expiries {
+                self.expiry.schedule_evicted(at_ns, handle, number, Expiring { records, bytes: 0 });
+            }
+            if usage.last_ns != 0 {
+                let expiring = Expiring { records: 0, bytes: usage.bytes };
+                self.expiry.schedule_evicted(usage.last_ns, handle, number, expiring);
+            }
         }
         let partition = &mut self.entries[handle as usize];
         partition.on_disk.oldest_ns = oldest_ns.max(batch.append_ns);
@@ -159,7 +161,8 @@ impl Partitions {
             .min(span)
             .min(cloud.held.records);
         let bytes = (before.bytes - after.bytes).min(cloud.held.bytes);
-        if let Some(at_ns) = range.expiry_ns() {
+        let is_deferred = self.expiry.deferred.covers(handle, start_offset.max(range.first), to);
+        if let Some(at_ns) = range.expiry_ns().filter(|_| !is_deferred) {
             self.expiry.unschedule_evicted(at_ns, handle, cloud.number, Expiring { records: live, bytes });
         }
         cloud.held.records -= live;
@@ -178,6 +181,7 @@ impl Partitions {
     pub(crate) fn drop_cloud_prefix(&mut self, handle: u32, topics: &Topics) -> u64 {
         let partition = &mut self.entries[handle as usize];
         let Some(cloud) = partition.cloud.take() else { return 0 };
+        self.expiry.deferred.remove(handle);
         partition.bytes -= cloud.held.bytes;
         if topics.get(self[handle].topic).deleted_ns == 0 {
             self.cloud_records -= cloud.held.records;
@@ -225,6 +229,7 @@ impl Partitions {
             return true;
         }
         cloud.number = cloud.number.wrapping_add(GENERATION_STEP).max(1);
+        self.expiry.deferred.remove(handle);
         for &(at_ns, records, bytes) in live().filter(|(at_ns, ..)| *at_ns != 0) {
             self.expiry.schedule_evicted(
                 whole_second(at_ns),

@@ -128,7 +128,7 @@ impl Partitions {
     #[must_use]
     pub fn partitions_with_ttls(&self) -> HashSet<u32> {
         let pending = self.expiry.due.iter().chain(self.expiry.evicted_schedule.keys());
-        pending.map(|(_, handle, _)| *handle).collect()
+        pending.map(|(_, handle, _)| *handle).chain(self.expiry.deferred.due(i64::MAX)).collect()
     }
 
     /// Schedules a batch's next expiry, unless `expiry_ns` is 0.
@@ -320,7 +320,7 @@ impl Partitions {
     /// it is cleared.
     #[must_use]
     pub fn has_expiry_backlog(&self, clock: &LogClock) -> bool {
-        self.expiry.is_late(clock.now_ns())
+        self.expiry.is_late(clock.now_ns()) || self.expiry.deferred.due(clock.now_ns()).next().is_some()
     }
 
     /// Runs one bounded expiry pass over disk and cloud data.

@@ -1,5 +1,6 @@
 //! When each partition's records expire, and how many of its offsets are unreadable.
 
+use super::deferred_expiry::DeferredExpiries;
 use crate::log::clock::{whole_second, SECOND_NS};
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,8 @@ pub(crate) struct ExpirySchedule {
     /// Expiry schedule of evicted data, keyed by (second, partition, generation). The generation is
     /// 0 on disk, or else the number of the `CloudPrefix`.
     pub(super) evicted_schedule: BTreeMap<(i64, u32, u64), Expiring>,
+    /// The cloud data that is not in `evicted_schedule` yet.
+    pub(super) deferred: DeferredExpiries,
 
     /// Time up to which in-memory expiry has been applied.
     pub(super) until_ns: i64,
@@ -86,6 +89,7 @@ impl ExpirySchedule {
     /// Returns whether any of the partitions has records that will expire, in any tier.
     pub(crate) fn has_pending(&self, handles: &HashSet<u32>) -> bool {
         self.due.iter().chain(self.evicted_schedule.keys()).any(|(_, handle, _)| handles.contains(handle))
+            || self.deferred.due(i64::MAX).any(|handle| handles.contains(&handle))
     }
 
     /// Cancels the expiry of these partitions' in-memory batches.
@@ -96,6 +100,9 @@ impl ExpirySchedule {
     /// Cancels the expiry of these partitions' evicted data.
     pub(crate) fn forget(&mut self, handles: &HashSet<u32>) {
         self.evicted_schedule.retain(|(_, handle, _), _| !handles.contains(handle));
+        for &handle in handles {
+            self.deferred.remove(handle);
+        }
         self.ahead.1.retain(|handle| !handles.contains(handle));
     }
 

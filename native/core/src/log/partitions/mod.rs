@@ -7,6 +7,7 @@
 pub(super) mod cloud_range;
 pub(super) mod cloud_totals;
 pub(super) mod counters;
+mod deferred_expiry;
 pub(super) mod disk_totals;
 mod erasure;
 pub(super) mod expiry;
