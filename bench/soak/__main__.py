@@ -36,7 +36,10 @@ def main() -> int:
     parser.add_argument(
         "--history-days", type=int, default=0, help="start from a generated directory bucket"
     )
+    parser.add_argument("--load", type=float, default=1, help="a factor for all request rates")
     options = parser.parse_args()
+    if not options.load > 0:
+        parser.error(f"--load is {options.load:g}, but must be above 0")
     if options.minutes < MINUTES_MIN:
         parser.error(f"--minutes is {options.minutes:g}, but must be at least {MINUTES_MIN}")
     directory = options.results or (RESULTS if options.minutes >= FULL_RUN_MINUTES else None)
@@ -53,7 +56,7 @@ def main() -> int:
 
     logging.basicConfig(format="%(asctime)s %(message)s")
     exit_on_sigterm()
-    run = Soak(options.minutes * 60, save, options.history_days)
+    run = Soak(options.minutes * 60, save, options.history_days, options.load)
     run.run()
     result = run.result
     print(f"acknowledged: {result['acknowledged']}\nold reads by tier: {dict(result['reads'])}")

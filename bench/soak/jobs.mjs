@@ -3,8 +3,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../clients/js/dist/node.js";
 
 const TOPIC = "js-jobs";
-const JOBS_PER_SECOND = 100;
-const { urls, seconds, drainS, delayS, attemptsMax } = JSON.parse(process.argv[2]);
+const { urls, seconds, drainS, delayS, attemptsMax, load } = JSON.parse(process.argv[2]);
+const JOBS_PER_SECOND = Math.ceil(100 * load);
 
 const client = new Client(urls);
 const unfinished = new Set();

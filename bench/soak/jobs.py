@@ -81,7 +81,9 @@ class JobQueue:
         self.ledger.delivered[number] = 1
 
 
-async def run_javascript(urls: list[str], seconds: float, drain_s: float) -> dict[str, Any]:
+async def run_javascript(
+    urls: list[str], seconds: float, drain_s: float, load: float
+) -> dict[str, Any]:
     """Run the JavaScript queue. Return the number of jobs sent, and the faults by kind."""
     plan = {
         "urls": urls,
@@ -89,6 +91,7 @@ async def run_javascript(urls: list[str], seconds: float, drain_s: float) -> dic
         "drainS": drain_s,
         "delayS": DELAY_S,
         "attemptsMax": ATTEMPTS_MAX,
+        "load": load,
     }
     process = await asyncio.create_subprocess_exec(
         "node", Path(__file__).with_suffix(".mjs"), json.dumps(plan), stdout=asyncio.subprocess.PIPE

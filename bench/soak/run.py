@@ -15,7 +15,7 @@ from typing import Any
 from aiokafka import AIOKafkaProducer
 
 from bench.cloud import minio
-from bench.history.generator import History, write_bucket
+from bench.history.generator import LIGHT_BATCH_RECORDS, History, write_bucket
 from bench.history.measure import restore
 from bench.soak import jobs, sequence, verdict
 from bench.soak.sampler import sample_node
@@ -33,6 +33,7 @@ DRAIN_S = 60.0
 SEQUENCE_RATE = 28_000
 SAMPLES_PER_KILL = 4
 DOWNTIME_S = 10.0
+REPLAYED_TOPICS = 3
 LOG_TAIL_LENGTH = 1_000_000
 
 
@@ -40,8 +41,13 @@ class Soak:
     """One run. ``save`` receives the result so far after every sample."""
 
     def __init__(
-        self, seconds: float, save: Callable[[dict[str, Any]], object], history_days: int = 0
+        self,
+        seconds: float,
+        save: Callable[[dict[str, Any]], object],
+        history_days: int = 0,
+        load: float = 1,
     ) -> None:
+        self._load = load
         self._history_days = history_days
         self._seconds = seconds
         self._save = save
@@ -54,7 +60,8 @@ class Soak:
         self.result: dict[str, Any] = {
             "row": "soak",
             "systems": {"sprawl": {"settings": self._settings}},
-            "reproduce": f"python -m bench.soak --minutes {seconds / 60:g} --history-days {history_days}",
+            "reproduce": f"python -m bench.soak --minutes {seconds / 60:g} --history-days {history_days}"
+            f" --load {load:g}",
             "retention_s": self._retention_s,
             "has_steady_state": seconds >= 3 * self._retention_s,
             "failures": ["the run did not complete"],
@@ -110,9 +117,11 @@ class Soak:
                 "PUT", f"/v1/topics/{sequence.TOPIC}", config | {"partitions": sequence.PARTITIONS}
             )
             numbered = tasks.create_task(self._run_sequence(servers))
-            javascript = tasks.create_task(jobs.run_javascript(urls, self._seconds, DRAIN_S))
+            javascript = tasks.create_task(
+                jobs.run_javascript(urls, self._seconds, DRAIN_S, self._load)
+            )
             consumers = [tasks.create_task(consumer) for consumer in workload.consumers()]
-            publishers = tasks.create_task(workload.publish(self._seconds))
+            publishers = tasks.create_task(workload.publish(self._seconds, self._load))
             await self._sample(cluster, workload)
             await publishers
             deadline_s = time.monotonic() + DRAIN_S
@@ -124,7 +133,8 @@ class Soak:
                 "acknowledged": {one.topic: one.acknowledged_count for one in workload.ledgers},
                 "undelivered": workload.count_undelivered(),
                 "backlogs": workload.backlogs(),
-                "unreadable": await workload.count_unreadable(),
+                "unreadable": await workload.count_unreadable()
+                + await self._count_lost_history(client),
                 "deleted": min(
                     n["retired_messages_total"] for n in self.result["samples"][-1]["nodes"]
                 ),
@@ -135,8 +145,19 @@ class Soak:
             }
         self.result["failures"] = verdict.failures(self.result)
 
+    async def _count_lost_history(self, client: Client) -> int:
+        """Replay a few of the generated topics, and count their missing messages."""
+        history, lost = History(days=self._history_days), 0
+        for number in range(REPLAYED_TOPICS if history.days else 0):
+            missing = set(range(history.days * history.batches_per_day * LIGHT_BATCH_RECORDS))
+            async for page in client.read(f"t{number}", follow=False, on_gap="skip").pages():
+                missing.difference_update(message.offset for message in page)
+            lost += len(missing)
+        return lost
+
     async def _run_sequence(self, servers: str) -> dict[str, Any]:
-        plan = sequence.Plan(servers, self._seconds, SEQUENCE_RATE, delay_s=self._retention_s / 2)
+        rate = round(SEQUENCE_RATE * self._load)
+        plan = sequence.Plan(servers, self._seconds, rate, delay_s=self._retention_s / 2)
         with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
             return await asyncio.wrap_future(pool.submit(sequence.run, plan))
 

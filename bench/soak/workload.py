@@ -49,7 +49,7 @@ class Workload:
         # The send time, number and receipt of the first message of each retained batch.
         self._history: deque[tuple[float, int, Receipt]] = deque()
 
-    async def publish(self, seconds: float) -> None:
+    async def publish(self, seconds: float, load: float) -> None:
         """Run the publishers and old reads, and wait for their last responses."""
         async with asyncio.TaskGroup() as tasks:
             for rate, request in (
@@ -59,7 +59,7 @@ class Workload:
                 (KAFKA_RATE, self._produce),
                 (OLD_READ_RATE, self._read_old),
             ):
-                tasks.create_task(self._repeat(request, rate, seconds))
+                tasks.create_task(self._repeat(request, rate * load, seconds))
 
     def consumers(self) -> list[Coroutine[Any, Any, None]]:
         """Return one consumer per topic. Each runs until it is cancelled."""
