@@ -53,6 +53,17 @@ fn restore_summary(engine: &Engine, runs: &[u8], ttls: &[u8], sequences: &[u8]) 
 }
 
 #[pyfunction]
+fn retained_run_bytes(engine: &Engine, runs: &[u8]) -> u64 {
+    let inner = engine.lock();
+    let log = &inner.edge.log;
+    summary::runs(runs)
+        .filter(|run| run.records > 0)
+        .filter(|run| log.partitions().is_needed(run.topic_id, run.partition, run.base + 1, log.topics()))
+        .map(|run| u64::from(run.length - run.absent_bytes))
+        .sum()
+}
+
+#[pyfunction]
 fn find_in_directory(directory: &[u8], topic_id: u64, partition: u16) -> (Option<u64>, u64) {
     summary::find_in_directory(directory, topic_id, partition)
 }
@@ -71,6 +82,7 @@ fn has_trimmed_run(runs: &[u8], start_offsets: &[u8]) -> bool {
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<SummaryBuilder>()?;
     module.add_function(wrap_pyfunction!(restore_summary, module)?)?;
+    module.add_function(wrap_pyfunction!(retained_run_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(find_in_directory, module)?)?;
     module.add_function(wrap_pyfunction!(windows_of_slots, module)?)?;
     module.add_function(wrap_pyfunction!(has_trimmed_run, module)?)

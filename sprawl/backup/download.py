@@ -174,12 +174,14 @@ class SlotDownload:
         (name,) = start_offset_states([(topic_id, partition, 0)])
         stored = self._store.state.get(name)
         start_offset = 0 if stored is None else decode_counter(name, stored)
-        return max(start_offset, self._last_uploaded(slot, topic_id, partition) + 1)
+        return max(start_offset, self._last_uploaded(slot).get((topic_id, partition), -1) + 1)
 
-    def _find_last_uploaded(self, slot: int, topic_id: int, partition: int) -> int:
-        parts = manifest_states(self._store.state, SLOT_KEY.pack(slot))
-        spans = (part.partition(topic_id, partition) for part in parts)
-        return max((span.last for span in spans if span), default=-1)
+    def _find_last_uploaded(self, slot: int) -> dict[tuple[int, int], int]:
+        lasts: dict[tuple[int, int], int] = {}
+        for part in manifest_states(self._store.state, SLOT_KEY.pack(slot)):
+            for span in part.partitions:
+                lasts[span.partition_id] = max(span.last, lasts.get(span.partition_id, -1))
+        return lasts
 
     def _report_progress_and_keep_alive(self, size_bytes: int) -> None:
         self._progress.advance(size_bytes)

@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import Engine, TtlIndex
+from sprawl._native import Engine, TtlIndex, retained_run_bytes
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import (
     CLEAN_VALUES_MAX,
@@ -35,6 +35,8 @@ from sprawl.limits import (
 from sprawl.log.checkpoint.records import cleaned_state, internal_offset_states, slot_states
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.index.builder import build_live_index, prune_state_key, stale_index_keys
+from sprawl.log.index.summaries import load_summary
+from sprawl.log.index.window_list import WindowGroup
 from sprawl.log.index.windows import (
     IndexCorrupted,
     Window,
@@ -44,13 +46,16 @@ from sprawl.log.index.windows import (
 )
 from sprawl.log.open_log import OpenLog
 from sprawl.log.pruning import Pruning
-from sprawl.log.store.index_store import IndexStore, Section
+from sprawl.log.store.index_store import Section
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, PayloadStore, Range
+from sprawl.log.store.summary_store import summary_prefix
 from sprawl.model import ALL_SLOTS
 from sprawl.native_types import ResizedBatch
 
 _log: Final = logging.getLogger("sprawl.log")
+# A full scan for the disk limit leaves groups with fewer obsolete bytes to the periodic scan.
+_SKIPPED_OBSOLETE_PERCENT: Final = 2
 
 
 class Reclaimable(Struct, frozen=True):
@@ -71,7 +76,7 @@ class WindowCleaner:
         self._windows: Final = log.windows
         self._disk_limit: Final = limit
         self._pruning: Final = pruning
-        self._scan: Final = _ReclaimableScan(log.store.index, log.windows, log.engine)
+        self._scan: Final = _ReclaimableScan(log.store, log.windows, log.engine)
         # The end of the sealed log at the last full scan.
         self._last_full_scan_lsn: int | None = None
 
@@ -83,7 +88,9 @@ class WindowCleaner:
             or self._sealed_lsn() - self._last_full_scan_lsn >= reserve
         )
 
-    async def clean(self, *, full_scan: bool, skipped_bytes: int = 0) -> None:
+    async def clean(
+        self, *, full_scan: bool, skipped_bytes: int = 0, skips_live_groups: bool = False
+    ) -> None:
         """Clean the reclaimable windows among all windows, or among the next few.
 
         Unless this is a full scan or space is low, it skips the windows that start in the first
@@ -108,7 +115,11 @@ class WindowCleaner:
             self._last_full_scan_lsn = end_lsn
         elif not self._scan.is_urgent:
             self._scan.skip_to(self._windows.all[0].first_lsn + skipped_bytes)
-        find = partial(self._scan.find, sys.maxsize if full_scan else CLEAN_VALUES_MAX)
+        find = partial(
+            self._scan.find,
+            sys.maxsize if full_scan else CLEAN_VALUES_MAX,
+            skips_live_groups=skips_live_groups,
+        )
         while (found := await log.pool.run(find)) is not None:
             window = found.window
             if window.first_lsn >= end_lsn:
@@ -204,12 +215,13 @@ class WindowCleaner:
 class _ReclaimableScan:
     """Incrementally finds the windows that are worth cleaning. Runs on pool threads."""
 
-    def __init__(self, index: IndexStore, windows: Windows, engine: Engine) -> None:
+    def __init__(self, store: LogStore, windows: Windows, engine: Engine) -> None:
         self.is_urgent = False
         """Whether space is so low that a window is worth rewriting although most of it is live."""
         self.sufficient_bytes = sys.maxsize
         """The gain for which a window is rewritten however much of it is live."""
-        self._index: Final = index
+        self._index: Final = store.index
+        self._state: Final = store.state
         self._windows: Final = windows
         self._engine: Final = engine
         self._next_lsn = 0
@@ -228,14 +240,14 @@ class _ReclaimableScan:
         """Exclude a window from cleaning until the node restarts."""
         self._excluded_window_lsns.add(window.first_lsn)
 
-    def find(self, values_max: int) -> Reclaimable | None:
+    def find(self, values_max: int, *, skips_live_groups: bool = False) -> Reclaimable | None:
         """Return the next reclaimable window.
 
         Return None at the end of a pass, or after about ``values_max`` index values. After
         IndexCorrupted, the corrupt window is skipped for the rest of the pass.
         """
         self._values_read = 0
-        for window in self._windows.overlapping(self._next_lsn, sys.maxsize):
+        for window in self._remaining_windows(skips_live_groups=skips_live_groups):
             if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded_window_lsns:
                 continue
             if self._values_read >= values_max:
@@ -260,6 +272,26 @@ class _ReclaimableScan:
         kept = self._ranges_to_keep(found.window)
         self._windows.verify_window_index(found.window)
         return found if kept is None else Reclaimable(found.window, kept)
+
+    def _remaining_windows(self, *, skips_live_groups: bool) -> Iterator[Window]:
+        for part in self._windows.parts(self._next_lsn):
+            if isinstance(part, Window):
+                yield part
+            elif not (skips_live_groups and self._is_live(part)):
+                yield from part.windows
+
+    def _is_live(self, group: WindowGroup) -> bool:
+        """Return whether a group's summary shows that cleaning would free almost nothing."""
+        try:
+            keys = self._state.names(summary_prefix(group.first_lsn, group.end_lsn))
+            totals = load_summary(self._state, keys).totals
+        except LogDamaged:
+            return False
+        if totals is None or totals.ttls:
+            return False
+        stored_bytes = group.end_lsn - group.first_lsn - group.cleaned_bytes
+        bytes_max = min(stored_bytes * _SKIPPED_OBSOLETE_PERCENT // 100, self.sufficient_bytes)
+        return stored_bytes - retained_run_bytes(self._engine, totals.runs) < bytes_max
 
     def _skip_expired(self, window: Window) -> bool:
         """If most of a window has expired, advance log start offsets and return True.

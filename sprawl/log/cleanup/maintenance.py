@@ -164,7 +164,7 @@ class LogMaintenance:
         await limit.grow_map_if_needed()
         if percent >= DISK_CLEAN_PERCENT and self.cleaner.is_full_scan_due():
             async with self._log.index_repair.rebuild_on_corruption():
-                await self.cleaner.clean(full_scan=True)
+                await self.cleaner.clean(full_scan=True, skips_live_groups=True)
             percent = await limit.measure_percent()
         # Until the oldest window can be tried, `discard=old` topics get backpressure and not 507.
         awaits_seal = not self._log.has_cloud and self._is_oldest_data_waiting_for_seal()

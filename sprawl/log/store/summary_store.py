@@ -31,6 +31,11 @@ def summary_states(first_lsn: int, end_lsn: int, encoded: bytes) -> dict[bytes, 
     }
 
 
+def summary_prefix(first_lsn: int, end_lsn: int) -> bytes:
+    """Return the prefix of the keys of one summary."""
+    return _KEY.pack(_PREFIX, first_lsn, end_lsn, 0)[: _END_LSN.stop]
+
+
 def summary_keys(store: StateStore) -> list[list[bytes]]:
     """Return the keys of the parts of each summary, in log order."""
     by_range = groupby(store.names(_PREFIX), lambda key: key[: _END_LSN.stop])

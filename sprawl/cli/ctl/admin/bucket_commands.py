@@ -6,6 +6,7 @@ Kept separate from ``tier`` so that other commands do not import the storage mod
 import base64
 import gc
 import os
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
@@ -138,6 +139,8 @@ def show_restored(
 
     # Each full collection would traverse the listing of the bucket, which has no cycles.
     gc.set_threshold(100_000)
+    # Every thread that waits for the GIL wakes up once per interval.
+    sys.setswitchinterval(0.1)
     with source.opened() as (_, bucket):
         found = restore_directory(
             bucket,

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sprawl._native import slot_of, topic_id_parse
+from sprawl.log.cleanup import cleaning
 from sprawl.log.index.floors import floor_states
 from sprawl.log.index.slot_entries import read_stream
 from sprawl.log.index.window_list import WindowGroup
@@ -162,6 +163,20 @@ async def test_read_of_a_quiet_topic_visits_only_its_window(node, monkeypatch):
     topic_id = topic_id_parse(node.held("gone")["id"])
     assert len(list(node.tier.windows.batches_since(topic_id, 0, NOW))) == 3
     assert {window for _, window, *_ in lookups} == {node.tier.windows.all[5]}
+
+
+async def test_scan_for_the_disk_limit_skips_groups_without_obsolete_batches(node, monkeypatch):
+    # The topic records are a large share of these small windows.
+    monkeypatch.setattr(cleaning, "_SKIPPED_OBSOLETE_PERCENT", 50)
+    maintenance, windows = node.tier.maintenance, node.tier.windows.all
+    maintenance.limit.bytes_max = 1 << 40
+    node.engine.topic_put("t", {"retention": {"count": 27}})
+    node.end_tick()
+    await node.tier.evict_memory()
+    await maintenance.retention.run_round(is_full=True)
+    visits = record_calls(monkeypatch, cleaning._ReclaimableScan, "_ranges_to_keep")
+    await maintenance.cleaner.clean(full_scan=True, skips_live_groups=True)
+    assert {window for _, window in visits} & {*windows} == {*windows[: 2 * GROUP_SIZE]}
 
 
 async def test_drop_reads_only_the_windows_of_its_slot(node, monkeypatch):
