@@ -169,7 +169,7 @@ async def test_scan_for_the_disk_limit_skips_groups_without_obsolete_batches(nod
     # The topic records are a large share of these small windows.
     monkeypatch.setattr(cleaning, "_SKIPPED_OBSOLETE_PERCENT", 50)
     maintenance, windows = node.tier.maintenance, node.tier.windows.all
-    maintenance.limit.bytes_max = 1 << 40
+    monkeypatch.setattr(type(maintenance.limit), "bytes_max", 1 << 40)
     node.engine.topic_put("t", {"retention": {"count": 27}})
     node.end_tick()
     await node.tier.evict_memory()

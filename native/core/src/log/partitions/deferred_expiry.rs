@@ -69,7 +69,8 @@ impl Partitions {
     /// could. A batch with expired records does not qualify, because its manifest still counts them.
     pub(super) fn defer_batch(&mut self, handle: u32, (first, end): (u64, u64), usage: &Usage) -> bool {
         let due_ns = usage.expiries.iter().map(|&(at_ns, _)| at_ns).min().unwrap_or(i64::MAX);
-        if usage.records != end - first || due_ns <= self.expiry.evicted_until_ns(handle) + DISTANT_NS {
+        let now_ns = self.expiry.evicted_until_ns(handle).max(self[handle].newest_ns);
+        if usage.records != end - first || due_ns <= now_ns + DISTANT_NS {
             return false;
         }
         let deferred = match self.expiry.deferred.by_handle.get(&handle) {
