@@ -40,7 +40,8 @@ def is_ready(node):
 def node():
     (port,) = free_ports(1)
     name = f"sprawl-test-{uuid.uuid4().hex[:8]}"
-    limits = ["--memory=256m", "--memory-swap=256m", "--cpus=0.5", "--ulimit=nofile=1024:1024"]
+    limits = ["--memory=256m", "--memory-swap=256m", "--cpus=0.5"]
+    limits += ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"]
     engine("create", "--name", name, *RESTRICTIONS, *limits, f"-p127.0.0.1:{port}:8080", "sprawl")
     try:
         engine("start", name)
