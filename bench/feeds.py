@@ -10,15 +10,15 @@ import asyncio
 import json
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
-from websockets.asyncio.client import ClientConnection, connect
+import uvloop
 
-from bench.nodes import Node, has_spread_leaders
+from bench.nodes import Node, has_spread_leaders, until
 from bench.runner import Benchmark, run_benchmarks
 from tests.support.security.issuer import Issuer
 
@@ -32,6 +32,8 @@ SETTLE_S = 20
 SAMPLE_S = 60
 PIPELINE_DEPTH = 100
 CONCURRENCY = 40
+OPEN_ATTEMPTS = 5
+TEXT, PING, PONG = 0x81, 0x89, 0x8A
 
 
 def prefix_of(user: int) -> str:
@@ -65,7 +67,7 @@ async def call(port: int, token: str, method: str, paths: list[str], body: str =
             await asyncio.sleep(1)
 
 
-async def notify(port: int, token: str, users: range) -> None:
+async def notify(nodes: Sequence[Node], token: str, users: range) -> None:
     """Publish one message to each user."""
 
     async def publish(worker: int) -> None:
@@ -73,44 +75,97 @@ async def notify(port: int, token: str, users: range) -> None:
         for at in range(0, len(own), PIPELINE_DEPTH):
             some = own[at : at + PIPELINE_DEPTH]
             paths = [f"{prefix_of(user)}.feed/messages" for user in some]
-            await call(port, token, "POST", paths, '{"text":"hello"}')
+            await call(nodes[worker % len(nodes)].port, token, "POST", paths, '{"text":"hello"}')
 
     await asyncio.gather(*map(publish, range(CONCURRENCY)))
 
 
-class Page:
-    """One open page."""
+class Page(asyncio.Protocol):
+    """One open page. It parses frames itself, because a library needs more CPU than the nodes."""
 
     def __init__(self, port: int, user: int, token: str) -> None:
         self.polls_count = 0
+        self.has_message = self.is_closed = False
         self._port, self._token, self._prefix = port, token, prefix_of(user)
+        self._path = f"{self._prefix}.%3E/messages"
+        self._buffer = self._last_frame = b""
+        self._last_frame_s = 0.0
+        self._is_upgraded = False
+        self._opened = asyncio.Event()
 
-    async def open(self) -> "asyncio.Task[None]":
-        """Open the WebSocket. Return a task that ends at the next message."""
-        path = f"{self._prefix}.%3E/messages"
+    async def open(self) -> None:
+        """Open the WebSocket and wait for its first cursor."""
         body = json.dumps({"topics": [f"{self._prefix.rpartition('/')[2]}.>"]})
         ticket = (await call(self._port, self._token, "POST", ["/v1/tickets"], body))["ticket"]
-        socket = await connect(
-            f"ws://127.0.0.1:{self._port}{path}?from=latest&cursors=true&ticket={ticket}",
-            additional_headers={"Origin": ORIGIN},
-            ping_interval=None,
-            open_timeout=None,
-            proxy=None,
+        await asyncio.get_running_loop().create_connection(lambda: self, "127.0.0.1", self._port)
+        self._transport.write(
+            f"GET {self._path}?from=latest&cursors=true&ticket={ticket} HTTP/1.1\r\n"
+            f"Host: 127.0.0.1\r\nOrigin: {ORIGIN}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+            f"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {'A' * 22}==\r\n\r\n".encode()
         )
-        await socket.send('{"credit":{"messages":1000}}')
-        return asyncio.create_task(self._follow(socket, path, json.loads(await socket.recv())))
+        await self._opened.wait()
 
-    async def _follow(self, socket: ClientConnection, path: str, frame: dict[str, Any]) -> None:
-        while "id" not in frame:
-            try:
-                async with asyncio.timeout(SILENCE_S):
-                    frame = json.loads(await socket.recv())
-            except TimeoutError:
-                self.polls_count += 1
-                await call(
-                    self._port, self._token, "GET", [f"{path}?from=cursor:{frame['cursor']}"]
-                )
-        socket.transport.abort()
+    async def poll_if_silent(self) -> None:
+        """Send the HTTP read with which the JavaScript client checks a silent socket."""
+        if time.monotonic() - self._last_frame_s > SILENCE_S:
+            self.polls_count, self._last_frame_s = self.polls_count + 1, time.monotonic()
+            cursor = json.loads(self._last_frame)["cursor"]
+            await call(self._port, self._token, "GET", [f"{self._path}?from=cursor:{cursor}"])
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self.is_closed = True
+        self._opened.set()
+
+    def data_received(self, data: bytes) -> None:
+        data = self._buffer + data
+        if not self._is_upgraded and b"\r\n\r\n" in data:
+            if not data.startswith(b"HTTP/1.1 101"):
+                self._transport.abort()
+                return
+            self._is_upgraded, data = True, data.partition(b"\r\n\r\n")[2]
+            self._send(TEXT, b'{"credit":{"messages":1000}}')
+        while self._is_upgraded and len(data) >= 2:
+            start, length = (2, data[1]) if data[1] < 126 else (4, int.from_bytes(data[2:4]))
+            if len(data) < start + length:
+                break
+            kind, payload, data = data[0], data[start : start + length], data[start + length :]
+            if kind == PING:
+                self._send(PONG, payload)
+            elif kind == TEXT and payload.startswith(b'{"cursor"'):
+                self._last_frame, self._last_frame_s = payload, time.monotonic()
+                self._opened.set()
+            elif kind == TEXT and "id" in json.loads(payload):
+                self.has_message = True
+            else:
+                self._transport.abort()
+        self._buffer = data
+
+    def _send(self, kind: int, payload: bytes) -> None:
+        self._transport.write(bytes([kind, 0x80 | len(payload), 0, 0, 0, 0]) + payload)
+
+
+async def open_pages(pages: list[Page], new_page: Callable[[int], Page]) -> None:
+    """Open the pages. Like the JavaScript client, replace those that the node closes."""
+    pending = list(range(len(pages)))
+    for _ in range(OPEN_ATTEMPTS):
+        for at in range(0, len(pending), CONCURRENCY):
+            await asyncio.gather(*(pages[one].open() for one in pending[at : at + CONCURRENCY]))
+        if not (pending := [at for at, page in enumerate(pages) if page.is_closed]):
+            return
+        for at in pending:
+            pages[at] = new_page(at)
+    raise SystemExit(f"bench: the nodes keep closing {len(pending)} WebSockets")
+
+
+async def poll_silent_pages(pages: Sequence[Page]) -> None:
+    """Check the pages every second, until cancelled."""
+    while True:
+        await asyncio.sleep(1)
+        for page in pages:
+            await page.poll_if_silent()
 
 
 async def cpu_percent(nodes: Sequence[Node], duration_s: float) -> list[float]:
@@ -134,28 +189,30 @@ async def run_pages(
             if has_spread_leaders(cluster["members"], len(nodes)):
                 break
             await asyncio.sleep(1)
-    await notify(port, backend, range(users_count))
+    await notify(nodes, backend, range(users_count))
     idle = await cpu_percent(nodes, SAMPLE_S / 2)
     users = range(0, users_count, users_count // pages_count)
-    pages = [
-        Page(nodes[at % len(nodes)].port, user, sign(sub=f"auth0|{user}", role="user"))
-        for at, user in enumerate(users)
-    ]
-    tasks = []
-    for at in range(0, len(pages), CONCURRENCY):
-        tasks += await asyncio.gather(*(page.open() for page in pages[at : at + CONCURRENCY]))
-    polls_before = sum(page.polls_count for page in pages)
+
+    def new_page(at: int) -> Page:
+        token = sign(sub=f"auth0|{users[at]}", role="user")
+        return Page(nodes[at % len(nodes)].port, users[at], token)
+
+    pages = list(map(new_page, range(len(users))))
+    await open_pages(pages, new_page)
+    polling = asyncio.create_task(poll_silent_pages(pages))
     loaded = await cpu_percent(nodes, SAMPLE_S)
     costs = [after - before for before, after in zip(idle, loaded, strict=True)]
     result = {
         "value": sum(costs),
         "busiest_node_percent": max(costs),
         "without_pages_percent": sum(idle),
-        "http_reads": sum(page.polls_count for page in pages) - polls_before,
+        "http_reads": sum(page.polls_count for page in pages),
     }
-    assert not (ended := [task for task in tasks if task.done()]), (result, ended[0])
-    await notify(port, backend, users)
-    await asyncio.wait_for(asyncio.gather(*tasks), 120)
+    print(result, file=sys.stderr, flush=True)
+    assert polling.cancel(), polling.exception()
+    assert not any(page.is_closed or page.has_message for page in pages)
+    await notify(nodes, backend, users)
+    await asyncio.to_thread(until, lambda: all(page.has_message for page in pages), 120, 1)
     return result
 
 
@@ -186,7 +243,7 @@ def measure(
             nodes.append(node := Node(folder, f"n{number}", seeds))
             stack.callback(node.stop)
             node.start(**settings)
-        return asyncio.run(run_pages(nodes, issuer, users_count, pages_count))
+        return uvloop.run(run_pages(nodes, issuer, users_count, pages_count))
 
 
 FIGURES: dict[str, Benchmark] = {
