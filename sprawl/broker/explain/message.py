@@ -7,18 +7,25 @@ from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.security import rights
+from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.principal import Principal
 
 ExpiryCause = Literal["ttl", "retention", "acknowledgement"]
 
 
 def expiry_of(
-    engine: Engine, topic: TopicInfo, stored: StoredMessage
+    engine: Engine, principal: Principal | None, topic: TopicInfo, stored: StoredMessage
 ) -> tuple[int | None, ExpiryCause | None]:
     """Return when a TTL or the topic's age limit removes a message, and the cause.
 
-    If neither applies, there is no time, but acknowledged retention may be the cause.
+    If neither applies, there is no time, but acknowledged retention may be the cause. Only the
+    message's own TTL counts for a caller that may not see the topic's settings.
     """
     append_ns = stored["append_ns"]
+    if rights.acls_deny(principal, ResourceType.TOPIC, topic["name"], Operation.DESCRIBE_CONFIGS):
+        ttl_s = stored["ttl_s"]
+        return (append_ns + ttl_s * SECOND_NS, "ttl") if ttl_s else (None, None)
     ((_, _, history),) = engine.topics_for_segment([topic_id_parse(topic["topic_id"]) or 0])
     topic_ttl_s = next((ttl_s for since_ns, ttl_s in reversed(history) if since_ns <= append_ns), 0)
     ends: list[tuple[int, ExpiryCause]] = []

@@ -125,7 +125,7 @@ async def explain_message(call: Call) -> Response:
     found = await call.find_message(call.path["id"], scope, includes_uncommitted=True)
     topic = find_topic(call.engine, found.stored["topic"])
     (slot,) = call.view.cluster.slots([topic["partitions"][found.partition]["slot"]])
-    expires_ns, expires_by = expiry_of(call.engine, topic, found.stored)
+    expires_ns, expires_by = expiry_of(call.engine, call.principal, topic, found.stored)
     subscribers = await _subscriptions(call, topic["name"], wanted)
     names = [one.name for one in subscribers if _is_visible(call, one)]
     schedule = dict(found.stored["headers"]).get(NAME_HEADER)

@@ -125,6 +125,17 @@ def test_a_subscription_has_the_acls_of_a_group(secured):
 
 
 @pytest.mark.long
+def test_explain_shows_the_topics_retention_only_with_describe_configs(secured):
+    user = secured.user("allow read topic @", "allow write topic @")
+    topic = f"/v1/topics/{user.name}"
+    secured.call("PUT", topic, retention={"age_s": 3_600})
+    path = f"/v1/messages/{user.request('POST', f'{topic}/messages', a=1).json()['id']}:explain"
+    explained = user.request("GET", path).json()
+    assert (explained["expires"], explained["expires_by"]) == (None, None)
+    user.grant("allow describe_configs topic @")
+    assert user.request("GET", path).json()["expires_by"] == "retention"
+
+
 def test_dead_letters_wait_while_the_creator_lacks_write(secured):
     user = secured.user("allow all topic @*", "allow read group @")
     path, topic, count = f"/v1/subscriptions/{user.name}", f"/v1/topics/{user.name}", 8
