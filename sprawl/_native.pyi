@@ -1695,11 +1695,11 @@ class Engine:
     def quota_usage(self, user: str) -> tuple[int, int] | None:
         """Return the partitions and stored bytes that count against a user's quota."""
 
-    def quota_measure_bytes(self) -> dict[str, int]:
-        """Return the bytes in the partitions that this node leads, by user."""
+    def quota_measure_bytes(self, is_full: bool) -> dict[str, int]:
+        """Return the bytes in led partitions by user: all if ``is_full``, else the changed ones."""
 
-    def quota_set_remote_bytes(self, by_user: dict[str, int]) -> None:
-        """Set the bytes in the partitions that other nodes lead."""
+    def quota_set_remote_bytes(self, by_user: dict[str, int], is_full: bool) -> None:
+        """Set the bytes in partitions that other nodes lead. ``is_full`` resets all other users."""
 
     def quota_limits_partitions(self, topic: str) -> bool:
         """Return True if a partition quota covers the topic name."""
@@ -1759,10 +1759,17 @@ class Engine:
     def supports(self, feature: int) -> bool:
         """Return whether every member of the cluster supports a ``Feature``."""
 
+    def recheck_retention(self) -> None:
+        """Make the next ``sweep`` check every topic that has retention settings."""
+
+    def has_acknowledged_topic(self, pattern: str) -> bool:
+        """Return whether a name or pattern matches a topic with acknowledged retention."""
+
     def acknowledged_partitions(self) -> list[tuple[int, str, list[tuple[int, int]]]]:
         """List the non-empty partitions with acknowledged retention that this node leads.
 
         Each entry is a topic id, the topic's name, and (partition, log start offset) pairs.
+        A call covers the topics that have changed since the last one, and a few others in turn.
         """
 
     def remove_acknowledged(self, partition_id: tuple[int, int], offset: int) -> None:

@@ -440,6 +440,7 @@ LIMIT_WARN_PERCENT: Final = 80
 # A shared table has a reserve of 1/N of its limit, for the credentials or topics that use little.
 TABLE_RESERVE_DIVISOR: Final = 10
 # Topics of the node, deleted ones within their grace time included; creating one more is 429.
+# They may have twice as many partitions in all, or 65,536 if that is more.
 TOPICS_MAX: Final = 4_000_000
 # Default page size of a topic list.
 TOPICS_PAGE_DEFAULT: Final = 1_000
@@ -1030,6 +1031,9 @@ OLDEST_BATCHES_MAX: Final = 64
 OLDEST_PAUSE_S: Final = 10
 # Index values scanned per second for windows to clean.
 CLEAN_VALUES_MAX: Final = 64
+# A pass that finds nothing to clean pauses the scan by one round per this many index bytes read.
+CLEAN_PAUSE_BYTES: Final = 256 * KIB
+CLEAN_PAUSE_ROUNDS_MAX: Final = 60
 # Usage of the data volume, by any program, at which `doctor` reports a nearly full disk.
 VOLUME_WARN_PERCENT: Final = 90
 # Disk usage at which the node warns, considers every window for cleaning, rejects publishes with

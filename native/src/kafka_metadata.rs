@@ -6,10 +6,9 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use sprawl_core::edge::kafka::{
-    topics_with_lowered_epochs, Broker, Member, MetadataResponse, PartitionMetadata, Placement, TopicMetadata,
+    Broker, Member, MetadataResponse, PartitionMetadata, Placement, TopicMetadata,
 };
 use sprawl_core::{ids, slot_table};
-use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The attributes of the Python class of the same name.
@@ -27,7 +26,7 @@ pub struct KafkaPlacement {
     table: Arc<slot_table::SlotTable>,
     members: Vec<Member>,
     omits_epochs: bool,
-    topics_with_lowered_epochs: HashSet<String>,
+    engine: Py<Engine>,
 }
 
 impl KafkaPlacement {
@@ -44,7 +43,16 @@ impl KafkaPlacement {
             created_ns: entry.created_ns,
             partitions_count: entry.partitions_count,
             replicas_max: entry.requested_replicas,
-            omits_epochs: self.omits_epochs || self.topics_with_lowered_epochs.contains(name),
+            // Such an undelete lowers the name's epochs, which librdkafka accepts only after -1.
+            omits_epochs: self.omits_epochs
+                || self
+                    .engine
+                    .get()
+                    .lock()
+                    .edge
+                    .log
+                    .topics()
+                    .replaces_younger(name.as_bytes(), entry.created_ns),
         })
     }
 }
@@ -54,7 +62,7 @@ impl KafkaPlacement {
     #[new]
     #[pyo3(signature = (engine, table, members, *, omits_epochs = false))]
     fn new(
-        engine: &Engine,
+        engine: Py<Engine>,
         table: &SlotTable,
         members: Vec<(i32, bool)>,
         omits_epochs: bool,
@@ -67,7 +75,7 @@ impl KafkaPlacement {
             table: Arc::clone(&table.0),
             members: members.into_iter().map(|(id, is_online)| Member { id, is_online }).collect(),
             omits_epochs,
-            topics_with_lowered_epochs: topics_with_lowered_epochs(&engine.lock().edge.log),
+            engine,
         })
     }
 

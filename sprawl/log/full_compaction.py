@@ -54,6 +54,7 @@ class FullCompaction:
         disk = self._disk
         # Expiry times on disk are rounded up to whole seconds.
         await asyncio.sleep(-disk.now_ns() % SECOND_NS / SECOND_NS)
+        disk.engine.recheck_retention()
         has_more = True
         while has_more:
             has_more = disk.engine.sweep(disk.now_ns())

@@ -103,6 +103,7 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "misrouted_requests": ("forwarded requests received for slots this node does not lead", ""),
     "slots_in_doubt": ("slots whose new leader may be missing quorum-acknowledged writes", ""),
     "malformed_requests": ("malformed HTTP requests that closed the connection", ""),
+    "retention_checks": ("partitions checked against their retention limits", ""),
     "topic_names_scanned": ("topic names examined by lookups of a pattern or prefix", ""),
     "route_cache_hits": ("route cache hits", ""),
     "route_cache_misses": ("route cache misses", ""),

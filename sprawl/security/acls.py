@@ -94,6 +94,15 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, cache_hash=True):
         """The compiled bindings."""
         return AclIndex(list(map(structs.astuple, self.bindings)))
 
+    @cached_property
+    def topic_prefixes(self) -> frozenset[str]:
+        """Prefixes that cover every topic on which a binding allows something."""
+        return frozenset(
+            one.name.partition("*")[0]
+            for one in self.bindings
+            if one.resource_type == ResourceType.TOPIC and one.permission == Permission.ALLOW
+        )
+
     def includes(self, other: "AclSet") -> bool:
         """Return True if this set has every Allow of ``other``, and no further Deny."""
         return self is other or _includes(self, other)

@@ -369,7 +369,7 @@ class Settings:
     topics_max: int = _option(
         limits.TOPICS_MAX,
         "integer",
-        "maximum topics; by default at most one per 2 KiB of memory",
+        "maximum topics; the default is lower with less than 8 GiB of memory",
         "SPRAWL_TOPICS_MAX",
         low=1,
         high=limits.TOPICS_MAX,

@@ -28,9 +28,17 @@ impl Engine {
         log.partitions().has_expiry_backlog(&log.storage.clock)
     }
 
+    fn recheck_retention(&self) {
+        self.lock().edge.log.retention.schedule.mark_all_due();
+    }
+
+    fn has_acknowledged_topic(&self, pattern: &str) -> bool {
+        self.lock().edge.log.has_acknowledged_topic(pattern.as_bytes())
+    }
+
     fn acknowledged_partitions(&self) -> Vec<PyAcknowledged> {
-        let log = &self.lock().edge.log;
-        let found: Vec<_> = log.acknowledged_partitions().collect();
+        let log = &mut self.lock().edge.log;
+        let found = log.acknowledged_partitions();
         let describe = |partitions: &[(u32, u16, u64)]| {
             let topic = log.topics().get(partitions[0].0);
             let starts = partitions.iter().map(|&(_, number, start)| (number, start)).collect();

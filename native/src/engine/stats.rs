@@ -53,6 +53,7 @@ impl Engine {
             ("forwarded_publishes", stats.forwarded_publishes),
             ("misrouted_requests", stats.misrouted_requests),
             ("messages_delivered", stats.delivered_messages),
+            ("retention_checks", log.retention.schedule.checked_count()),
             ("topic_names_scanned", log.topics().scanned_count()),
             ("route_cache_hits", log.routes.hits()),
             ("route_cache_misses", log.routes.misses()),

@@ -22,15 +22,15 @@ impl Engine {
         log.topics().quotas.usage(user).map(|used| (used.partitions, used.bytes))
     }
 
-    fn quota_measure_bytes(&self) -> HashMap<String, u64> {
+    fn quota_measure_bytes(&self, is_full: bool) -> HashMap<String, u64> {
         let log = &mut self.lock().edge.log;
         log.sweep_quota_usage();
-        log.topics().quotas.local_bytes().map(|(user, bytes)| (user.to_owned(), bytes)).collect()
+        log.storage.topics.quotas.take_local_bytes(is_full).into_iter().collect()
     }
 
-    fn quota_set_remote_bytes(&self, by_user: HashMap<String, u64>) {
+    fn quota_set_remote_bytes(&self, by_user: HashMap<String, u64>, is_full: bool) {
         let quotas = &mut self.lock().edge.log.storage.topics.quotas;
-        quotas.set_remote_bytes(|user| by_user.get(user).copied().unwrap_or(0));
+        quotas.set_remote_bytes(by_user, is_full);
     }
 
     fn quota_limits_partitions(&self, topic: &str) -> bool {

@@ -41,34 +41,46 @@ enum Prefixes {
 }
 
 impl Prefixes {
-    fn into_vec(self) -> Vec<String> {
-        match self {
+    /// Returns the prefixes in order, without those that a shorter one covers.
+    fn into_sorted(self) -> Vec<String> {
+        let mut prefixes = match self {
             Self::One(prefix) => vec![prefix],
             Self::Many(prefixes) => prefixes,
-        }
+        };
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
+        prefixes
     }
 }
 
-/// Returns the topics after `after` that may have one of the prefixes, in creation order. Uses the
-/// name index unless that yields too many topics to sort.
+/// Returns whether a name has one of the prefixes from [`Prefixes::into_sorted`].
+fn has_prefix(name: &[u8], prefixes: &[String]) -> bool {
+    let end = prefixes.partition_point(|prefix| prefix.as_bytes() <= name);
+    prefixes[..end].last().is_some_and(|prefix| name.starts_with(prefix.as_bytes()))
+}
+
+/// Returns the topics after `after` that a list may contain, in creation order. Uses the index of
+/// names or of deleted topics, unless that yields too many topics to sort.
 fn list_candidates<'a>(
     log: &'a Log,
     prefixes: &[String],
+    is_deleted: bool,
     after: Option<Creation>,
 ) -> Box<dyn Iterator<Item = &'a Topic> + 'a> {
     let topics = log.topics();
-    if !prefixes.iter().any(String::is_empty) {
-        let indexes = prefixes.iter().flat_map(|prefix| topics.known_with_prefix(prefix.as_bytes()));
-        let mut found: Vec<&Topic> =
-            indexes.take(SCANNED_TOPICS_MAX).map(|index| topics.get(index)).collect();
-        if found.len() < SCANNED_TOPICS_MAX {
-            found.retain(|topic| Some((topic.created_ns, topic.id)) > after);
-            found.sort_unstable_by_key(|topic| (topic.created_ns, topic.id));
-            found.dedup_by_key(|topic| topic.id);
-            return Box::new(found.into_iter());
-        }
-    }
-    Box::new(topics.created_after(after))
+    let indexes: Option<Vec<u32>> = if prefixes.iter().any(String::is_empty) {
+        is_deleted.then(|| topics.deleted_before(i64::MAX).take(SCANNED_TOPICS_MAX).collect())
+    } else {
+        let named = prefixes.iter().flat_map(|prefix| topics.known_with_prefix(prefix.as_bytes()));
+        Some(named.take(SCANNED_TOPICS_MAX).collect())
+    };
+    let Some(indexes) = indexes.filter(|indexes| indexes.len() < SCANNED_TOPICS_MAX) else {
+        return Box::new(topics.created_after(after));
+    };
+    let mut found: Vec<&Topic> = indexes.into_iter().map(|index| topics.get(index)).collect();
+    found.retain(|topic| Some((topic.created_ns, topic.id)) > after);
+    found.sort_unstable_by_key(|topic| (topic.created_ns, topic.id));
+    Box::new(found.into_iter())
 }
 
 #[pymethods]
@@ -121,15 +133,13 @@ impl Engine {
         log.expire(log.now_ns());
         let listed = PyList::empty(py);
         let mut last = after;
-        let prefixes = prefix.into_vec();
-        for (scanned, topic) in list_candidates(log, &prefixes, after).enumerate() {
+        let prefixes = prefix.into_sorted();
+        for (scanned, topic) in list_candidates(log, &prefixes, deleted, after).enumerate() {
             if listed.len() >= limit || scanned >= SCANNED_TOPICS_MAX {
                 return Ok((listed, last));
             }
             last = Some((topic.created_ns, topic.id));
-            if (topic.deleted_ns != 0) != deleted
-                || topic.is_purged()
-                || !prefixes.iter().any(|prefix| topic.name.starts_with(prefix.as_bytes()))
+            if (topic.deleted_ns != 0) != deleted || topic.is_purged() || !has_prefix(&topic.name, &prefixes)
             {
                 continue;
             }

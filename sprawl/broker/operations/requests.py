@@ -447,12 +447,18 @@ class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
     feature: ClassVar[Feature] = Feature.CAPACITY_REPORTS
 
 
-class ExchangeStoredBytes(Operation[_BytesByUser], tag=85, frozen=True):
-    """Report the bytes that count against storage quotas on a node, and return those of the others."""
+class ExchangeStoredBytes(Operation[_BytesByUser | None], tag=85, frozen=True):
+    """Report the bytes that count against storage quotas on a node, and return those of the others.
+
+    Unless ``is_full``, both have only the changes since the exchange with the previous ``sequence``.
+    The result is None if the coordinator does not have that exchange.
+    """
 
     feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
     node_id: str
     by_user: _BytesByUser
+    sequence: int = 0
+    is_full: bool = True
 
 
 class ReservePartitions(Operation[None], tag=86, frozen=True):

@@ -17,8 +17,6 @@ from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import gauge
 
-_SYSTEM_PREFIX = "$sys."
-
 
 class TierReport(Struct, frozen=True, kw_only=True):
     """The usage of one tier.
@@ -179,12 +177,10 @@ def _tier_time_range(
 
 def describe_user_data(engine: Engine, subscriptions: Sized, groups: Groups) -> str:
     """Return a phrase such as ``3 messages in 1 topic and 2 subscriptions``, empty if no data."""
-    topics = [topic for topic in all_topics(engine) if not topic["name"].startswith(_SYSTEM_PREFIX)]
-    messages = sum(topic["records"] for topic in topics)
+    stats = engine.stats()
+    topics, messages = gauge(stats, "topics"), gauge(stats, "messages")
     parts = (
-        [f"{_pluralize(messages, 'message')} in {_pluralize(len(topics), 'topic')}"]
-        if topics
-        else []
+        [f"{_pluralize(messages, 'message')} in {_pluralize(topics, 'topic')}"] if topics else []
     )
     for noun, count in (("subscription", len(subscriptions)), ("group", len(groups.names()))):
         if count:

@@ -4,13 +4,10 @@ Acknowledged retention removes the messages before a start position, so a subscr
 topic starts at ``earliest``. Any other starts at ``latest``.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
-from sprawl._native import pattern_matches
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.lookup import all_topics
-from sprawl.broker.topics.names import is_pattern, literal_prefix
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -20,8 +17,8 @@ async def default_start(engine: Engine, principal: Principal | None, topics: Ite
     """Return ``earliest`` if ``topics`` name or match a topic with acknowledged retention."""
     # The request is not authorized yet, and must not scan topics that the caller may not read.
     readable = [one for one in topics if rights.may_read(principal, one)]
-    async for name in paced(_candidate_names(engine, readable)):
-        if any(pattern_matches(one, name) for one in readable) and _is_acknowledged(engine, name):
+    async for pattern in paced(readable):
+        if engine.has_acknowledged_topic(pattern):
             return "earliest"
     return "latest"
 
@@ -42,17 +39,3 @@ async def default_start_of_put(
     if not added and (not replaces or stored.start == "latest"):
         return stored.start
     return await default_start(engine, principal, added or config.topics)
-
-
-def _candidate_names(engine: Engine, topics: list[str]) -> Iterator[str]:
-    yield from (one for one in topics if not is_pattern(one))
-    if prefixes := tuple({literal_prefix(one) for one in topics if is_pattern(one)}):
-        yield from (one["name"] for one in all_topics(engine, prefixes))
-
-
-def _is_acknowledged(engine: Engine, name: str) -> bool:
-    if (topic := engine.topic_get(name)) is None:
-        return False
-    retention = topic["config"]["retention"]
-    assert isinstance(retention, dict)
-    return bool(retention.get("acknowledged"))

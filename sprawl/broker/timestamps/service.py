@@ -19,14 +19,15 @@ from sprawl.broker.timestamps.search import NO_RECORD, ScanBudget, TimeSearch
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Unavailable
-from sprawl.limits import MIB
+from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.checkpoint.time_index import ROOT, UNKNOWN, PartitionId
 from sprawl.log.read.lookups import LogLookups
 from sprawl.native_types import ReadRequest
 
 _INTERVAL_S: Final = 5.0
-# A cleanup visits every partition that has a page.
-_CLEANUP_INTERVAL_NS: Final = 3600 * SECOND_NS
+# A cleanup visits the indexed partitions of a few slots, and so each slot about once an hour.
+_CLEANUP_INTERVAL_NS: Final = 60 * SECOND_NS
+_CLEANUP_SLOTS: Final = SLOTS_COUNT // 64
 _BACKFILL_BYTES_PER_STEP: Final = 32 * MIB
 _BACKFILL_EPOCHS_MAX: Final = 65_536
 _SMALL_OFFSETS_MAX: Final = 1_000
@@ -56,6 +57,7 @@ class Timestamps:
         self._backfills: Final[dict[PartitionId, None]] = {}
         # One backfill per leader epoch suffices, because the engine tracks all later offsets.
         self._backfill_epochs: Final[dict[PartitionId, int]] = {}
+        self._next_cleanup_slot = 0
         self._next_cleanup_ns = now_ns() + _CLEANUP_INTERVAL_NS
 
     @cached_property
@@ -105,7 +107,9 @@ class Timestamps:
                 self._backfills[partition_id] = None
                 break
         if self._lookups is not None and self._now_ns() >= self._next_cleanup_ns:
-            obsolete = await self._lookups.obsolete_time_index_pages(self._start_offset)
+            slots = range(self._next_cleanup_slot, self._next_cleanup_slot + _CLEANUP_SLOTS)
+            self._next_cleanup_slot = slots.stop % SLOTS_COUNT
+            obsolete = await self._lookups.obsolete_time_index_pages(slots, self._start_offset)
             async for slot, keys in paced(obsolete.items()):
                 self._pages.write(slot, dict.fromkeys(keys))
             self._next_cleanup_ns = self._now_ns() + _CLEANUP_INTERVAL_NS

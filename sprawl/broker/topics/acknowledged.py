@@ -45,7 +45,8 @@ class AcknowledgedRetention:
 
     async def _remove_settled(self) -> None:
         durable_ends, writes = {}, set()
-        async for prefix in self._settled_prefixes():
+        topics = self._engine.acknowledged_partitions()
+        async for prefix in self._settled_prefixes(topics):
             durable_ends[prefix.partition] = prefix.end
             for live in prefix.subscriptions:
                 live.native.mark_dirty(prefix.partition)
@@ -57,14 +58,14 @@ class AcknowledgedRetention:
         await self._disk_waits.synced(self._engine.mark())
         await asyncio.sleep(_CONFIRM_DELAY_S)
         # A seek or a new subscription may need the messages again.
-        async for prefix in self._settled_prefixes():
+        async for prefix in self._settled_prefixes(topics):
             if (end := durable_ends.get(prefix.partition)) is not None:
                 self._engine.remove_acknowledged(prefix.partition, min(end, prefix.end))
 
-    async def _settled_prefixes(self) -> AsyncIterator[_SettledPrefix]:
-        """Yield the partitions that have messages to remove."""
-        if not (topics := self._engine.acknowledged_partitions()):
-            return
+    async def _settled_prefixes(
+        self, topics: list[tuple[int, str, list[tuple[int, int]]]]
+    ) -> AsyncIterator[_SettledPrefix]:
+        """Yield the partitions of ``topics`` that have messages to remove."""
         async for topic_id, name, starts in paced(topics):
             numbers = subscriber_ids(self._delivery, name)
             async for partition, start in paced(starts if numbers else ()):

@@ -73,10 +73,8 @@ def list_granted_topics(engine: Engine, principal: Principal | None) -> list[Top
     page, after = engine.topics_page(prefixes, None, TOPICS_PAGE_MAX)
     if after is not None:
         return None
-    return [
-        TopicEntry(one["name"], one["topic_id"], one["created_ns"], one["partitions"])
-        for one in page
-    ]
+    names = (one["name"] for one in page if not is_redrive_topic(one["name"]))
+    return [TopicEntry(*entry) for name in names if (entry := engine.topic_entry(name))]
 
 
 def topics_page(
@@ -146,9 +144,10 @@ def visible_topics_page(
 
 def visible_prefixes(principal: Principal | None, prefix: str) -> tuple[str, ...]:
     """Narrow ``prefix`` to the prefixes under which the caller's rights may cover a topic."""
-    if principal is None or principal.admin or any(one.bindings for one in principal.acls):
+    if principal is None or principal.admin:
         return (prefix,)
     granted = set(map(literal_prefix, principal.topic_patterns))
+    granted.update(*(one.topic_prefixes for one in principal.acls))
     if prefix.startswith(tuple(granted)):
         return (prefix,)
     return tuple(one for one in granted if one.startswith(prefix))

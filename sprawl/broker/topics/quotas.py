@@ -5,7 +5,6 @@ and reserves the partitions of concurrent changes. See ``docs/design/quotas.md``
 """
 
 import time
-from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final, Literal, NamedTuple
@@ -15,14 +14,13 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.stored_bytes import StoredBytesTotals
 from sprawl.errors import SprawlError
 from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX
 from sprawl.security.topic_quotas import TopicQuota
 
 _INTERVAL_S: Final = 1
-# After this time, other nodes lead and report the partitions of a node that has failed.
-_REPORT_TTL_S: Final = 3
 # Ends the reservation of a leader that fails during a change.
 _RESERVATION_TTL_S: Final = 30
 
@@ -42,13 +40,15 @@ class TopicQuotas:
         self._node_view: Final = view
         self._router: Final = router
         self.by_user: Final[dict[str, TopicQuota]] = {}
-        # On the coordinator: the bytes by node and the partition counts by topic, with their expiry.
-        self._reports: Final[dict[str, tuple[dict[str, int], float]]] = {}
+        self._sequence = 0
+        self._needs_full_exchange = True
+        # On the coordinator: the partition counts by topic with their expiry, and the stored bytes.
         self._reservations: dict[str, tuple[int, float]] = {}
-        self._total_bytes: Counter[str] = Counter()
+        self._totals: Final = StoredBytesTotals()
 
     def set_quota(self, user: str, quota: TopicQuota | None) -> None:
         """Set or remove a user's quota."""
+        self._needs_full_exchange |= quota != self.by_user.get(user)
         if quota is not None:
             self.by_user[user] = quota
             self._engine.quota_put(user, *quota)
@@ -106,17 +106,9 @@ class TopicQuotas:
             others[request.topic] = request.count, now_s + _RESERVATION_TTL_S
         self._reservations = others
 
-    def serve_exchange(self, request: ExchangeStoredBytes) -> dict[str, int]:
+    def serve_exchange(self, request: ExchangeStoredBytes) -> dict[str, int] | None:
         """Store a node's report on the coordinator, and return the total of the other nodes."""
-        now_s = time.monotonic()
-        for node_id, (by_user, expires_s) in list(self._reports.items()):
-            if node_id == request.node_id or expires_s <= now_s:
-                self._total_bytes -= Counter(by_user)
-                del self._reports[node_id]
-        others = dict(self._total_bytes)
-        self._total_bytes.update(request.by_user)
-        self._reports[request.node_id] = request.by_user, now_s + _REPORT_TTL_S
-        return others
+        return self._totals.exchange(request, time.monotonic())
 
     def _needs_reservation(self, topic: str, count: int) -> bool:
         if not (self.by_user and self._engine.quota_limits_partitions(topic)):
@@ -128,6 +120,17 @@ class TopicQuotas:
     async def _refresh_stored_bytes(self) -> None:
         if not self.by_user:
             return
-        report = ExchangeStoredBytes(self._node_view.node_id, self._engine.quota_measure_bytes())
-        if self._node_view.cluster.supports(Feature.TOPIC_QUOTAS):
-            self._engine.quota_set_remote_bytes(await self._router.run(report))
+        is_full = self._needs_full_exchange
+        by_user = self._engine.quota_measure_bytes(is_full)
+        if not self._node_view.cluster.supports(Feature.TOPIC_QUOTAS):
+            self._needs_full_exchange = True
+            return
+        self._sequence += 1
+        self._needs_full_exchange, remote = False, None
+        report = ExchangeStoredBytes(self._node_view.node_id, by_user, self._sequence, is_full)
+        try:
+            remote = await self._router.run(report)
+        finally:
+            self._needs_full_exchange |= remote is None
+        if remote is not None:
+            self._engine.quota_set_remote_bytes(remote, is_full)

@@ -193,16 +193,11 @@ class Subscriptions:
         return self.table.topic_counts[topic] + self.registry.count(topic, self.table.slots)
 
     def page(
-        self,
-        prefix: str,
-        limit: int,
-        token: str,
-        is_listed: Callable[[SubscriptionInfo], bool] | None = None,
+        self, prefix: str, limit: int, token: str
     ) -> tuple[list[SubscriptionInfo], str | None]:
         """List the cluster's subscriptions with ``prefix`` in name order, starting after ``token``.
 
         Returns up to ``limit`` entries and the next token, which is None on the last page.
-        ``is_listed`` selects the subscriptions to include.
         """
         first = max(prefix, f"{token}\0")
         names = self.table.names
@@ -213,7 +208,7 @@ class Subscriptions:
             key=attrgetter("name"),
         )
         matching = takewhile(lambda one: one.name.startswith(prefix), both)
-        found = list(islice(filter(is_listed, matching), limit + 1))
+        found = list(islice(matching, limit + 1))
         return found[:limit], found[limit - 1].name if len(found) > limit else None
 
     def serves(self, name: str) -> bool:

@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
-from sprawl._native import pattern_matches, topic_id_text
+from sprawl._native import topic_id_text
 from sprawl.broker.diagnosis.workers import count_consumers
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.acks import AckCommand
@@ -20,8 +20,8 @@ from sprawl.broker.subscriptions.admin import (
 )
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_start import default_start_of_put
+from sprawl.broker.subscriptions.listing import subscriptions_page
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -153,18 +153,18 @@ async def get(call: Call) -> Response:
     return await _describe(call)
 
 
-def page(call: Call) -> Response:
+async def page(call: Call) -> Response:
     """Return one page of subscriptions, ordered by name."""
     limit = integer(call.query, "limit", SUBSCRIPTIONS_PAGE_MAX, 1, SUBSCRIPTIONS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    topic = call.query.get("topic")
-
-    def is_listed(one: SubscriptionInfo) -> bool:
-        if topic and not any(pattern_matches(pattern, topic) for pattern in one.config.topics):
-            return False
-        return rights.may_describe_subscription(call.principal, one.name, one.config.topics)
-
-    found, next_token = call.broker.delivery.page(prefix, limit, token, is_listed)
+    found, next_token = await subscriptions_page(
+        call.broker.delivery,
+        call.principal,
+        prefix=prefix,
+        topic=call.query.get("topic"),
+        limit=limit,
+        token=token,
+    )
     listed = [{"name": one.name, **_config(call, one.name, one.config)} for one in found]
     return json_response({"subscriptions": listed, "next_page_token": next_token})
 

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError, msgpack
 
 from sprawl.log.checkpoint.kinds import kind_code
-from sprawl.log.checkpoint.records import slot_state_prefix, used_slots
+from sprawl.log.checkpoint.records import slot_state_prefix
 from sprawl.log.store.state_store import StateStore
 
 UNKNOWN: Final = 2**63 - 1
@@ -118,14 +118,14 @@ def build_pages(partition: PartitionId, spans: Sequence[Span]) -> Iterator[tuple
 
 
 def find_obsolete_pages(
-    store: StateStore, start_of: Callable[[int, PartitionId], int]
+    store: StateStore, slots: range, start_of: Callable[[int, PartitionId], int]
 ) -> dict[int, list[bytes]]:
     """Return the keys of the checkpointed pages below ``start_of(slot, partition)``, by slot.
 
     Visits only those pages, and one more for each partition and level. Blocks.
     """
     obsolete: dict[int, list[bytes]] = {}
-    for slot in used_slots(store):
+    for slot in slots:
         prefix, key = slot_state_prefix(slot), _KIND
         with store.view() as view:
             while name := view.key_ge(prefix + key + b"\0", prefix + _KIND):

@@ -20,6 +20,8 @@ from msgspec import Struct
 from sprawl._native import Engine, TtlIndex, retained_run_bytes
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import (
+    CLEAN_PAUSE_BYTES,
+    CLEAN_PAUSE_ROUNDS_MAX,
     CLEAN_VALUES_MAX,
     CLEANED_BYTES_MIN,
     CLEANED_FULL_SHARE,
@@ -114,6 +116,9 @@ class WindowCleaner:
             self._scan.restart()
             self._last_full_scan_lsn = end_lsn
         elif not self._scan.is_urgent:
+            if self._scan.pause_rounds:
+                self._scan.pause_rounds -= 1
+                return
             self._scan.skip_to(self._windows.all[0].first_lsn + skipped_bytes)
         find = partial(
             self._scan.find,
@@ -220,6 +225,10 @@ class _ReclaimableScan:
         """Whether space is so low that a window is worth rewriting although most of it is live."""
         self.sufficient_bytes = sys.maxsize
         """The gain for which a window is rewritten however much of it is live."""
+        self.pause_rounds = 0
+        """The rounds to skip before the next pass, unless space is low."""
+        # The index bytes read since the start of the pass or its last reclaimable window.
+        self._bytes_read = 0
         self._index: Final = store.index
         self._state: Final = store.state
         self._windows: Final = windows
@@ -260,8 +269,10 @@ class _ReclaimableScan:
                 if kept is not None:
                     # Batches that are missing from a corrupt index would look obsolete.
                     self._windows.verify_window_index(window)
+                    self._bytes_read = 0
                     return Reclaimable(window, kept)
-        self._next_lsn = 0
+        self.pause_rounds = min(self._bytes_read // CLEAN_PAUSE_BYTES, CLEAN_PAUSE_ROUNDS_MAX)
+        self._next_lsn = self._bytes_read = 0
         return None
 
     def refresh(self, found: Reclaimable) -> Reclaimable:
@@ -315,6 +326,7 @@ class _ReclaimableScan:
         """Yield the values of an index section, and count them towards the limit of ``find``."""
         for value in self._index.values(window.first_lsn, section):
             self._values_read += 1
+            self._bytes_read += len(value)
             yield value
 
     def _ranges_to_keep(self, window: Window) -> list[Range] | None:

@@ -154,10 +154,12 @@ class LogLookups:
         )
 
     async def obsolete_time_index_pages(
-        self, start_of: Callable[[int, PartitionId], int]
+        self, slots: range, start_of: Callable[[int, PartitionId], int]
     ) -> dict[int, list[bytes]]:
         """Run ``find_obsolete_pages``. ``start_of`` is called on a pool thread."""
-        return await self._run_in_pool(partial(find_obsolete_pages, self._store.state, start_of))
+        return await self._run_in_pool(
+            partial(find_obsolete_pages, self._store.state, slots, start_of)
+        )
 
     async def checkpointed_subscriptions(
         self, prefixes: Sequence[bytes] = (b"",)

@@ -1,5 +1,6 @@
 """The coordinator combines the stored bytes of all nodes, and reserves partitions."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -7,8 +8,9 @@ import pytest
 from sprawl._native import Engine
 from sprawl.broker.operations.requests import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.topics import quotas
-from sprawl.errors import RateLimited
+from sprawl.errors import RateLimited, Timeout
 from sprawl.security.topic_quotas import TopicQuota
+from tests.unit.native.test_topic_name_index import engine_with, publish
 
 
 @pytest.fixture
@@ -34,6 +36,45 @@ def test_a_node_gets_the_recent_reports_of_the_others(coordinator, clock):
     assert exchange("n3") == {"a": 21, "b": 2}
     clock.now_s = 4
     assert exchange("n3") == {"a": 20}
+
+
+async def test_nodes_exchange_only_changes_and_recover_from_a_lost_response(coordinator, clock):
+    sizes, failures = [], []
+
+    async def run(request):
+        response = coordinator.serve_exchange(request)
+        sizes.append(len(request.by_user) + len(response or ()))
+        if failures:
+            raise failures.pop()
+        return response
+
+    async def exchange(rounds):
+        sizes.clear()
+        for node in nodes * rounds:
+            with suppress(Timeout):
+                await node._refresh_stored_bytes()
+        stored = sum(engine.topics_page("u0.", None, 1)[0][0]["bytes"] for engine in engines)
+        assert [node.usage("u0").stored_bytes for node in nodes] == [stored, stored]
+
+    engines, nodes = [engine_with(f"u{user}.x" for user in range(50)) for _ in "ab"], []
+    for name, engine in zip("ab", engines, strict=True):
+        view = SimpleNamespace(node_id=name, cluster=SimpleNamespace(supports=lambda _: True))
+        nodes.append(quotas.TopicQuotas(engine, view, SimpleNamespace(run=run)))
+        for user in range(50):
+            nodes[-1].set_quota(f"u{user}", TopicQuota((f"u{user}.>",), 0, 1 << 20))
+    await exchange(2)
+    publish(engines[0], ["u0.x"])
+    await exchange(2)
+    assert sizes == [1, 1, 0, 0]
+
+    publish(engines[0], ["u0.x"])
+    await nodes[0]._refresh_stored_bytes()
+    nodes.reverse()
+    failures.append(Timeout("lost"))
+    await exchange(2)
+    coordinator = quotas.TopicQuotas(None, None, None)
+    publish(engines[1], ["u0.x"])
+    await exchange(3)
 
 
 def test_a_reservation_counts_until_it_is_released_or_expires(coordinator, clock):

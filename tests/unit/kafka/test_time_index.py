@@ -98,7 +98,10 @@ async def test_pages_below_the_start_offset_are_obsolete(tmp_path):
     pages = {topic: dict(build_pages((topic, 0), spans)) for topic in starts}
     for own in pages.values():
         storage.tier.store.state.put({slot_state_prefix(5) + key: own[key] for key in own})
-    obsolete = await storage.tier.lookups.obsolete_time_index_pages(lambda _, one: starts[one[0]])
+    assert await storage.tier.lookups.obsolete_time_index_pages(range(5), lambda *_: ROOT.end) == {}
+    obsolete = await storage.tier.lookups.obsolete_time_index_pages(
+        range(6), lambda _, one: starts[one[0]]
+    )
     await storage.tier.stop()
     assert obsolete == {5: [*list(pages[8])[:2], *pages[9]]}
 

@@ -10,6 +10,7 @@ from sprawl._native import Engine, pattern_matches
 from sprawl.broker.topics.lookup import list_granted_topics, list_topics, topics_page, visible_topics_page
 from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.topic_regex import TopicRegex
+from sprawl.security.acls import AclBinding, AclSet, Operation, PatternType, Permission, ResourceType
 from sprawl.security.principal import Principal
 
 NOW = 1_700_000_000 * 10**9
@@ -70,6 +71,34 @@ def test_a_pattern_read_skips_the_other_users(users, pattern, count):
     before = scanned(users)
     assert len(read(users, pattern)) == count
     assert count <= scanned(users) - before < 50
+
+
+def test_a_rare_token_after_a_wildcard_skips_the_other_users():
+    alerts = [f"users.{user}.alerts" for user in (0, 55, 999)]
+    engine = engine_with([*(f"users.{user}.feed" for user in range(2_000)), *alerts, "x.1.alerts"])
+    assert read(engine, "users.*.alerts") == alerts
+    engine.topic_delete(alerts.pop(), NOW)
+    engine.sweep(NOW + 5 * 10**9)
+    publish(engine, ["users.8.alerts", "users.9.alerts.high"])
+    assert read(engine, "users.*.alerts") == [*alerts, "users.8.alerts"]
+    assert read(engine, "*.*.alerts.>") == ["users.9.alerts.high"]
+    assert scanned(engine) < 3 * 150
+
+
+def test_a_list_examines_only_the_topics_of_the_callers_acls(users):
+    def listed(*bindings):
+        acls = AclSet(tuple(AclBinding(ResourceType.TOPIC, kind, name, Operation.ALL, effect) for effect, kind, name in bindings))
+        page, _ = visible_topics_page(users, Principal("ada", acls=(acls,)), "", 10, "")
+        return [one["name"] for one in page]
+
+    before = scanned(users)
+    assert listed(
+        (Permission.ALLOW, PatternType.PREFIXED, "users.7."),
+        (Permission.ALLOW, PatternType.LITERAL, "users.8.feed"),
+        (Permission.DENY, PatternType.LITERAL, "users.7.mail"),
+    ) == ["users.7.feed", "users.8.feed"]
+    assert scanned(users) - before == 5
+    assert len(listed((Permission.ALLOW, PatternType.LITERAL, "*"))) == 10
 
 
 def test_a_prefix_is_listed_in_creation_order(users):

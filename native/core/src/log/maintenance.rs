@@ -16,6 +16,11 @@ const SWEPT_PARTITIONS_MAX: usize = 4096;
 /// and replication delay of an undelete.
 const FORGET_LATE_S: u64 = 2 * CLOCK_STEP_S_MAX;
 
+/// A purge scans the expiry schedule and the idempotency keys, so a node with many topics batches
+/// its purges. It waits one second for this many topics.
+const TOPICS_PER_PURGE_DELAY_S: u64 = 4096;
+const PURGE_DELAY_S_MAX: u64 = 60;
+
 impl Log {
     /// Runs periodic maintenance: TTL expiry, retention, and purging of deleted topics. Call it
     /// once a second, and again at once if it returns `true`.
@@ -39,14 +44,15 @@ impl Log {
         if self.storage.evict_idle_producers(now_ns) {
             return true;
         }
+        self.retention.schedule.advance(now_ns);
         let mut looked = 0;
-        while let Some(topic) = self.retention.next_to_sweep() {
+        while let Some(topic) = self.retention.schedule.next_to_sweep() {
             if looked >= SWEPT_PARTITIONS_MAX {
                 return true;
             }
             looked += self.storage.topics.get(topic).handles.as_slice().len();
             self.apply_retention(topic, now_ns);
-            self.retention.advance_sweep();
+            self.retention.schedule.reschedule(topic, &self.storage);
         }
 
         self.replication.propose_unrecorded_starts(
@@ -54,28 +60,30 @@ impl Log {
             &self.storage.partitions,
             &mut self.storage.disk,
         );
-        self.retention.finish_sweep(&self.storage.topics, &self.storage.partitions);
+        self.retention.schedule.finish_sweep(&self.storage.topics);
+        self.purge_expired_topics(now_ns);
+        false
+    }
+
+    /// Purges the deleted topics whose grace period has ended.
+    fn purge_expired_topics(&mut self, now_ns: i64) {
         let late_s = if self.replication.has_replicas() { FORGET_LATE_S } else { 0 };
         let kept_since_ns = self
             .storage
             .clock
             .downtime
             .kept_since(now_ns, seconds(self.storage.setup.delete_grace_s + late_s));
-
-        let is_over = |topic: &u32| {
-            let is_late = self.storage.topics.get(*topic).deleted_ns < kept_since_ns;
-            is_late
-                && self.replication.is_topic_current(*topic, &self.storage.topics, &self.storage.partitions)
-                && !self.replication.has_uncommitted_config(
-                    *topic,
-                    &self.storage.topics,
-                    &self.storage.partitions,
-                )
+        let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
+        let delay_s = (topics.known() as u64 / TOPICS_PER_PURGE_DELAY_S).min(PURGE_DELAY_S_MAX);
+        if topics.deleted_before(kept_since_ns.saturating_sub(seconds(delay_s))).next().is_none() {
+            return;
+        }
+        let is_committed = |topic: &u32| {
+            self.replication.is_topic_current(*topic, topics, partitions)
+                && !self.replication.has_uncommitted_config(*topic, topics, partitions)
         };
-        let over: Vec<_> = self.storage.topics.deleted().iter().copied().filter(is_over).collect();
-        self.storage.topics.take_deleted(&over);
-        self.purge_topics(&over);
-        false
+        let expired: Vec<_> = topics.deleted_before(kept_since_ns).filter(is_committed).collect();
+        self.purge_topics(&expired);
     }
 
     /// Runs one bounded expiry pass. Fully expired batches leave the index and stop counting toward
@@ -136,9 +144,9 @@ impl Log {
             self.storage.note_forgotten(topic);
             self.storage.topics.restore_ttl_history(topic, &[], &mut self.storage.clock);
             freed.extend(self.storage.partitions.purge_topic(topic, &mut self.storage.topics));
+            self.retention.schedule.update(topic, &self.storage.topics);
         }
         if !freed.is_empty() {
-            self.retention.drop_purged(&self.storage.topics);
             let handles = freed.iter().copied().collect();
             self.storage.partitions.forget(&handles);
             self.storage.dedup.forget(&handles);

@@ -18,6 +18,12 @@ use crate::limits::TOPIC_BYTES_MAX;
 use crate::log::Feature;
 use crate::problem::{Code, Problem};
 
+/// A node may have this many partitions for each topic of `topics_max`, and at least the minimum.
+const PARTITIONS_PER_TOPIC: usize = 2;
+const PARTITIONS_LIMIT_MIN: usize = 65_536;
+const LIMIT_ADVICE: &str =
+    "delete and purge unused topics, or raise -topicsMax, whose default depends on the node's memory";
+
 /// The outcome of [`Log::put_topic`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutOutcome {
@@ -77,7 +83,7 @@ impl Log {
         if self.storage.topics.known() >= bound {
             return Err(Problem::new(
                 Code::TooManyRequests,
-                format!("the node has reached its limit of topics_max {bound} topics"),
+                format!("the node has reached its limit of topics_max {bound} topics; {LIMIT_ADVICE}"),
             ));
         }
         let id = loop {
@@ -87,6 +93,7 @@ impl Log {
             }
         };
         let count = config.as_ref().map_or(1, |c| c.partitions);
+        self.check_partition_limit(count)?;
         self.admit_partitions(name, count, &[])?;
         let at = self.storage.topics.next_index();
         let handles = self.storage.add_partitions(at, name, 0..count);
@@ -95,16 +102,27 @@ impl Log {
         } else {
             PartitionHandles::Many(handles.into_boxed_slice())
         };
-        if config.as_ref().is_some_and(|c| c.has_retention()) {
-            self.retention.add_new_topic(at);
-        }
         let created_ns = self.storage.topics.creation_ns(now_ns);
         let topic = Topic { name: name.into(), id, handles, config, created_ns, deleted_ns: 0 };
         let index = self.storage.topics.insert(topic);
         debug_assert_eq!(index, at);
+        self.retention.schedule.update(index, &self.storage.topics);
         self.storage.topics.queue_created_topic(index);
         self.storage.topics.set_unrecorded(index);
         Ok(index)
+    }
+
+    fn check_partition_limit(&self, added: u32) -> Result<(), Problem> {
+        let limit =
+            self.storage.setup.topics_max.saturating_mul(PARTITIONS_PER_TOPIC).max(PARTITIONS_LIMIT_MIN);
+        let used = self.storage.partitions.used_count();
+        if added == 0 || used + added as usize <= limit {
+            return Ok(());
+        }
+        let detail = format!(
+            "the node has {used} of at most {limit} partitions and cannot add {added}; {LIMIT_ADVICE}"
+        );
+        Err(Problem::new(Code::TooManyRequests, detail))
     }
 
     /// Creates a topic or changes its configuration.
@@ -142,6 +160,7 @@ impl Log {
                 format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);
             return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
         }
+        self.check_partition_limit(config.partitions - old.partitions)?;
         self.admit_partitions(name, config.partitions, &[])?;
         if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
             self.admit_compaction(index, config, now_ns)?;
@@ -183,10 +202,8 @@ impl Log {
             self.storage.grow_partitions(index, config.partitions);
             self.storage.topics.queue_created_topic(index);
         }
-        if config.has_retention() {
-            self.retention.add_topic(index);
-        }
         self.storage.topics.get_mut(index).config = boxed;
+        self.retention.schedule.update(index, &self.storage.topics);
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.apply_retention(index, now_ns);
         Ok(PutOutcome::Updated)
@@ -237,7 +254,7 @@ impl Log {
         self.storage.partitions.release_handles(handles);
         self.storage.topics.forget_created(index);
         self.storage.topics.clear_unrecorded(index);
-        self.retention.remove_topic(index);
+        self.retention.schedule.update(index, &self.storage.topics);
     }
 
     /// Soft-deletes a topic, or returns `false` if it does not exist. Messages that are still
@@ -255,7 +272,6 @@ impl Log {
         self.storage.partitions.count_as_deleted(index, &self.storage.topics);
         self.storage.topics.mark_deleted(index, now_ns);
         self.storage.record_topic(index, now_ns, &mut self.replication);
-        self.storage.topics.add_deleted(index);
         self.storage.partitions.wake_topic(index, &self.storage.topics);
         true
     }
@@ -274,7 +290,6 @@ impl Log {
         self.storage.note_change(index, &self.replication);
         self.storage.topics.rename(index, &name);
         self.storage.topics.mark_live(index);
-        self.storage.topics.remove_deleted(index);
         self.storage.record_topic(index, self.storage.clock.now_ns(), &mut self.replication);
         self.storage.partitions.count_as_live(index, &self.storage.topics);
         if self.storage.memory.is_pinned(index, &self.storage.topics) {
@@ -290,9 +305,7 @@ impl Log {
                 .memory
                 .add_unevictable(self.storage.partitions.topic_bytes(index, &self.storage.topics));
         }
-        if self.storage.topics.get(index).config().has_retention() {
-            self.retention.add_topic(index);
-        }
+        self.retention.schedule.update(index, &self.storage.topics);
         // Streams that were opened after the deletion do not have the topic yet.
         self.storage.topics.queue_created_topic(index);
         self.storage.partitions.wake_topic(index, &self.storage.topics);
@@ -370,12 +383,12 @@ impl Log {
         // Older versions also reject the undelete of such a topic, and forget it soon.
         let expired_ns =
             (self.storage.clock.now_ns() - seconds(self.storage.setup.delete_grace_s + 1)).max(1);
-        let topic = self.storage.topics.get_mut(index);
-        topic.deleted_ns = topic.deleted_ns.min(expired_ns);
-        let config = topic.config.get_or_insert_default();
+        let topics = &mut self.storage.topics;
+        topics.set_deleted_ns(index, topics.get(index).deleted_ns.min(expired_ns));
+        let config = topics.get_mut(index).config.get_or_insert_default();
         config.purged_below = vec![u64::MAX; config.partitions as usize];
         self.storage.record_topic(index, self.storage.clock.now_ns(), &mut self.replication);
-        self.retention.add_topic(index);
+        self.retention.schedule.update(index, &self.storage.topics);
         self.apply_retention(index, self.storage.clock.now_ns());
     }
 

@@ -555,8 +555,8 @@ impl Harness {
     }
 
     fn was_deleted(&self, topic: usize) -> bool {
-        let hidden = self.log.topics().deleted().iter();
-        hidden.copied().any(|at| self.log.topics().get(at).name_str() == NAMES[topic])
+        let mut deleted = self.log.topics().deleted_before(i64::MAX);
+        deleted.any(|at| self.log.topics().get(at).name_str() == NAMES[topic])
     }
 
     fn adopt(&mut self) {

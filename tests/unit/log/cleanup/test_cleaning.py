@@ -428,3 +428,20 @@ def test_each_cleaning_step_keeps_the_log_and_open_readers_valid(
         assert [found.base // 2 for found in windows.batches(TOPIC, 0, 0)] == there
         seen += [found.base // 2 for found in reader]
         assert seen == sorted(set(seen)) and set(there) <= set(seen)
+
+
+async def test_a_pass_that_finds_nothing_pauses_the_scan(directory, monkeypatch):
+    monkeypatch.setattr(cleaning_module, "CLEAN_PAUSE_BYTES", 1)
+    storage = Storage(directory, 1)
+    storage.open()
+    await storage.publish("live", 100)
+    await storage.tier.evict_memory()
+    cleaner, passes = storage.tier.maintenance.cleaner, []
+    find = cleaner._scan.find
+    monkeypatch.setattr(cleaner._scan, "find", lambda limit, **_: passes.append(find(limit)))
+    for _ in range(100):
+        await cleaner.clean(full_scan=False)
+    assert passes == [None] * 2
+    await cleaner.clean(full_scan=True)
+    await storage.tier.stop()
+    assert passes == [None] * 3

@@ -10,10 +10,8 @@ use super::records::batches;
 use crate::edge::read::reader::Reader;
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
-use crate::log::name_hash;
 use crate::log::{Isolation, Log, Start};
 use std::cmp::Ordering;
-use std::collections::HashSet;
 
 /// 2024-01-01 in Unix time.
 const ORIGIN_S: i64 = 1_704_067_200;
@@ -55,18 +53,6 @@ impl Epochs {
             _ => Ok(()),
         }
     }
-}
-
-/// Returns the topics that were undeleted in place of a younger one. Their epochs are lower than
-/// those that clients know for the name, and librdkafka accepts that only after an epoch of -1.
-#[must_use]
-pub fn topics_with_lowered_epochs(log: &Log) -> HashSet<String> {
-    let topics = log.topics();
-    let replacements = log.topics().deleted().iter().map(|index| topics.get(*index)).filter_map(|deleted| {
-        let live = topics.get(topics.find(&deleted.name, name_hash(&deleted.name))?);
-        (live.created_ns < deleted.created_ns).then(|| live.name_str().to_owned())
-    });
-    replacements.collect()
 }
 
 /// Finds the first offset of a partition that has a later epoch than the requested one.

@@ -25,7 +25,7 @@ mod wire;
 
 pub use cluster_metadata::{Broker, Member, PartitionMetadata, Placement, TopicMetadata};
 pub use connection::{Connection, OversizedRequest, Step};
-pub use epochs::{topics_with_lowered_epochs, EpochSearch};
+pub use epochs::EpochSearch;
 pub use error::ErrorCode;
 pub use fetch::Fetch;
 pub use fetch_replica::ReplicaCandidate;

@@ -101,6 +101,11 @@ impl Partitions {
         &self.visibility_feed
     }
 
+    /// Returns the number of partitions, including those of deleted topics that are not yet purged.
+    pub(super) fn used_count(&self) -> usize {
+        self.entries.len() - self.free_handles.len()
+    }
+
     /// Returns the range of all handles, including unused ones.
     pub(crate) fn handles(&self) -> std::ops::Range<u32> {
         0..u32::try_from(self.entries.len()).expect("fewer than 2^32 partitions")

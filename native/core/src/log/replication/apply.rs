@@ -321,17 +321,12 @@ impl Log {
             match (self.storage.topics.get(index).deleted_ns, record.deleted_ns) {
                 (0, deleted) if deleted != 0 => {
                     self.storage.topics.mark_deleted(index, deleted);
-                    self.storage.topics.add_deleted(index);
                 }
                 (deleted, 0) if deleted != 0 => {
                     self.storage.topics.mark_live(index);
-                    self.storage.topics.remove_deleted(index);
                 }
                 // The topic may have been undeleted and deleted again.
-                (_, deleted) => self.storage.topics.get_mut(index).deleted_ns = deleted,
-            }
-            if record.config.has_retention() {
-                self.retention.add_topic(index);
+                (_, deleted) => self.storage.topics.set_deleted_ns(index, deleted),
             }
         } else {
             let at = self.storage.topics.next_index();
@@ -351,15 +346,12 @@ impl Log {
                 deleted_ns: 0,
             };
             self.storage.topics.insert(topic);
-            if record.config.has_retention() {
-                self.retention.add_new_topic(at);
-            }
             if record.deleted_ns != 0 {
                 self.storage.topics.mark_deleted(at, record.deleted_ns);
-                self.storage.topics.add_deleted(at);
             }
         }
         let index = self.storage.topics.find_id(record.id).expect("it was just inserted");
+        self.retention.schedule.update(index, &self.storage.topics);
         self.storage.topics.restore_ttl_history(index, &record.ttl_history, &mut self.storage.clock);
     }
 }

@@ -86,7 +86,6 @@ impl Log {
         let Some(index) = self.storage.topics.find_id(id) else { return };
         let handles = self.storage.topics.get(index).handles.as_slice();
         if handles.iter().all(|handle| self.storage.partitions[*handle].end == 0) {
-            self.storage.topics.remove_deleted(index);
             self.roll_back_creation(index);
         } else {
             // Partitions in other slots have data, so keep the topic. The next leader supplies its

@@ -5,25 +5,46 @@
 
 use crate::log::topics::config::CleanupPolicy;
 use crate::log::Log;
+use crate::trie::pattern_matches;
 
 impl Log {
-    /// Returns the topic index, partition number and start offset of each non-empty partition whose
-    /// settled records this node may remove now. A topic's partitions are adjacent.
-    pub fn acknowledged_partitions(&self) -> impl Iterator<Item = (u32, u16, u64)> + '_ {
-        let topics = self.retention.topics.iter().filter(|topic| self.removes_acknowledged(**topic));
-        let handles = topics.flat_map(|topic| self.storage.topics.get(*topic).handles.as_slice());
-        handles.filter_map(|&handle| {
-            let partition = &self.storage.partitions[handle];
-            let start = partition.start_offset();
-            (start < self.removable_end(handle)).then_some((partition.topic, partition.number, start))
-        })
+    /// Returns whether a live topic that matches `pattern` has acknowledged retention.
+    #[must_use]
+    pub fn has_acknowledged_topic(&self, pattern: &[u8]) -> bool {
+        let is_wanted = |index: u32| {
+            let topic = self.topics().get(index);
+            topic.deleted_ns == 0
+                && topic.config.as_deref().is_some_and(|config| config.retention_acknowledged)
+                && pattern_matches(pattern, &topic.name)
+        };
+        // Such a topic is in both lists, so the search can end with the shorter one.
+        let mut pairs = self.retention.schedule.acknowledged.iter().zip(self.topics().matching(pattern));
+        pairs.any(|(acknowledged, matching)| is_wanted(acknowledged) || is_wanted(matching))
+    }
+
+    /// Returns the topic index, partition number and start offset of non-empty partitions whose
+    /// settled records this node may remove now. A topic's partitions are adjacent. Each call covers
+    /// the topics that have changed since the last one, and a bounded number of others.
+    pub fn acknowledged_partitions(&mut self) -> Vec<(u32, u16, u64)> {
+        let due = self.retention.schedule.take_acknowledged(&self.storage.topics);
+        let topics = due.iter().filter(|topic| self.removes_acknowledged(*topic));
+        let handles = topics.flat_map(|topic| self.storage.topics.get(topic).handles.as_slice());
+        handles
+            .filter_map(|&handle| {
+                let partition = &self.storage.partitions[handle];
+                let start = partition.start_offset();
+                (start < self.removable_end(handle)).then_some((partition.topic, partition.number, start))
+            })
+            .collect()
     }
 
     /// Removes a partition's records below `offset`, if its topic has acknowledged retention. In a
     /// replicated log, this takes effect when the new start offset commits.
     pub fn remove_acknowledged(&mut self, topic_id: u64, number: u16, offset: u64) {
         let Some(handle) = self.storage.topics.find_partition(topic_id, number) else { return };
-        if self.removes_acknowledged(self.storage.partitions[handle].topic) {
+        let topic = self.storage.partitions[handle].topic;
+        if self.removes_acknowledged(topic) {
+            self.retention.schedule.acknowledged_due.set(topic, true);
             self.remove_prefix(handle, offset);
         }
     }

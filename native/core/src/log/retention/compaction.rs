@@ -34,12 +34,8 @@ impl Retention {
         storage: &Storage,
         replication: &Replication,
     ) -> Vec<CompactedPartition> {
-        let live = self.topics.iter().filter(|index| storage.topics.get(**index).deleted_ns == 0);
         let mut found = Vec::new();
-        for &index in live
-            .chain(storage.topics.deleted().iter())
-            .filter(|index| storage.topics.may_have_compacted(**index))
-        {
+        for index in self.schedule.compacted.iter() {
             let topic = storage.topics.get(index);
             let (config, handles) = (topic.config(), topic.handles.as_slice());
             let is_active = storage.topics.compacts(index)

@@ -10,7 +10,7 @@ use crate::log::topics::config::CleanupPolicy;
 
 /// A partition whose byte limit is a minimum always exceeds it by part of a batch. An excess up to
 /// this fraction of the limit is ignored, so that maintenance does not examine it on every run.
-const MINIMUM_SLACK_SHARE: u64 = 16;
+pub(super) const MINIMUM_SLACK_SHARE: u64 = 16;
 
 /// A partition whose oldest data on disk or in the cloud exceeds its retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,28 +47,21 @@ impl Retention {
         storage: &Storage,
         replication: &Replication,
     ) -> Vec<OverLimitPartition> {
-        let (mut found, count) = (Vec::new(), self.topics.len());
-        let (first, first_partition) = self.overdue_from;
-        for step in 0..=count {
-            let at = (first + step) % count.max(1);
-            let Some(&index) = self.topics.get(at) else { break };
-            let partitions_count = storage.topics.get(index).handles.as_slice().len();
-            let numbers = match step {
-                0 => first_partition.min(partitions_count)..partitions_count,
-                last if last == count => 0..first_partition.min(partitions_count),
-                _ => 0..partitions_count,
-            };
-            for number in numbers {
-                let handle = storage.topics.get(index).handles.as_slice()[number];
-                let Some(due) = self.overdue_partition(handle, now_ns, storage, replication) else {
-                    continue;
-                };
-                if found.len() == count_max {
-                    self.overdue_from = (at, number);
-                    return found;
-                }
-                found.push(due);
+        self.schedule.advance(now_ns);
+        let (mut found, due_topics, from) = (Vec::new(), self.schedule.due.clone(), self.overdue_from);
+        let partitions_of = |index: u32| {
+            let handles = storage.topics.get(index).handles.as_slice().iter().enumerate();
+            handles.map(move |(number, handle)| ((index, number), *handle))
+        };
+        let later = due_topics.iter_from(from.0).flat_map(partitions_of).skip_while(|(at, _)| *at < from);
+        let earlier = due_topics.iter().flat_map(partitions_of).take_while(|(at, _)| *at < from);
+        for (at, handle) in later.chain(earlier) {
+            let Some(due) = self.overdue_partition(handle, now_ns, storage, replication) else { continue };
+            if found.len() == count_max {
+                self.overdue_from = at;
+                break;
             }
+            found.push(due);
         }
         found
     }

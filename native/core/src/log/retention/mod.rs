@@ -12,7 +12,9 @@ pub(super) mod holds;
 pub(super) mod limits;
 pub(super) mod plan;
 pub(super) mod record_time;
+mod schedule;
 mod segments;
+mod topic_set;
 
 use super::partitions::cloud_range::CloudRange;
 use super::partitions::expiry_schedule::Expiring;
@@ -26,65 +28,21 @@ use super::topics::Topics;
 use hashbrown::HashMap;
 use holds::Holds;
 use plan::Plan;
+use schedule::RetentionSchedule;
 
 /// The state of retention enforcement.
 #[derive(Default)]
 pub struct Retention {
     /// The topics that maintenance visits, because they may have records to remove.
-    topics: Vec<u32>,
+    pub schedule: RetentionSchedule,
     holds: Holds,
     /// Plans for the partitions that the last `Log::overdue` call returned, by handle.
     plans: HashMap<u32, Plan>,
-    /// Where the next `Log::overdue` call resumes: an index into `topics` and a partition number.
-    overdue_from: (usize, usize),
-    /// Index into `topics` at which the next sweep resumes.
-    sweep_from: usize,
+    /// Where the next `Log::overdue` call resumes: a topic index and a partition number.
+    overdue_from: (u32, usize),
 }
 
 impl Retention {
-    /// Makes maintenance visit a topic.
-    pub(super) fn add_topic(&mut self, index: u32) {
-        if !self.topics.contains(&index) {
-            self.topics.push(index);
-        }
-    }
-
-    /// Like [`Retention::add_topic`], without the search, for a topic that was just created.
-    pub(super) fn add_new_topic(&mut self, index: u32) {
-        self.topics.push(index);
-    }
-
-    /// Stops visiting a topic.
-    pub(super) fn remove_topic(&mut self, index: u32) {
-        self.topics.retain(|at| *at != index);
-    }
-
-    /// Returns the topic at which the sweep continues, or `None` after the last.
-    pub(super) fn next_to_sweep(&self) -> Option<u32> {
-        self.topics.get(self.sweep_from).copied()
-    }
-
-    /// Moves the sweep to the next topic.
-    pub(super) fn advance_sweep(&mut self) {
-        self.sweep_from += 1;
-    }
-
-    /// Restarts the sweep, and stops visiting the topics that have nothing left to remove.
-    pub(super) fn finish_sweep(&mut self, topics: &Topics, partitions: &Partitions) {
-        self.sweep_from = 0;
-
-        self.topics.retain(|&topic| {
-            let mut own = topics.get(topic).handles.as_slice().iter().map(|handle| &partitions[*handle]);
-            topics.has_limits(topic)
-                || own.any(|partition| partition.retained_start < partition.committed_start)
-        });
-    }
-
-    /// Stops visiting the topics that were purged.
-    pub(super) fn drop_purged(&mut self, topics: &Topics) {
-        self.topics.retain(|topic| topics.get(*topic).id != 0);
-    }
-
     /// Removes what a partition no longer retains from memory. The leader of a replicated partition
     /// then proposes the next start offset.
     pub(super) fn retire_in_memory(
@@ -125,20 +83,23 @@ impl Retention {
 
     /// Applies the byte and count limits to a partition with newly visible records.
     pub(super) fn retire_after_visible(
-        &self,
+        &mut self,
         handle: u32,
         storage: &mut Storage,
         replication: &mut Replication,
     ) {
-        let config = storage.topics.get(storage.partitions[handle].topic).config.as_deref();
+        let topic = storage.partitions[handle].topic;
+        let Some(config) = storage.topics.get(topic).config.as_deref() else { return };
+        if config.has_retention() {
+            self.schedule.mark_changed(topic, config);
+        }
         // Without replication, an import sets the start offset before its entries are visible.
         let is_start_pending =
             || storage.partitions[handle].retained_start < storage.partitions[handle].committed_start;
-        if config.is_some_and(|config| {
-            config.retention_bytes > 0
-                || config.retention_count > 0
-                || (config.mirror.is_some() && is_start_pending())
-        }) {
+        if config.retention_bytes > 0
+            || config.retention_count > 0
+            || (config.mirror.is_some() && is_start_pending())
+        {
             self.retire_in_memory(handle, storage.clock.now_ns(), storage, replication);
         }
     }
@@ -272,7 +233,7 @@ impl Retention {
         let previous = storage.partitions[handle].start_offset();
         storage.partitions[handle].raise_committed_start(offset);
         self.retire_in_memory(handle, storage.clock.now_ns(), storage, replication);
-        self.schedule_removal(handle, &storage.topics, &storage.partitions);
+        self.schedule_removal(handle, &storage.partitions);
         storage.partitions.notify_if_trimmed(handle, previous);
     }
 
@@ -288,16 +249,16 @@ impl Retention {
         let Some(start) = StartOffset::decode(key, value) else { return };
         if let Some(handle) = topics.find_partition(start.topic_id, start.partition) {
             partitions[handle].raise_committed_start(start.offset);
-            self.schedule_removal(handle, topics, partitions);
+            self.schedule_removal(handle, partitions);
         }
     }
 
     /// Makes maintenance visit a partition that still stores records below its committed start
     /// offset, even if its topic has no retention limit.
-    fn schedule_removal(&mut self, handle: u32, topics: &Topics, partitions: &Partitions) {
+    fn schedule_removal(&mut self, handle: u32, partitions: &Partitions) {
         let partition = &partitions[handle];
-        if partition.retained_start < partition.committed_start && !topics.has_limits(partition.topic) {
-            self.add_topic(partition.topic);
+        if partition.retained_start < partition.committed_start {
+            self.schedule.due.set(partition.topic, true);
         }
     }
 }

@@ -17,8 +17,9 @@ pub struct TimestampCutoff {
 impl Log {
     /// Returns the topic id and number of each partition that has a [`Log::timestamp_cutoff`].
     pub fn record_time_partitions(&self) -> impl Iterator<Item = (u64, u16)> + '_ {
-        let topics = self.retention.topics.iter().filter(|topic| self.uses_record_time(**topic));
-        topics.map(|topic| self.topics().get(*topic)).flat_map(move |topic| {
+        let topics =
+            self.retention.schedule.by_record_time.iter().filter(|topic| self.uses_record_time(*topic));
+        topics.map(|topic| self.topics().get(topic)).flat_map(move |topic| {
             let handles = topic.handles.as_slice().iter();
             handles
                 .filter(move |handle| self.timestamp_cutoff(**handle).is_some())

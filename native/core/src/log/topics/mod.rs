@@ -13,6 +13,7 @@ pub(super) mod new_record;
 pub(super) mod quota_table;
 pub(super) mod record;
 pub(super) mod record_kinds;
+mod token_index;
 pub(super) mod ttl_history;
 
 use crate::ids::{self, original_name, slot_of};
@@ -121,8 +122,8 @@ pub struct Topics {
     /// The topics that were created as mirrors.
     mirrors: BTreeSet<u32>,
     live: usize,
-    /// The deleted topics that are not yet purged.
-    deleted: Vec<u32>,
+    /// The deleted topics that are not yet purged, by deletion time.
+    deleted: BTreeSet<(i64, u32)>,
     /// Topics created, grown or undeleted since readers were last told.
     created: Vec<u32>,
     /// A newly created topic whose record is not yet in the log.
@@ -258,7 +259,16 @@ impl Topics {
         if let Ok(slot) = self.by_name.find_entry(hash, |&at| at == index) {
             slot.remove();
             self.live -= 1;
-            self.entries[index as usize].deleted_ns = now_ns.max(1);
+            self.set_deleted_ns(index, now_ns.max(1));
+        }
+    }
+
+    /// Sets a topic's deletion time, which is 0 for a live topic.
+    pub(super) fn set_deleted_ns(&mut self, index: u32, deleted_ns: i64) {
+        let previous_ns = std::mem::replace(&mut self.entries[index as usize].deleted_ns, deleted_ns);
+        self.deleted.remove(&(previous_ns, index));
+        if deleted_ns != 0 {
+            self.deleted.insert((deleted_ns, index));
         }
     }
 
@@ -292,7 +302,7 @@ impl Topics {
     pub fn mark_live(&mut self, index: u32) {
         self.quotas.mark_stale(index);
         let hash = name_hash(&self.entries[index as usize].name);
-        self.entries[index as usize].deleted_ns = 0;
+        self.set_deleted_ns(index, 0);
         let entries = &self.entries;
         self.by_name.insert_unique(hash, index, |&i| name_hash(&entries[i as usize].name));
         self.live += 1;
@@ -300,13 +310,14 @@ impl Topics {
 
     /// Purges a deleted topic, frees its entry and returns its partition handles.
     pub fn purge(&mut self, index: u32) -> PartitionHandles {
-        let Topic { id, created_ns, .. } = self.entries[index as usize];
+        let Topic { id, created_ns, deleted_ns, .. } = self.entries[index as usize];
         if let Ok(slot) = self.by_id.find_entry(id, |&at| at == index) {
             slot.remove();
             self.names.remove(&self.entries, index);
             self.by_creation.remove(&(created_ns, id));
             self.restored.remove(&index);
             self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
+            self.deleted.remove(&(deleted_ns, index));
             self.mirrors.remove(&index);
             self.free.push(index);
             self.quotas.remove_topic(index);
@@ -320,10 +331,16 @@ impl Topics {
 }
 
 impl Topics {
-    /// Returns the deleted topics that are not yet purged.
+    /// Returns the topics that were deleted before `end_ns` and are not yet purged, oldest first.
+    pub fn deleted_before(&self, end_ns: i64) -> impl Iterator<Item = u32> + '_ {
+        self.deleted.range(..(end_ns, 0)).map(|(_, index)| *index)
+    }
+
+    /// Returns whether the topic created at `created_ns` was undeleted in place of a younger one.
     #[must_use]
-    pub fn deleted(&self) -> &[u32] {
-        &self.deleted
+    pub fn replaces_younger(&self, name: &[u8], created_ns: i64) -> bool {
+        !self.deleted.is_empty()
+            && self.deleted_topics(name, None).any(|index| self.get(index).created_ns > created_ns)
     }
 
     /// Returns the topics that [`Topics::take_created_topics`] would return.
@@ -372,13 +389,6 @@ impl Topics {
         self.get(topic).config.as_deref().is_some_and(Config::may_have_compacted)
     }
 
-    /// Returns whether a topic's own record calls for the removal of messages.
-    pub(super) fn has_limits(&self, topic: u32) -> bool {
-        let topic = self.get(topic);
-        let has_retention = topic.config.as_deref().is_some_and(Config::has_retention);
-        (topic.deleted_ns == 0 && has_retention) || topic.is_purged()
-    }
-
     /// Builds a record from a topic's current state.
     pub(super) fn topic_record(&self, index: u32) -> TopicRecord {
         let topic = self.get(index);
@@ -422,15 +432,11 @@ impl Topics {
         name: &'a [u8],
         topic_id: Option<u64>,
     ) -> impl Iterator<Item = u32> + 'a {
-        self.deleted.iter().copied().filter(move |index| {
-            let topic = self.get(*index);
-            match topic_id {
-                Some(id) => {
-                    topic.id == id && (*topic.name == *name || ids::original_name(&topic.name) == name)
-                }
-                None => *topic.name == *name,
-            }
-        })
+        let has_name = move |index: &u32| *self.get(*index).name == *name;
+        let by_id = topic_id.and_then(|id| self.find_id(id));
+        let by_id = by_id.filter(|index| has_name(index) || original_name(&self.get(*index).name) == name);
+        let by_name = self.known_with_prefix(name).take_while(move |it| topic_id.is_none() && has_name(it));
+        by_name.chain(by_id).filter(|index| self.get(*index).deleted_ns != 0)
     }
 
     /// Returns the topics created, grown or undeleted since the last call, so that readers can pick
@@ -442,22 +448,6 @@ impl Topics {
     /// Queues a created, grown or undeleted topic for [`Topics::take_created_topics`].
     pub(super) fn queue_created_topic(&mut self, index: u32) {
         self.created.push(index);
-    }
-
-    /// Lists a topic as deleted but not yet purged.
-    pub(super) fn add_deleted(&mut self, index: u32) {
-        self.deleted.push(index);
-    }
-
-    /// Removes a topic from the list of deleted topics.
-    pub(super) fn remove_deleted(&mut self, index: u32) {
-        self.deleted.retain(|at| *at != index);
-    }
-
-    /// Removes the listed deleted topics, which must be in list order.
-    pub(super) fn take_deleted(&mut self, topics: &[u32]) {
-        let mut purged = topics.iter().peekable();
-        self.deleted.retain(|at| purged.next_if_eq(&at).is_none());
     }
 
     /// Notes that the record of a new topic is not in the log yet.

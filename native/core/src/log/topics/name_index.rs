@@ -3,14 +3,18 @@
 //! The index stores only table indexes and compares the names in the table. A `BTreeSet` would need
 //! a second copy of every name.
 
+use super::token_index::TokenIndex;
 use super::{Topic, Topics};
 use crate::trie::pattern_matches;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::OnceLock;
 
 /// A page that reaches this length is split.
 const PAGE_LEN_MAX: usize = 512;
 /// Consecutive mismatches after which a pattern lookup seeks. A seek costs about as many comparisons.
 const MISMATCHES_BEFORE_SEEK: usize = 16;
+/// Mismatches after which a pattern lookup tries the token index. It tries again at every doubling.
+const MISMATCHES_BEFORE_TOKENS: usize = 128;
 /// Sorts after every byte of a topic name.
 const AFTER_ALL: &[u8] = &[0xff];
 
@@ -19,6 +23,8 @@ const AFTER_ALL: &[u8] = &[0xff];
 pub(super) struct NameIndex {
     /// No page is empty.
     pages: Vec<Vec<u32>>,
+    /// Built by the first lookup that needs it.
+    tokens: OnceLock<TokenIndex>,
     scanned_count: AtomicU64,
 }
 
@@ -32,6 +38,9 @@ impl NameIndex {
 
     pub(super) fn insert(&mut self, entries: &[Topic], index: u32) {
         let (page, at) = self.locate(entries, (&entries[index as usize].name, index));
+        if let Some(tokens) = self.tokens.get_mut() {
+            tokens.insert(&entries[index as usize].name, index);
+        }
         if self.pages.is_empty() {
             self.pages.push(Vec::new());
         }
@@ -45,6 +54,9 @@ impl NameIndex {
     /// Removes a topic, which must still have the name with which it was inserted.
     pub(super) fn remove(&mut self, entries: &[Topic], index: u32) {
         let (page, at) = self.locate(entries, (&entries[index as usize].name, index));
+        if let Some(tokens) = self.tokens.get_mut() {
+            tokens.remove(&entries[index as usize].name, index);
+        }
         let removed = self.pages[page].remove(at);
         debug_assert_eq!(removed, index);
         if self.pages[page].is_empty() {
@@ -82,7 +94,8 @@ impl Topics {
 
     /// Returns the live topics that match a pattern or name, in name order.
     ///
-    /// The cost grows with the matches, and with the distinct tokens in the position of each `*`.
+    /// The cost grows with the matches, and with the lesser of two counts: the distinct tokens in the
+    /// position of each `*`, and the topics that have the pattern's rarest token.
     pub fn matching<'a>(&'a self, pattern: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
         self.known_matching(pattern).filter(|index| self.get(*index).deleted_ns == 0)
     }
@@ -91,9 +104,13 @@ impl Topics {
     pub fn known_matching<'a>(&'a self, pattern: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
         let prefix = &pattern[..memchr::memchr2(b'*', b'>', pattern).unwrap_or(pattern.len())];
         let mut names = self.names.scan(self.names.locate(&self.entries, (prefix, 0)));
+        let (mut total_mismatches, mut remaining) = (0_usize, None::<std::vec::IntoIter<u32>>);
         std::iter::from_fn(move || {
             let mut mismatches = 0;
             loop {
+                if let Some(remaining) = &mut remaining {
+                    return remaining.next();
+                }
                 let index = names.next()?;
                 let name = &*self.get(index).name;
                 if !name.starts_with(prefix) {
@@ -103,6 +120,10 @@ impl Topics {
                     return Some(index);
                 }
                 mismatches += 1;
+                total_mismatches += 1;
+                if total_mismatches >= MISMATCHES_BEFORE_TOKENS && total_mismatches.is_power_of_two() {
+                    remaining = self.match_by_token(pattern, name, total_mismatches).map(Vec::into_iter);
+                }
                 if mismatches % MISMATCHES_BEFORE_SEEK == 0 {
                     let bound = next_match_bound(pattern, name);
                     debug_assert!(*bound > *name);
@@ -110,6 +131,17 @@ impl Topics {
                 }
             }
         })
+    }
+
+    /// Returns the matches above the name `after` in order, unless that examines over `count_max` names.
+    fn match_by_token(&self, pattern: &[u8], after: &[u8], count_max: usize) -> Option<Vec<u32>> {
+        let tokens = self.names.tokens.get_or_init(|| TokenIndex::new(&self.entries));
+        let mut found = tokens.candidates(pattern, count_max)?;
+        self.names.scanned_count.fetch_add(found.len() as u64, Ordering::Relaxed);
+        let name_of = |index: u32| &*self.get(index).name;
+        found.retain(|index| name_of(*index) > after && pattern_matches(pattern, name_of(*index)));
+        found.sort_unstable_by_key(|index| (name_of(*index), *index));
+        Some(found)
     }
 }
 

@@ -55,6 +55,8 @@ pub struct QuotaTable {
     by_prefix: HashMap<Box<[u8]>, Vec<User>>,
     topics: BTreeMap<u32, TrackedTopic>,
     stale: Vec<u32>,
+    /// The users whose bytes have changed since [`QuotaTable::take_local_bytes`].
+    changed: HashSet<User>,
     /// The topic index at which [`QuotaTable::mark_next_stale`] continues.
     sweep_index: u32,
 }
@@ -163,18 +165,35 @@ impl QuotaTable {
                 used.partitions = used.partitions + new.partitions - old.partitions;
                 used.bytes = used.bytes + new.bytes - old.bytes;
             }
+            if new.bytes != old.bytes {
+                self.changed.insert(Arc::clone(user));
+            }
         }
     }
 
-    /// Iterates over the users that store anything in partitions that this node leads.
-    pub fn local_bytes(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.quotas.iter().map(|(user, quota)| (&**user, quota.used.bytes)).filter(|(_, bytes)| *bytes > 0)
+    /// Returns the bytes that users store in partitions that this node leads: all nonzero totals if
+    /// `is_full`, and otherwise those that have changed since the last call.
+    pub fn take_local_bytes(&mut self, is_full: bool) -> Vec<(String, u64)> {
+        let changed = std::mem::take(&mut self.changed);
+        let entry = |(user, quota): (&User, &Quota)| (user.to_string(), quota.used.bytes);
+        if is_full {
+            return self.quotas.iter().filter(|(_, quota)| quota.used.bytes > 0).map(entry).collect();
+        }
+        changed.iter().filter_map(|user| self.quotas.get_key_value(user)).map(entry).collect()
     }
 
-    /// Sets the bytes that each user stores in partitions with other leaders.
-    pub fn set_remote_bytes(&mut self, bytes_of: impl Fn(&str) -> u64) {
-        for (user, quota) in &mut self.quotas {
-            quota.remote_bytes = bytes_of(user);
+    /// Sets the bytes that users store in partitions with other leaders. If `is_full`, the other
+    /// users store none.
+    pub fn set_remote_bytes(&mut self, by_user: impl IntoIterator<Item = (String, u64)>, is_full: bool) {
+        if is_full {
+            for quota in self.quotas.values_mut() {
+                quota.remote_bytes = 0;
+            }
+        }
+        for (user, bytes) in by_user {
+            if let Some(quota) = self.quotas.get_mut(user.as_str()) {
+                quota.remote_bytes = bytes;
+            }
         }
     }
 

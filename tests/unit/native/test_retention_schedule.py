@@ -1,0 +1,94 @@
+"""Retention checks the topics that are due and a bounded number of others."""
+
+import pytest
+
+from sprawl._native import Engine
+from sprawl.errors import RateLimited
+from tests.unit.native.test_topic_name_index import NOW, engine_with, publish, scanned
+
+SECOND = 10**9
+NAMES = [f"t.{number}" for number in range(4_000)]
+RECHECKED = 1_024
+
+
+def idle_engine(retention):
+    engine = engine_with([])
+    for name in NAMES:
+        engine.topic_put(name, {"retention": retention})
+    publish(engine, NAMES)
+    assert sweep(engine, 1) == len(NAMES)
+    return engine
+
+
+def sweep(engine, second):
+    """Complete a sweep, and return the number of partitions that it has checked."""
+    before = engine.stats()["counters"]["retention_checks"]
+    while engine.sweep(NOW + second * SECOND):
+        pass
+    return engine.stats()["counters"]["retention_checks"] - before
+
+
+def messages(engine):
+    return engine.stats()["gauges"]["messages"]
+
+
+def test_idle_topics_are_checked_when_they_reach_their_age_limit():
+    engine = idle_engine({"age_s": 100, "bytes": 1 << 20, "count": 1})
+    engine.topic_put(NAMES[-1], {"retention": {"age_s": 10}})
+    assert sweep(engine, 2) == sweep(engine, 11) == RECHECKED + 1
+    assert (sweep(engine, 99), messages(engine)) == (RECHECKED, len(NAMES) - 1)
+    sweep(engine, 101)
+    assert (messages(engine), sweep(engine, 102)) == (0, RECHECKED)
+
+    for name in NAMES[::100]:
+        engine.publish_json(name, b'{"payload":"m"}', NOW + 102 * SECOND)
+    engine.end_tick(NOW + 102 * SECOND)
+    assert sweep(engine, 103) <= RECHECKED + messages(engine) == RECHECKED + 40
+    sweep(engine, 203)
+    assert messages(engine) == 0
+    engine.recheck_retention()
+    assert sweep(engine, 204) == len(NAMES)
+
+
+def test_acknowledged_retention_lists_changed_topics_at_once_and_others_in_turn():
+    def listed():
+        return {name for _, name, _ in engine.acknowledged_partitions()}
+
+    engine = idle_engine({"acknowledged": True})
+    assert listed() == set(NAMES)
+    rounds = [listed() for _ in range(4)]
+    assert (set(map(len, rounds)), set().union(*rounds)) == ({RECHECKED}, set(NAMES))
+    publish(engine, NAMES[::100])
+    assert listed() > set(NAMES[::100])
+
+
+def test_the_default_start_of_a_pattern_examines_few_topics():
+    engine = engine_with(NAMES[:500])
+    engine.topic_put("t.queue", {"retention": {"acknowledged": True}})
+    before = scanned(engine)
+    found = [engine.has_acknowledged_topic(one) for one in ("t.>", "t.queue", "t.499", "u.>")]
+    assert found == [True, True, False, False]
+    assert scanned(engine) - before < 10
+
+
+def test_deleted_topics_are_found_by_name_and_purged_in_order():
+    engine = engine_with(NAMES[:500])
+    for at, name in enumerate(NAMES[:500]):
+        engine.topic_delete(name, NOW + at // 400 * 10 * SECOND)
+    before = scanned(engine)
+    assert engine.topic_undelete("t.4") == "t.4"
+    assert scanned(engine) - before == 2
+    assert len(engine.topics_page("", None, 1_000, deleted=True)[0]) == 499
+    assert (sweep(engine, 10), engine.known_topics_count()) == (0, 101)
+    assert (sweep(engine, 12), engine.known_topics_count()) == (0, 1)
+
+
+def test_the_topic_limit_also_bounds_partitions():
+    engine = Engine(memory_bytes_max=1 << 24, chunk_bytes=1 << 16, dedup_keys_max=8, topics_max=100, seed=1, node_id="n")
+    for name in NAMES[:65]:
+        engine.topic_put(name, {"partitions": 1_000})
+    engine.topic_put("last", {"partitions": 536})
+    for name, count in (("new", 1), ("last", 537)):
+        with pytest.raises(RateLimited, match=r"65536 partitions and cannot add 1;.*-topicsMax"):
+            engine.topic_put(name, {"partitions": count})
+    engine.topic_put("last", {"partitions": 536, "ttl_s": 5})
