@@ -27,6 +27,12 @@ class MemoryGroup:
         name = "memory.max" if (self.path / "memory.max").exists() else "memory.limit_in_bytes"
         (self.path / name).write_text(str(size_bytes))
 
+    def kills_count(self) -> int:
+        """Return the number of processes that the kernel has killed for exceeding the limit."""
+        name = "memory.events" if (self.path / "memory.max").exists() else "memory.oom_control"
+        words = (self.path / name).read_text().split()
+        return int(words[words.index("oom_kill") + 1])
+
 
 @contextmanager
 def memory_group() -> Iterator[MemoryGroup]:

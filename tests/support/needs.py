@@ -446,6 +446,19 @@ def resets() -> str | None:
     return None
 
 
+def memory_limit() -> str | None:
+    """Path of the parent cgroup, if this user can set memory limits."""
+    from bench.peers.measure import Missing
+    from bench.sustained.memory_limit import memory_group
+
+    try:
+        with memory_group() as group:
+            group.limit(1 << 30)
+            return str(group.path.parent)
+    except (Missing, OSError):
+        return None
+
+
 def slow_processor() -> str | None:
     """Path of the cgroup hierarchy, if this user can set CPU quotas."""
     from tests.support.system.cpu_quota import new_quota
@@ -597,6 +610,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         resets,
         "no connection can be reset from outside (root, a kernel with INET_DIAG_DESTROY); untested fault scenarios: N2",
     ),
+    "memory-limit": (memory_limit, "cannot set memory limits (root, a cgroup with memory)"),
     "slow-processor": (
         slow_processor,
         "cannot set CPU quotas (root, cgroup v1 with cpu); untested fault scenarios: N5 at 10% CPU",

@@ -11,8 +11,11 @@ from sprawl.settings import Settings
 _MEMORY_TIER_PERCENT: Final = 20
 # The tier takes entries of up to a quarter of its size, and the largest batch must fit.
 _MEMORY_TIER_BYTES_MIN: Final = 4 * limits.BATCH_BYTES_MAX + limits.MIB
-_TOPICS_PERCENT: Final = 25
-_TOPIC_BYTES: Final = 512
+# The interpreter, the worker process and the buffers of connections.
+_RESERVED_BYTES: Final = 128 * limits.MIB
+# A topic with retention and a message peaks at 1 KiB. Topics get half of the remaining memory.
+_BYTES_PER_TOPIC: Final = 2 * limits.KIB
+_TOPICS_MIN: Final = 10_000
 
 
 def usable_memory_bytes() -> int:
@@ -30,6 +33,9 @@ def fit_to_memory(settings: Settings, memory_bytes: int) -> Settings:
         size = min(settings.memory_max_size, max(size, _MEMORY_TIER_BYTES_MIN))
         settings = replace(settings, memory_max_size=size)
     if not settings.is_given("topics_max"):
-        count = percent_bytes * _TOPICS_PERCENT // _TOPIC_BYTES
+        process_bytes = memory_bytes // settings.processes
+        # A tier that is set above half of the memory may never fill.
+        tier_bytes = min(settings.memory_max_size, process_bytes // 2)
+        count = max((process_bytes - tier_bytes - _RESERVED_BYTES) // _BYTES_PER_TOPIC, _TOPICS_MIN)
         settings = replace(settings, topics_max=min(settings.topics_max, count))
     return settings

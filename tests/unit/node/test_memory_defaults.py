@@ -11,8 +11,8 @@ from sprawl.settings import load, parse_flags
     ("flags", "memory_mib", "tier_mib", "topics"),
     [
         ([], 16_000, 100, TOPICS_MAX),
-        ([], 400, 80, 204_800),
-        ([], 200, 65, 102_400),
+        ([], 400, 80, 98_304),
+        ([], 200, 65, 10_000),
         (["-memoryMaxSize=100MiB", "-topicsMax=500000"], 300, 100, 500_000),
     ],
 )
