@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 from urllib.parse import parse_qs
 
-from sprawl._native import Page, topic_id_parse, topic_id_text
+from sprawl._native import Page, pattern_matches, topic_id_parse, topic_id_text
 from sprawl.broker.engine import (
     PartitionInfo,
     Stats,
@@ -214,6 +214,10 @@ class PlainEngine:
             **in_memory,
             "tiers": {"memory": in_memory},
         }
+
+    def has_acknowledged_topic(self, pattern: str) -> bool:
+        matching = (one for name, one in self.topics.items() if pattern_matches(pattern, name))
+        return any(one.config["retention"].get("acknowledged") for one in matching)
 
     def topic_entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
         if (held := self.topics.get(name)) is None:
