@@ -2771,6 +2771,11 @@ class Subscription:
     ) -> bool:
         """Make a delayed or retrying message due now. Return False if it is neither."""
 
+    def promote_retries(
+        self, start: tuple[int, int, int], now_ns: int
+    ) -> tuple[int, tuple[int, int, int] | None]:
+        """Make some retries due now. Return their number, and the next ``start`` or None."""
+
     def supports(self, feature: int) -> bool:
         """Return whether every member of the cluster supports a ``Feature``."""
 

@@ -72,6 +72,8 @@ class Feature(IntEnum):
     USERS = 11  # User records and their operations.
     TOPIC_QUOTAS = 11  # The operations that share the usage of partition and storage quotas.
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
+    BULK_RETRIES = 11  # The shard request `PromoteRetries`.
+    GROUP_DIAGNOSES = 11  # The operations that convert between offsets and times.
     TIME_INDEX = 11  # The pages of the index of record timestamps.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
     INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.

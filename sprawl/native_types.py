@@ -252,6 +252,8 @@ class ListingStep(NamedTuple):
     """The page that the next step needs."""
     is_complete: bool
     """False if some states are unknown until restored progress is replayed."""
+    previews: list[tuple[bytes, int]]
+    """The start and the size of each record's value."""
 
 
 class DeliverySummary(NamedTuple):

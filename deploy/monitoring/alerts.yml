@@ -136,6 +136,25 @@ groups:
           summary: "A message of {{ $labels.subscription }} has waited for more than 15 minutes."
           description: Check that the subscription has working consumers and is not paused.
 
+      - alert: SprawlGroupStuck
+        # Only a group's coordinator reports it. The range bridges a change of coordinator.
+        expr: max by (job, group) (max_over_time(sprawl_group_stuck[2m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer group {{ $labels.group }} makes no progress or loses messages."
+          description: Run sprawlctl doctor to see the cause.
+
+      - alert: SprawlGroupLagOld
+        expr: max by (job, group) (sprawl_group_lag_seconds and sprawl_group_members > 0) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer group {{ $labels.group }} is more than 15 minutes behind."
+          description: Find the partitions with sprawlctl group show, and add consumers.
+
       - alert: SprawlDeadLetters
         # increase() misses the first value of a new series, such as one that a failover starts.
         expr: |

@@ -146,6 +146,29 @@ tests:
           - {labels: '{alertname="SprawlDeadLetters", subscription="work"}', value: 1}
           - {labels: '{alertname="SprawlMessageLossImminent", subscription="work"}', value: 1}
 
+  - name: one group stops and changes its coordinator, one falls behind, and one was abandoned
+    interval: 1m
+    input_series:
+      - series: 'sprawl_group_stuck{job="sprawl", instance="a", group="stopped"}'
+        values: 0x9 1x6 stale
+      - series: 'sprawl_group_stuck{job="sprawl", instance="b", group="stopped"}'
+        values: _x18 1x12
+      - series: 'sprawl_group_lag_seconds{job="sprawl", instance="a", group="slow"}'
+        values: 5x9 1000x20
+      - series: 'sprawl_group_members{job="sprawl", instance="a", group="slow"}'
+        values: 2x30
+      - series: 'sprawl_group_lag_seconds{job="sprawl", instance="a", group="abandoned"}'
+        values: 900000x30
+      - series: 'sprawl_group_members{job="sprawl", instance="a", group="abandoned"}'
+        values: 0x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlGroupStuck", group="stopped"}', value: 1}
+          - {labels: '{alertname="SprawlGroupLagOld", group="slow"}', value: 1}
+
   - name: a quick restart raises no alert
     interval: 1m
     input_series:

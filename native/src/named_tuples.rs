@@ -232,6 +232,7 @@ named_tuples! {
         next_position: Option<(u64, u16, u64)>,
         want: Option<ReadRequest>,
         is_complete: bool,
+        previews: Vec<(Vec<u8>, usize)>,
     }
 
     DeliverySummary {

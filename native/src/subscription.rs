@@ -415,6 +415,11 @@ impl Subscription {
         self.lock().subscription.promote(partition_id, offset, due_ns, now_ns)
     }
 
+    fn promote_retries(&self, start: (u64, u16, u64), now_ns: i64) -> (usize, Option<(u64, u16, u64)>) {
+        let (count, next) = self.lock().subscription.promote_retries(((start.0, start.1), start.2), now_ns);
+        (count, next.map(|((topic_id, partition), offset)| (topic_id, partition, offset)))
+    }
+
     fn supports(&self, feature: u64) -> bool {
         self.engine.get().lock().edge.log.replication.features.supports(sprawl_core::log::Feature(feature))
     }

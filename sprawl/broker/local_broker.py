@@ -24,6 +24,7 @@ from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
+from sprawl.broker.groups.monitor import GroupMonitor
 from sprawl.broker.loss_warnings.service import LossWarnings, log_topic_warnings
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
@@ -47,6 +48,7 @@ from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.tiers import NO_TIERS, Tiers
+from sprawl.broker.timestamps.lookup import TimeLookup
 from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.acknowledged import AcknowledgedRetention
 from sprawl.broker.topics.admin import TopicAdmin
@@ -69,6 +71,8 @@ from sprawl.delivery.rpc.messages import (
     MessagePage,
     MessageState,
     Promote,
+    PromotedRetries,
+    PromoteRetries,
     RejectedLetter,
 )
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -193,9 +197,17 @@ class LocalBroker:
         self.loss_warnings: Final = LossWarnings(
             engine, view, router, self.delivery, partitions, self.disk_waits
         )
-        self.group_lag: Final = GroupLag(engine, self.groups, partitions)
+        self.time_lookup: Final = TimeLookup(engine, view, router, self.timestamps, self.disk_waits)
+        self.group_monitor: Final = GroupMonitor(
+            engine=engine,
+            partitions=partitions,
+            times=self.time_lookup,
+            subscription_names=self.delivery.table.by_name,
+            now_ns=view.now_ns,
+        )
+        self.group_lag: Final = GroupLag(self.groups, self.group_monitor)
         self.group_listing: Final = GroupListing(
-            engine, view, router, self.delivery, self.groups, partitions
+            view, router, self.delivery, self.groups, self.group_monitor
         )
         self.logged_subscriptions = LegacySubscriptionLogger(
             engine,
@@ -313,6 +325,12 @@ class LocalBroker:
         """Durably promote a message in a local partition. Raises Unavailable or Timeout."""
         return await self.promotion.promote_as_leader(live, request)
 
+    async def promote_retries(
+        self, live: LiveSubscription, request: PromoteRetries
+    ) -> PromotedRetries:
+        """Durably promote the retries in the local partitions. Raises Unavailable or Timeout."""
+        return await self.promotion.promote_local_retries(live, request)
+
     async def list_messages(self, live: LiveSubscription, request: ListMessages) -> MessagePage:
         """List the unsettled messages of the local partitions. Raises Unavailable."""
         return await list_local_messages(self.disk_waits, live, request)
@@ -373,6 +391,8 @@ class LocalBroker:
                 result = await self.diagnoses.local_page(principal, after)
             case requests.ListGroups():
                 result = await self.group_listing.local_page(principal, operation)
+            case requests.FindAppendTimes() | requests.FindOffsets():
+                result = await self.time_lookup.serve(operation)
             case requests.ReportActivity():
                 result = self.activity.report(operation)
             case requests.ReportCapacity():

@@ -3,6 +3,7 @@
 The request takes the same path as a cancellation, and every step can be repeated.
 """
 
+import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -17,10 +18,11 @@ from sprawl.broker.messages.lookup import message_not_found, parse_message_id
 from sprawl.broker.operations.fan_out import run_in_subscriptions
 from sprawl.broker.operations.requests import PromoteDelivery, PromoteResult
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.delivery.rpc.messages import MessageState, Promote
+from sprawl.delivery.rpc.messages import MessageState, Promote, PromotedRetries, PromoteRetries
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired
 from sprawl.features import Feature, require_feature
 
@@ -85,3 +87,30 @@ class Promotion(Struct, frozen=True):
         await self.delivery.writer.wait_until_appended(live)
         await self.disk.synced(self.engine.mark())
         return state
+
+    async def promote_retries(self, live: LiveSubscription) -> int:
+        """Promote all retries of a subscription that this node owns, and return their number."""
+        require_feature(live.native, Feature.BULK_RETRIES, "retrying all messages")
+        if (shards := remote_shards_of(live)) is not None:
+            return await shards.promote_retries()
+        count, step = 0, PromotedRetries(0, (0, 0, 0))
+        while step.next_position is not None:
+            step = await self.promote_local_retries(live, PromoteRetries(step.next_position))
+            count += step.count
+            await asyncio.sleep(0)
+        return count
+
+    async def promote_local_retries(
+        self, live: LiveSubscription, request: PromoteRetries
+    ) -> PromotedRetries:
+        """Run one durable step of ``promote_retries`` in the partitions that ``live`` serves here."""
+        if live.is_closed:
+            raise not_leader_error()
+        live.expire_leases()
+        step = PromotedRetries(*live.native.promote_retries(request.start, live.now_ns()))
+        if step.count:
+            live.mark_busy()
+            live.wake_unblocked_consumers()
+        await self.delivery.writer.wait_until_appended(live)
+        await self.disk.synced(self.engine.mark())
+        return step

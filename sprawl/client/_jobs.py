@@ -17,6 +17,8 @@ class MessageSummary(msgspec.Struct, frozen=True):
         last_error: The reason for the last failed attempt.
         until: End of the lease or delay.
         blocked_by: Id of the earlier message with the same key.
+        preview: The first 256 bytes of the payload, if it is text.
+        payload_bytes: The size of the whole payload.
     """
 
     id: str
@@ -32,6 +34,8 @@ class MessageSummary(msgspec.Struct, frozen=True):
     until: str | None = None
     blocked_by: str | None = None
     leased_at: str | None = None
+    preview: str | None = None
+    payload_bytes: int | None = None
 
 
 class MessagePage(msgspec.Struct, frozen=True):

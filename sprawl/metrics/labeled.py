@@ -28,6 +28,8 @@ class GroupValues(NamedTuple):
 
     lag: int
     members: int
+    lag_s: float
+    stuck: int
 
 
 class MirrorValues(NamedTuple):
@@ -63,6 +65,13 @@ _GROUP_METRICS: Final = (
         "sprawl_group_lag_messages", "gauge", "offsets after the last commit, by consumer group"
     ),
     Metric("sprawl_group_members", "gauge", "members, by consumer group"),
+    Metric(
+        "sprawl_group_lag_seconds",
+        "gauge",
+        "age of the oldest message after the last commit, by consumer group",
+        "seconds",
+    ),
+    Metric("sprawl_group_stuck", "gauge", "1 while the diagnosis is a warning, by consumer group"),
 )
 _TOPIC_METRICS: Final = (
     Metric("sprawl_topic_published_messages", "counter", "messages appended as leader, by topic"),

@@ -165,6 +165,6 @@ def _delivery_status(body: Any) -> requests.DeliveryStatus:
 
 
 def _group_list(body: Any) -> requests.GroupList:
-    fields = requests.GroupEntry.__struct_fields__
+    fields = ("name", "state", "coordinator", "topics", "members_count", "lag")
     groups = [requests.GroupEntry(*(one[name] for name in fields)) for one in body["groups"]]
     return requests.GroupList(groups, body["next_page_token"] is not None, body["node_id"])

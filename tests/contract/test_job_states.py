@@ -50,3 +50,10 @@ def test_the_listing_rejects_invalid_parameters(broker, query):
         f"{broker.url}{Queue(broker, 'invalid').path}/messages?{query}", timeout=60
     )
     assert (response.status_code, response.json()["code"]) == (400, "invalid_parameter")
+
+
+@pytest.mark.long
+def test_retrying_all_jobs_survives_a_crash(broker):
+    job_states.keep_retries_across(
+        Queue(broker, "retries"), lambda: (broker.kill(), broker.start())
+    )

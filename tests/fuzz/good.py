@@ -161,6 +161,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.FlushDeadLetters(),
         shard_rpc.AwaitDeadLetters(),
         shard_rpc.Promote(last, 3, 9),
+        shard_rpc.PromoteRetries((last, 3, 9)),
         shard_rpc.ListMessages("delayed", (last, 3, 9), 100),
         shard_rpc.Seek([((last, 3), 9, 1_700_000_000_000_000_000)]),
         shard_rpc.NextChunk(1),
@@ -208,6 +209,8 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         operations.WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),
         operations.WriteUsers([operations.UserWrite(user_key("shop"), digest_of(b"old"), b"new")]),
         operations.ExchangeStoredBytes("node-b", {"shop": 1 << 40}),
+        operations.FindAppendTimes([(operations.TopicPartition(77, 1, 9), 5)]),
+        operations.FindOffsets([(operations.TopicPartition(77, 1, 9), 1_700_000_000_000)]),
         operations.ReservePartitions("orders", 12),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)

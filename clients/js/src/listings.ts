@@ -24,6 +24,9 @@ export interface JobInfo {
   /** The id of the earlier message that holds the job's key. */
   blocked_by: string | null;
   leased_at: string | null;
+  /** The first 256 bytes of the payload, if it is text. */
+  preview?: string;
+  payload_bytes?: number;
 }
 
 export interface WorkerInfo {

@@ -67,7 +67,8 @@ impl Subscription {
         let state = state.map(parse_state).transpose()?;
         let request = ListRequest { state, start: ((start.0, start.1), start.2), count_max, now_ns };
         let inner = self.engine.get().lock();
-        let step = self.lock().subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));
+        let mut step = self.lock().subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));
+        let previews = step.records.iter_mut().map(|record| std::mem::take(&mut record.preview)).collect();
         let records = step.records.into_iter().map(|record| ListedRecord {
             state: record_state(record.position, record.state, reasons),
             topic: record.topic,
@@ -79,6 +80,7 @@ impl Subscription {
             next_position: step.next.map(flatten),
             want: step.want.as_ref().map(read_request),
             is_complete: !step.is_partial,
+            previews,
         })
     }
 

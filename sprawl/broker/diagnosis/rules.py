@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from sprawl.broker.diagnosis.findings import finding, format_duration, format_messages
 from sprawl.broker.operations.requests import Diagnosis
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.health import DeliveryHealth
@@ -26,6 +27,10 @@ _ATTEMPTS_MIN: Final = 4
 _REJECTIONS_MIN: Final = 10
 # A handler may take this many times as long as the slowest one that has succeeded.
 _SLOW_HANDLER_FACTOR: Final = 3
+# Long leases from which handlers count as hung, however many prefetched messages are also leased.
+_LONG_LEASES_MIN: Final = 4
+# The age from which a long lease is a warning although it holds up nothing.
+_HUNG_S: Final = 900
 _ERROR_LENGTH_MAX: Final = 120
 
 
@@ -35,6 +40,18 @@ class UnusedTopic(NamedTuple):
     name: str
     exists: bool = False
     suggestion: str | None = None
+
+
+class SkippedTopic(NamedTuple):
+    """A topic that retains messages from before the subscription was created from ``latest``.
+
+    ``messages`` is None if it also has later ones. ``is_shared`` means that another subscription reads it.
+    """
+
+    name: str
+    created_ns: int
+    messages: int | None
+    is_shared: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,6 +78,7 @@ class Observation:
     has_idle_consumer: bool = False
     webhook_failures: int = 0
     unused_topic: UnusedTopic | None = None
+    skipped_topic: SkippedTopic | None = None
     transaction_topic: str | None = None
     short_retention_topic: str | None = None
 
@@ -103,14 +121,16 @@ def diagnose(seen: Observation) -> Diagnosis | None:
     return first
 
 
-def _finding(code: str, detail: str, action: str, *, warns: bool) -> Diagnosis:
-    return Diagnosis(code, "warning" if warns else "info", detail, action)
+def long_lease_s(config: SubscriptionConfig, health: DeliveryHealth) -> float:
+    """Return the age from which a lease is unusually long for a subscription."""
+    usual_s = _SLOW_HANDLER_FACTOR * health.outcomes.longest_ack_wait_ns / SECOND_NS
+    return max(DIAGNOSIS_STALL_S, config.lease_s, usual_s)
 
 
 def _partition_unavailable(seen: Observation) -> Diagnosis | None:
     if seen.stats.is_whole:
         return None
-    return _finding(
+    return finding(
         "partition_unavailable",
         "The leader of some partitions does not respond, so their messages are not delivered.",
         "Find the failed node with: sprawlctl doctor",
@@ -121,7 +141,7 @@ def _partition_unavailable(seen: Observation) -> Diagnosis | None:
 def _invalid_progress(seen: Observation) -> Diagnosis | None:
     if not seen.health.has_invalid_progress:
         return None
-    return _finding(
+    return finding(
         "invalid_progress",
         "The stored progress of a partition is invalid, so that partition delivers nothing.",
         f"Choose a position to resume from with: sprawlctl subscription seek {seen.name} FROM",
@@ -132,9 +152,9 @@ def _invalid_progress(seen: Observation) -> Diagnosis | None:
 def _paused(seen: Observation) -> Diagnosis | None:
     if not seen.is_paused:
         return None
-    return _finding(
+    return finding(
         "paused",
-        f"The subscription is paused with a backlog of {_messages(seen.stats.backlog)}.",
+        f"The subscription is paused with a backlog of {format_messages(seen.stats.backlog)}.",
         f"Resume it with: sprawlctl subscription resume {seen.name}",
         warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
     )
@@ -143,10 +163,10 @@ def _paused(seen: Observation) -> Diagnosis | None:
 def _webhook_failing(seen: Observation) -> Diagnosis | None:
     if seen.webhook_failures < PUSH_FAILURES_MAX or seen.overdue_s < 0:
         return None
-    return _finding(
+    return finding(
         "webhook_failing",
         f"The last {seen.webhook_failures:,} requests to the webhook's host failed, "
-        f"which holds up {_messages(seen.stats.backlog)}.",
+        f"which holds up {format_messages(seen.stats.backlog)}.",
         "Repair the endpoint or correct its URL; delivery then resumes automatically.",
         warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
     )
@@ -160,9 +180,9 @@ def _dead_letters_rejected(seen: Observation) -> Diagnosis | None:
         if code == "forbidden"
         else "Correct that topic's settings"
     )
-    return _finding(
+    return finding(
         "dead_letters_rejected",
-        f"{_messages(seen.stats.dead)} cannot be stored in the dead-letter topic ({code}).",
+        f"{format_messages(seen.stats.dead)} cannot be stored in the dead-letter topic ({code}).",
         f"{remedy}, or choose another with: "
         f"sprawlctl subscription edit {seen.name} --dead-letter TOPIC",
         warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
@@ -174,10 +194,10 @@ def _no_worker(seen: Observation) -> Diagnosis | None:
     if seen.has_consumer or seen.overdue_s < 0 or not seen.stats.states.waiting:
         return None
     stalled_s = min(seen.overdue_s, seen.seconds_since(seen.requested_ns))
-    return _finding(
+    return finding(
         "no_worker",
-        f"No worker has pulled for {_duration(stalled_s)}, "
-        f"with {_messages(seen.stats.states.waiting)} waiting.",
+        f"No worker has pulled for {format_duration(stalled_s)}, "
+        f"with {format_messages(seen.stats.states.waiting)} waiting.",
         f"Start a worker for {seen.name}, or delete the subscription if it is unused.",
         warns=stalled_s >= DIAGNOSIS_STALL_S,
     )
@@ -196,16 +216,25 @@ def _handler_stuck(seen: Observation) -> Diagnosis | None:
     held_s = seen.seconds_since(lease.leased_ns or seen.health.loaded_ns)
     if held_s < min(seen.config.lease_s, DIAGNOSIS_STALL_S):
         return None
-    usual_s = _SLOW_HANDLER_FACTOR * outcomes.longest_ack_wait_ns / SECOND_NS
-    limit_s = max(DIAGNOSIS_STALL_S, seen.config.lease_s, usual_s)
+    limit_s = long_lease_s(seen.config, seen.health)
     is_stalled = seen.seconds_since(outcomes.acked_ns) >= limit_s
     behind = states.waiting + states.blocked if is_stalled else blocked.get(lease.message_id, 0)
     name = seen.worker_names.get(consumer) if seen.may_consume else None
-    warns = held_s >= limit_s and behind > 0
-    return _finding(
+    long_count = sum(
+        seen.seconds_since(one.leased_ns or seen.health.loaded_ns) >= limit_s for one, _ in leases
+    )
+    are_many = long_count >= min(_LONG_LEASES_MIN, max(2, seen.stats.in_flight / 2))
+    warns = held_s >= limit_s and (behind > 0 or are_many or held_s >= _HUNG_S)
+    others = ""
+    if long_count > 1:
+        others = (
+            f" {'At least ' if len(leases) < seen.stats.in_flight else ''}{long_count:,} of "
+            f"{seen.stats.in_flight:,} leases are older than {format_duration(limit_s)}."
+        )
+    return finding(
         "handler_stuck" if warns else "long_running",
         f"{f'Worker {name}' if name else 'A worker'} has held message {lease.message_id} "
-        f"for {_duration(held_s)}{f', with {_messages(behind)} behind it' if behind else ''}.",
+        f"for {format_duration(held_s)}{f', with {format_messages(behind)} behind it' if behind else ''}.{others}",
         "If its handler hangs, restart the worker and give the handler a timeout; "
         "if jobs take this long, raise lease_s.",
         warns=warns,
@@ -218,10 +247,10 @@ def _retry_blocks_key(seen: Observation) -> Diagnosis | None:
     due_s = -seen.seconds_since(retry.until_ns)
     error = f" ({_shorten(retry.last_error)})" if retry.last_error and seen.may_consume else ""
     is_persistent = retry.attempts >= _ATTEMPTS_MIN and seen.overdue_s >= DIAGNOSIS_STALL_S
-    return _finding(
+    return finding(
         "retry_blocks_key",
-        f"Message {retry.message_id} blocks {_messages(retry.blocked_count)} with the same key "
-        f"until its attempt {retry.attempts + 1}, which is due in {_duration(due_s)}{error}.",
+        f"Message {retry.message_id} blocks {format_messages(retry.blocked_count)} with the same key "
+        f"until its attempt {retry.attempts + 1}, which is due in {format_duration(due_s)}{error}.",
         "Cancel the message, or fix the cause and retry it now with: "
         f"sprawlctl message promote {retry.message_id} --subscription {seen.name}",
         warns=due_s >= DIAGNOSIS_STALL_S or is_persistent,
@@ -233,35 +262,35 @@ def _deliveries_failing(seen: Observation) -> Diagnosis | None:
     count = max(outcomes.nacks + outcomes.timeouts, outcomes.dead_letters)
     # Another leader's count is not reset by an ack, so the time of the last ack counts too.
     failing_s = (outcomes.failed_ns - max(outcomes.failing_since_ns, outcomes.acked_ns)) / SECOND_NS
-    if failing_s < 0 or not seen.is_recent(outcomes.failed_ns):
+    if failing_s < 0 or not (seen.is_recent(outcomes.failed_ns) or seen.stats.states.retrying):
         return None
-    warns = failing_s >= DIAGNOSIS_STALL_S
     if outcomes.timeouts > max(outcomes.nacks, 1) and seen.stats.backlog:
-        return _finding(
+        return finding(
             "leases_expiring",
             f"{outcomes.timeouts:,} leases have expired since a message was last acknowledged.",
             "Check whether the workers crash, hang or omit the ack; "
             "if jobs take this long, extend their leases or raise lease_s.",
-            warns=warns,
+            warns=failing_s >= DIAGNOSIS_STALL_S,
         )
     if count < _FAILURES_MIN:
         return None
     listing = "subscription messages {} --state delayed" if seen.stats.backlog else "dlq ls {}"
-    return _finding(
+    return finding(
         "deliveries_failing",
         f"The last {count:,} deliveries have all failed.",
         f"Fix the handler; list its errors with: sprawlctl {listing.format(seen.name)}",
-        warns=warns,
+        # A burst of failures can be followed by a long backoff.
+        warns=failing_s + seen.seconds_since(outcomes.failed_ns) >= DIAGNOSIS_STALL_S,
     )
 
 
 def _messages_lost(seen: Observation) -> Diagnosis | None:
     if not seen.is_recent(at_ns := seen.health.outcomes.lost_ns):
         return None
-    return _finding(
+    return finding(
         "messages_lost",
-        f"Retention or a TTL has removed {_messages(seen.stats.lost)} before an ack, "
-        f"most recently {_duration(seen.seconds_since(at_ns))} ago.",
+        f"Retention or a TTL has removed {format_messages(seen.stats.lost)} before an ack, "
+        f"most recently {format_duration(seen.seconds_since(at_ns))} ago.",
         "Add workers, raise the topic's retention or TTL, or set hold_retention.",
         warns=True,
     )
@@ -270,7 +299,7 @@ def _messages_lost(seen: Observation) -> Diagnosis | None:
 def _delay_exceeds_retention(seen: Observation) -> Diagnosis | None:
     if (topic := seen.short_retention_topic) is None:
         return None
-    return _finding(
+    return finding(
         "delay_exceeds_retention",
         f"The retention age of topic {topic} removes delayed messages before they are due.",
         f"Set hold_retention, or raise it with: sprawlctl topic edit {topic} --retention-age AGE",
@@ -281,10 +310,10 @@ def _delay_exceeds_retention(seen: Observation) -> Diagnosis | None:
 def _loss_imminent(seen: Observation) -> Diagnosis | None:
     if (loss := seen.health.imminent_loss) is None:
         return None
-    return _finding(
+    return finding(
         "loss_imminent",
         f"The {loss.cause} limit starts to remove unacknowledged messages "
-        f"in {_duration(-seen.seconds_since(loss.at_ns))}.",
+        f"in {format_duration(-seen.seconds_since(loss.at_ns))}.",
         "Add workers, give the node more memory, or enable its disk tier."
         if loss.cause == "memory"
         else "Add workers, raise the topic's retention or TTL, or set hold_retention.",
@@ -296,9 +325,9 @@ def _filter_rejects_all(seen: Observation) -> Diagnosis | None:
     if not (count := seen.health.filter_rejections):
         return None
     conditions = ", ".join(map("=".join, seen.config.headers))
-    return _finding(
+    return finding(
         "filter_rejects_all",
-        f"The filter {conditions} has rejected {_messages(count)} and matched none.",
+        f"The filter {conditions} has rejected {format_messages(count)} and matched none.",
         "Compare it with the headers that are published. To deliver the messages that are still "
         f"retained, correct it and run: sprawlctl subscription seek {seen.name} FROM",
         # A temporary subscription often waits for one reply among those for other clients.
@@ -309,9 +338,9 @@ def _filter_rejects_all(seen: Observation) -> Diagnosis | None:
 def _messages_dropped(seen: Observation) -> Diagnosis | None:
     if seen.config.on_full != "drop_oldest" or not seen.is_recent(seen.health.outcomes.dropped_ns):
         return None
-    return _finding(
+    return finding(
         "messages_dropped",
-        f"The drop_oldest policy has dropped {_messages(seen.stats.dropped)}.",
+        f"The drop_oldest policy has dropped {format_messages(seen.stats.dropped)}.",
         "If every message matters, set on_full to block.",
         warns=False,
     )
@@ -322,7 +351,7 @@ def _unused_topic(seen: Observation) -> Diagnosis | None:
         return None
     edit = f"sprawlctl subscription edit {seen.name}"
     if topic.suggestion is None:
-        return _finding(
+        return finding(
             "topic_not_found",
             f"No topic matches {topic.name} yet.",
             f"Publish to it, or correct the name with: {edit} TOPICS",
@@ -330,7 +359,7 @@ def _unused_topic(seen: Observation) -> Diagnosis | None:
         )
     state = "has never had a message" if topic.exists else "does not exist"
     topics = topic.suggestion if len(seen.config.topics) == 1 else "TOPICS"
-    return _finding(
+    return finding(
         "topic_misspelled",
         f"Topic {topic.name} {state}, but the similar topic {topic.suggestion} has had messages.",
         f"Correct the name in the publisher, or here with: {edit} {topics} --from earliest",
@@ -338,10 +367,26 @@ def _unused_topic(seen: Observation) -> Diagnosis | None:
     )
 
 
+def _messages_skipped(seen: Observation) -> Diagnosis | None:
+    if (topic := seen.skipped_topic) is None:
+        return None
+    is_unused = topic.messages is not None and not topic.is_shared
+    if not (is_unused or seen.is_recent(topic.created_ns)):
+        return None
+    skipped = "messages" if topic.messages is None else format_messages(topic.messages)
+    return finding(
+        "messages_skipped",
+        f"The subscription skipped the {skipped} that topic {topic.name} had when it was created.",
+        "If that is intended and its backlog is empty, seek to latest to clear this. Otherwise "
+        f"deliver the whole topic with: sprawlctl subscription seek {seen.name} earliest",
+        warns=is_unused and seen.seconds_since(topic.created_ns) >= DIAGNOSIS_STALL_S,
+    )
+
+
 def _open_transaction(seen: Observation) -> Diagnosis | None:
     if seen.transaction_topic is None:
         return None
-    return _finding(
+    return finding(
         "open_transaction",
         f"The next messages of topic {seen.transaction_topic} wait for a transaction to end.",
         "If this lasts, find it with: sprawlctl transaction ls",
@@ -364,7 +409,7 @@ def _throughput_limit(seen: Observation) -> Diagnosis | None:
         cause = "All workers are busy"
     else:
         return None
-    return _finding(code, f"{cause}, with {_messages(waiting)} waiting.", action, warns=False)
+    return finding(code, f"{cause}, with {format_messages(waiting)} waiting.", action, warns=False)
 
 
 _RULES: Final[tuple[Callable[[Observation], Diagnosis | None], ...]] = (
@@ -385,18 +430,8 @@ _RULES: Final[tuple[Callable[[Observation], Diagnosis | None], ...]] = (
     _open_transaction,
     _throughput_limit,
     _unused_topic,
+    _messages_skipped,
 )
-
-
-def _messages(count: int) -> str:
-    return "1 message" if count == 1 else f"{count:,} messages"
-
-
-def _duration(seconds: float) -> str:
-    for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{max(seconds, 0):.0f} s"
 
 
 def _uncapitalize(text: str) -> str:

@@ -10,14 +10,20 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from sprawl.broker.diagnosis.rules import Observation, UnusedTopic, diagnose
+from sprawl.broker.diagnosis.rules import (
+    Observation,
+    SkippedTopic,
+    UnusedTopic,
+    diagnose,
+    long_lease_s,
+)
 from sprawl.broker.diagnosis.spelling import differs_by_substitution, similar_names
 from sprawl.broker.engine import Engine, PartitionInfo
 from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import Caller, Diagnosis, DiagnosisPage, ListDiagnoses
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.topics.stats import current_topic
+from sprawl.broker.topics.stats import current_topic, totals
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.push.manager import PushManager
@@ -25,7 +31,13 @@ from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.limits import DIAGNOSIS_PAGE_S, SHARD_RPC_TIMEOUT_S, SUBSCRIPTIONS_PAGE_MAX
+from sprawl.limits import (
+    DIAGNOSIS_PAGE_S,
+    DIAGNOSIS_RECENT_S,
+    SHARD_RPC_TIMEOUT_S,
+    SUBSCRIPTIONS_PAGE_MAX,
+    WORKER_MESSAGES_LISTED_MAX,
+)
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -63,6 +75,8 @@ class Diagnoses:
         self, live: LiveSubscription, stats: SubscriptionStats, principal: Principal | None
     ) -> Diagnosis | None:
         """Diagnose an owned subscription. Returns None if it is healthy or a leader is too old."""
+        if _may_have_more_long_leases(live, stats):
+            stats = await self._delivery.stats(live, WORKER_MESSAGES_LISTED_MAX)
         if stats.health is None:
             return None
         workers = self._delivery.workers.by_consumer(live)
@@ -80,6 +94,7 @@ class Diagnoses:
             has_idle_consumer=live.has_idle_consumer,
             webhook_failures=self._push.consecutive_failures(live.name),
             unused_topic=await self._find_unused_topic(live, stats, principal),
+            skipped_topic=await self._find_skipped_topic(live, stats),
             transaction_topic=await self._find_open_transaction(stats),
             short_retention_topic=self._find_short_retention(live, stats),
         )
@@ -170,6 +185,28 @@ class Diagnoses:
                 return name
         return None
 
+    async def _find_skipped_topic(
+        self, live: LiveSubscription, stats: SubscriptionStats
+    ) -> SkippedTopic | None:
+        """Return a topic that retains messages from before a start at ``latest``."""
+        start = live.positioned
+        if start is None or not start.skipped_all or live.config.idle_expiry_s:
+            return None
+        is_recent = live.now_ns() - start.at_ns < DIAGNOSIS_RECENT_S * SECOND_NS
+        has_received = stats.backlog or (stats.health and stats.health.outcomes.acked_ns)
+        names = dict.fromkeys(one.topic for one in stats.partitions if one.floor)
+        for name in islice(names, _TOPICS_EXAMINED_MAX):
+            is_shared = self._delivery.count(name) > (name in live.config.topics)
+            if not is_recent and (is_shared or has_received):
+                continue
+            stored = totals(await self._partitions_of(name))
+            if (stored["oldest_ns"] or start.at_ns) < start.at_ns:
+                has_later = has_received or (stored["newest_ns"] or 0) >= start.at_ns
+                return SkippedTopic(
+                    name, start.at_ns, None if has_later else stored["records"], is_shared
+                )
+        return None
+
     def _find_short_retention(self, live: LiveSubscription, stats: SubscriptionStats) -> str | None:
         """Return a topic whose retention age is certain to end before a delay or a retry does."""
         states = stats.states
@@ -210,3 +247,16 @@ class Diagnoses:
             if topic := await current_topic(self._engine, self._partitions, name):
                 return topic["partitions"]
         return []
+
+
+def _may_have_more_long_leases(live: LiveSubscription, stats: SubscriptionStats) -> bool:
+    """Return True if a consumer has a long lease, and others that the statistics do not describe."""
+    if (health := stats.health) is None:
+        return False
+    cutoff_ns = live.now_ns() - long_lease_s(live.config, health) * SECOND_NS
+    return any(
+        (lease.leased_ns or health.loaded_ns) <= cutoff_ns
+        for one in stats.states.consumers.values()
+        if one.count > len(one.oldest)
+        for lease in one.oldest
+    )

@@ -6,6 +6,7 @@ after ``MESSAGE_LIST_SCAN_S``, so a page can be short or empty although more mes
 
 import asyncio
 from collections.abc import Sequence
+from itertools import zip_longest
 
 from sprawl._native import Page
 from sprawl.broker.disk_waits import DiskWaits
@@ -37,6 +38,7 @@ async def list_local_messages(
     await live.count_removed_messages(0, native.partitions_count, loop.time() + MESSAGE_LIST_SCAN_S)
     deadline_s = loop.time() + MESSAGE_LIST_SCAN_S
     records: list[ListedRecord] = []
+    previews: list[tuple[bytes, int]] = []
     page: Page | None = None
     start, is_complete = request.start, True
     while True:
@@ -48,10 +50,11 @@ async def list_local_messages(
             request.state, start, left, page, live.failure_reasons, live.now_ns()
         )
         records += step.records
+        previews += step.previews
         is_complete &= step.is_complete
         is_overdue = loop.time() >= deadline_s and (step.want is None or page is not None)
         if step.next_position is None or len(records) == request.limit or is_overdue:
-            return MessagePage(records, step.next_position, is_complete)
+            return MessagePage(records, step.next_position, is_complete, previews)
         start = step.next_position
         if step.want is None:
             await asyncio.sleep(0)
@@ -62,9 +65,18 @@ async def list_local_messages(
 def _merge_pages(pages: Sequence[MessagePage], limit: int) -> MessagePage:
     """Merge the leaders' pages up to the first position at which one of them stopped."""
     # A partition that has just moved can be in two pages.
-    records = {one.state.position: one for page in pages for one in page.records}
+    records = {
+        one.state.position: (one, preview)
+        for page in pages
+        for one, preview in zip_longest(page.records, page.previews)
+    }
     positions = sorted(records)
     ends = [page.next_position for page in pages if page.next_position is not None]
     end = min(ends + positions[limit:], default=None)
     listed = [records[position] for position in positions if end is None or position < end]
-    return MessagePage(listed, end, all(page.is_complete for page in pages))
+    return MessagePage(
+        [one for one, _ in listed],
+        end,
+        all(page.is_complete for page in pages),
+        [preview for _, preview in listed],
+    )

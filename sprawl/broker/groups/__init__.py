@@ -1,4 +1,5 @@
 """The operations on consumer groups that HTTP and Kafka share. They run on the group's coordinator.
 
-``offsets`` commits and resets offsets, and ``report`` describes a group.
+``offsets`` commits and resets offsets, ``report`` describes a group, and ``monitor`` measures and
+diagnoses it.
 """

@@ -2,14 +2,14 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections.abc import Callable
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
-from sprawl.broker.groups.report import GroupReport, fetch_bounds, report_group
+from sprawl.broker.groups.monitor import GroupMonitor, GroupStatus
+from sprawl.broker.groups.report import report_group
 from sprawl.broker.pacing import paced
-from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER, GroupValues
@@ -19,17 +19,19 @@ _INTERVAL_S_MAX: Final = 20
 # The pause after a pass, as a multiple of the time that the pass took.
 _PAUSE_FACTOR: Final = 100
 _GROUPS_AT_ONCE: Final = 100
+# The time after which a pass stops reading the log. The next pass starts at that group.
+_READS_S_MAX: Final = 0.5
 
 
 class GroupLag:
-    """The metrics of this node's groups. Those with the most lag get a label of their own."""
+    """The metrics of this node's groups. Stuck ones and those with the most lag get their own label."""
 
-    def __init__(self, engine: Engine, groups: Groups, partitions: Partitions | None) -> None:
-        self._engine: Final = engine
+    def __init__(self, groups: Groups, monitor: GroupMonitor) -> None:
         self._groups: Final = groups
-        self._remote_partitions: Final = partitions
+        self._monitor: Final = monitor
+        self._first_name = ""
         self._values_by_group: dict[str, GroupValues] = {}
-        self._other_groups_total = GroupValues(0, 0)
+        self._other_groups_total = GroupValues(0, 0, 0, 0)
 
     def values(self, is_visible: Callable[[str], bool]) -> dict[str, GroupValues]:
         """Return the latest sample by label, without the groups that have since moved."""
@@ -53,29 +55,45 @@ class GroupLag:
     async def sample(self) -> None:
         """Measure every group once."""
         names = sorted(self._groups.names())
+        start = bisect_left(names, self._first_name)
+        names = names[start:] + names[:start]
         found: dict[str, GroupValues] = {}
+        reads_log, deadline_s = True, time.monotonic() + _READS_S_MAX
         for first in range(0, len(names), _GROUPS_AT_ONCE):
+            if reads_log and first and time.monotonic() >= deadline_s:
+                reads_log, self._first_name = False, names[first]
             some = paced(names[first : first + _GROUPS_AT_ONCE])
-            found |= await self._measure_lag(
-                [report_group(self._groups, one) async for one in some]
-            )
+            reports = [report_group(self._groups, one) async for one in some]
+            for status in await self._monitor.measure(reports, reads_log=reads_log):
+                if (values := self._values_of(status, is_exact=reads_log)) is not None:
+                    found[status.report.name] = values
+        await self._monitor.prune(self._groups.exists)
         # A group may be named like the shared label.
         ranked = sorted(
-            (name for name in found if name != OTHER), key=found.__getitem__, reverse=True
+            (
+                (one.stuck, one.lag, one.members, name)
+                for name, one in found.items()
+                if name != OTHER
+            ),
+            reverse=True,
         )
-        self._values_by_group = {name: found.pop(name) for name in ranked[:SUBSCRIPTION_SERIES_MAX]}
+        self._values_by_group = {
+            name: found.pop(name) for *_, name in ranked[:SUBSCRIPTION_SERIES_MAX]
+        }
         rest = found.values()
         self._other_groups_total = GroupValues(
-            sum(one.lag for one in rest), sum(one.members for one in rest)
+            sum(one.lag for one in rest),
+            sum(one.members for one in rest),
+            max((one.lag_s for one in rest if one.members), default=0),
+            sum(one.stuck for one in rest),
         )
 
-    async def _measure_lag(self, reports: Sequence[GroupReport]) -> dict[str, GroupValues]:
-        bounds = await fetch_bounds(self._engine, self._remote_partitions, reports)
-        found = {}
-        for report in reports:
-            if all(one.topic in bounds for one in report.partitions):
-                found[report.name] = GroupValues(report.lag(bounds) or 0, len(report.members))
-            elif (previous := self._values_by_group.get(report.name)) is not None:
-                # An unreachable leader must not look like a group that has caught up.
-                found[report.name] = previous._replace(members=len(report.members))
-        return found
+    def _values_of(self, status: GroupStatus, *, is_exact: bool) -> GroupValues | None:
+        report, lag_s = status.report, status.lag_s or 0
+        previous, members = self._values_by_group.get(report.name), len(report.members)
+        if any(one.topic not in status.bounds for one in report.partitions):
+            # An unreachable leader must not look like a group that has caught up.
+            return None if previous is None else previous._replace(members=members)
+        if not is_exact and status.lag and previous is not None:
+            lag_s = max(lag_s, previous.lag_s)
+        return GroupValues(status.lag or 0, members, lag_s, int(report.name in self._monitor.stuck))

@@ -4,14 +4,15 @@ import asyncio
 from base64 import b64decode, urlsafe_b64encode
 from typing import Final
 
-from sprawl.broker.engine import Engine
+from msgspec.structs import replace
+
 from sprawl.broker.groups.access import may_describe_group
-from sprawl.broker.groups.report import Bounds, GroupReport, fetch_bounds, report_group
+from sprawl.broker.groups.monitor import GroupMonitor, GroupStatus
+from sprawl.broker.groups.report import GroupReport, report_group
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import Caller, GroupEntry, GroupList, ListGroups
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
-from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -24,42 +25,39 @@ class GroupListing:
 
     def __init__(
         self,
-        engine: Engine,
         view: NodeView,
         router: OperationRouter,
         delivery: Subscriptions,
         groups: Groups,
-        partitions: Partitions | None,
+        monitor: GroupMonitor,
     ) -> None:
-        self._engine: Final = engine
         self._node_view: Final = view
         self._router: Final = router
         self._delivery: Final = delivery
         self._groups: Final = groups
-        self._remote_partitions: Final = partitions
+        self._monitor: Final = monitor
 
     async def cluster_page(
-        self, caller: Caller, prefix: str, page_token: str, limit: int
+        self, caller: Caller, prefix: str, page_token: str, limit: int, *, only_stuck: bool = False
     ) -> GroupList:
         """Return the groups that the caller may see, merged from the pages of all coordinators."""
+        request = ListGroups(0, prefix, page_token, limit, only_stuck=only_stuck)
         table = self._node_view.cluster.table
         try:
-            return await self._merge_pages(caller, prefix, page_token, limit)
+            return await self._merge_pages(caller, request)
         except Unavailable:
             if self._node_view.cluster.table is table:
                 raise
         # After a leadership change, no node may serve all the slots of one request.
-        return await self._merge_pages(caller, prefix, page_token, limit)
+        return await self._merge_pages(caller, request)
 
-    async def _merge_pages(
-        self, caller: Caller, prefix: str, page_token: str, limit: int
-    ) -> GroupList:
-        served = frozenset(self._delivery.table.slots)
-        pages = [await self._build_page(caller.principal, prefix, page_token, limit)]
+    async def _merge_pages(self, caller: Caller, request: ListGroups) -> GroupList:
+        served, limit = frozenset(self._delivery.table.slots), request.limit
+        pages = [await self._build_page(caller.principal, request)]
         # Building a page yields to the event loop, so this node may have lost slots meanwhile.
         served &= self._delivery.table.slots
         requests = [
-            ListGroups(missing[-1], prefix, page_token, limit, missing)
+            replace(request, leader_of=missing[-1], required_slots=missing)
             for slots in self._node_view.cluster.slots_by_leader().values()
             if (missing := tuple(slot for slot in slots if slot not in served))
         ]
@@ -73,7 +71,7 @@ class GroupListing:
     async def local_page(self, principal: Principal | None, request: ListGroups) -> GroupList:
         """Return this node's groups. Raises Unavailable unless it serves the requested slots."""
         self._require_slots(request)
-        page = await self._build_page(principal, request.prefix, request.page_token, request.limit)
+        page = await self._build_page(principal, request)
         self._require_slots(request)
         return page
 
@@ -82,29 +80,34 @@ class GroupListing:
         if not {request.leader_of, *request.required_slots} <= self._delivery.table.slots:
             raise not_leader_error()
 
-    def entry(self, report: GroupReport, bounds: Bounds) -> GroupEntry:
+    def entry(self, status: GroupStatus) -> GroupEntry:
         """Summarize a group that this node coordinates."""
+        report = status.report
         return GroupEntry(
             report.name,
             report.state,
             self._node_view.node_id,
             list(report.topics),
             len(report.members),
-            report.lag(bounds),
+            status.lag,
+            status.lag_s,
+            status.diagnosis,
         )
 
-    async def _build_page(
-        self, principal: Principal | None, prefix: str, page_token: str, limit: int
-    ) -> GroupList:
-        groups, after = self._groups, _decode_token(page_token)
+    async def _build_page(self, principal: Principal | None, request: ListGroups) -> GroupList:
+        groups, after, limit = self._groups, _decode_token(request.page_token), request.limit
+        names = (
+            self._monitor.stuck_names(after)
+            if request.only_stuck
+            else groups.sorted_names(request.prefix, after)
+        )
         reports: list[GroupReport] = []
-        async for name in paced(groups.sorted_names(prefix, after)):
+        async for name in paced(names):
             if groups.exists(name) and may_describe_group(principal, groups, name):
                 reports.append(report_group(groups, name))
                 if len(reports) > limit:
                     break
-        bounds = await fetch_bounds(self._engine, self._remote_partitions, reports[:limit])
-        found = [self.entry(report, bounds) async for report in paced(reports[:limit])]
+        found = list(map(self.entry, await self._monitor.measure(reports[:limit])))
         return GroupList(found, len(reports) > limit, self._node_view.node_id)
 
 

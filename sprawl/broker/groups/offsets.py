@@ -3,10 +3,15 @@
 These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
 """
 
+from collections.abc import Mapping
+
+from sprawl.broker.pacing import paced
+from sprawl.broker.subscriptions.access import require_manage
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
-from sprawl.delivery.groups.offsets import Committed, Groups, Place, group_subscription_name
+from sprawl.delivery.groups.offsets import Commit, Committed, Groups, Place, group_subscription_name
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
+from sprawl.security.principal import Principal
 
 
 async def commit_offset(
@@ -48,3 +53,19 @@ async def reset_offset(
     if name in delivery and delivery.table.get(name).native.reads(topic, partition):
         await seek_subscription(delivery, name, offsets)
     return committed
+
+
+async def seek_shared_subscription(
+    principal: Principal | None,
+    delivery: Subscriptions,
+    groups: Groups,
+    name: str,
+    commits: Mapping[str, Mapping[int, Commit]],
+) -> None:
+    """Move the subscription that a group's HTTP consumers share, if any. Raises NotAllowed."""
+    if group_subscription_name(name) in delivery:
+        require_manage(principal, delivery, group_subscription_name(name))
+        for topic, offsets in commits.items():
+            async for partition, commit in paced(offsets.items()):
+                if (offset := commit.offset) >= 0:
+                    await reset_offset(delivery, groups, (name, topic, partition), offset)

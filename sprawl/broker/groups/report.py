@@ -1,7 +1,7 @@
 """Report the members, offsets and lag of the consumer groups that this node coordinates."""
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -9,11 +9,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
 from sprawl.delivery.groups.offsets import Committed, Groups
+from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import SprawlError, Unavailable
 
 _LOOKUPS_AT_ONCE: Final = 8
@@ -25,11 +27,14 @@ State = Literal["empty", "rebalancing", "stable"]
 
 
 class PartitionBounds(Struct, frozen=True):
-    """A partition's offsets and record count."""
+    """A partition's offsets and record count, and the append time of its last record."""
 
+    target: TopicPartition
     start: int
     end: int
     records: int
+    newest_ns: int | None
+    retention: Retention
     committed_counts: dict[int, int] | None = None
     """With transactions, the number of stable offsets that are not hidden, by a group's offset."""
 
@@ -85,6 +90,10 @@ class GroupReport(Struct, frozen=True, kw_only=True):
     topics: Sequence[str]
     members: Sequence[MemberReport]
     partitions: Sequence[PartitionReport]
+    subscribed_topics: Collection[str] = ()
+    """The topics of its current members."""
+    rebalanced_ns: int = 0
+    """When its membership last changed, or 0 if that is unknown."""
 
     def lag(self, bounds: Bounds) -> int | None:
         """Sum the partitions' lag. None if nothing is committed or a leader is unreachable."""
@@ -114,6 +123,8 @@ def report_group(groups: Groups, name: str) -> GroupReport:
         assignor=membership.protocol or None,
         topics=sorted(membership.topics.union(offsets, groups.topics_of(name))),
         members=members,
+        subscribed_topics=groups.listed_topics(name) if members else (),
+        rebalanced_ns=groups.memberships.stored(name).saved_at_ns,
         partitions=[
             PartitionReport(topic, number, None, committed)
             for topic, by_partition in offsets.items()
@@ -155,7 +166,7 @@ async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> 
 
 
 async def fetch_bounds(
-    engine: Engine, partitions: Partitions | None, reports: Iterable[GroupReport]
+    engine: Engine, partitions: Partitions | None, reports: Sequence[GroupReport]
 ) -> Bounds:
     """Ask the partition leaders for the offsets of the groups' topics."""
     positions: dict[str, set[tuple[int, int]]] = {}
@@ -163,6 +174,10 @@ async def fetch_bounds(
         of_topic = positions.setdefault(one.topic, set())
         if one.committed is not None:
             of_topic.add((one.partition, one.committed.offset))
+    for report in reports:
+        if not report.partitions:
+            for name in report.subscribed_topics:
+                positions.setdefault(name, set())
     names = iter(positions)
     bounds: dict[str, Sequence[PartitionBounds]] = {}
 
@@ -183,14 +198,21 @@ async def fetch_bounds(
 
 
 def _partition_bounds(topic: TopicInfo | None) -> list[PartitionBounds]:
+    if topic is None:
+        return []
+    retention = Retention.of(topic["config"])
+    keys = partition_keys(topic["topic_id"], len(topic["partitions"]))
     return [
         PartitionBounds(
+            TopicPartition(*key, one["slot"]),
             one["low_offset"],
             one["high_offset"],
             one["records"],
+            one["newest_ns"],
+            retention,
             {} if "last_stable_offset" in one else None,
         )
-        for one in (topic["partitions"] if topic else [])
+        for key, one in zip(keys, topic["partitions"], strict=True)
     ]
 
 

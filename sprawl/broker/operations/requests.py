@@ -58,6 +58,9 @@ ActivityScope = Literal["cluster", "topics", "subscriptions"]
 
 Result = TypeVar("Result")
 _Partition = Annotated[int, Meta(ge=0)]
+_PartitionQueries = Annotated[
+    list[tuple[TopicPartition, Annotated[int, Meta(ge=0, le=2**63 - 1)]]], Meta(min_length=1)
+]
 _BytesByUser = dict[str, Annotated[int, Meta(ge=0, le=2**56)]]
 
 
@@ -113,6 +116,15 @@ class BatchPage(Struct, array_like=True, frozen=True):
     cursor: str
 
 
+class Diagnosis(Struct, array_like=True, frozen=True):
+    """Why a subscription or group makes no progress or loses messages, and what to do."""
+
+    code: str
+    severity: Literal["warning", "info"]
+    detail: str
+    action: str
+
+
 class GroupEntry(Struct, array_like=True, frozen=True):
     """A consumer group in a list. ``lag`` is None if it is unknown."""
 
@@ -122,6 +134,8 @@ class GroupEntry(Struct, array_like=True, frozen=True):
     topics: list[str]
     members_count: int
     lag: int | None
+    lag_s: float | None = None
+    diagnosis: Diagnosis | None = None
 
 
 class GroupList(Struct, array_like=True, frozen=True):
@@ -130,15 +144,6 @@ class GroupList(Struct, array_like=True, frozen=True):
     groups: list[GroupEntry]
     has_more: bool
     node_id: str
-
-
-class Diagnosis(Struct, array_like=True, frozen=True):
-    """Why a subscription makes no progress or loses messages, and what to do about it."""
-
-    code: str
-    severity: Literal["warning", "info"]
-    detail: str
-    action: str
 
 
 class DiagnosisPage(Struct, array_like=True, frozen=True):
@@ -421,6 +426,25 @@ class ListGroups(Operation[GroupList], tag=9, frozen=True):
     limit: Annotated[int, Meta(ge=1)]
     required_slots: tuple[Slot, ...] = ()
     """The request fails unless the node also serves these slots."""
+    only_stuck: bool = False
+    """Whether to list only the groups that had a warning when they were last measured."""
+
+
+class FindAppendTimes(Operation[list[int | None]], tag=43, frozen=True):
+    """Return the append time of the first readable record from each offset on, or 0 without one.
+
+    The partitions have one leader. It may return fewer results, and None for a failed lookup.
+    """
+
+    feature: ClassVar[Feature] = Feature.GROUP_DIAGNOSES
+    queries: _PartitionQueries
+
+
+class FindOffsets(Operation[list[int | None]], tag=44, frozen=True):
+    """Like ``FindAppendTimes``, for the first offset that has at least each timestamp, or the end."""
+
+    feature: ClassVar[Feature] = Feature.GROUP_DIAGNOSES
+    queries: _PartitionQueries
 
 
 class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
@@ -764,6 +788,8 @@ AnyOperation = (
     | DescribeBacklog
     | ListDiagnoses
     | ListGroups
+    | FindAppendTimes
+    | FindOffsets
     | ReportActivity
     | ReportCapacity
     | DescribeGroupConfig
@@ -834,7 +860,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slot_of_producer(producer_id)
         case AppendTransaction(_, batches):
             return batches[0].target.slot
-        case AwaitStableOffsets(offsets):
+        case AwaitStableOffsets(offsets) | FindAppendTimes(offsets) | FindOffsets(offsets):
             return offsets[0][0].slot
         case WriteMarkers():
             return next(iter(operation.leader_epochs))

@@ -46,13 +46,16 @@ class TimeSearch:
         partition = self.index.partition
         return partition.start, partition.last_stable if self.is_read_committed else partition.end
 
-    async def find_first(self, timestamp_ms: int, budget: ScanBudget) -> tuple[int, int]:
+    async def find_first(
+        self, timestamp_ms: int, budget: ScanBudget, *, start_offset: int = 0
+    ) -> tuple[int, int]:
         """Return the first timestamp of at least ``timestamp_ms`` and its offset, or NO_RECORD.
 
         Corrupt offsets that may hide the match are returned instead, so that no reader skips them.
         """
         corrupt = range(-1, -1)
-        async for leaf in _coalesce(self.index.by_offset(*self.offsets, timestamp_ms)):
+        offsets = max(start_offset, self.offsets[0]), self.offsets[1]
+        async for leaf in _coalesce(self.index.by_offset(*offsets, timestamp_ms)):
             async for start, step in self._scan_within(leaf, timestamp_ms, budget):
                 if step.is_corrupt and leaf.bound_ms != UNKNOWN:
                     return timestamp_ms, start

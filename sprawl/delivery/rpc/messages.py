@@ -218,6 +218,12 @@ class GetStatsWithLeases(GetStats, tag=20):
     leases_max: Annotated[int, Meta(ge=0, le=STATS_LEASES_MAX)]
 
 
+class PromoteRetries(_Request, tag=30):
+    """Make a bounded number of retries due now, from a (topic id, partition, offset) on."""
+
+    start: tuple[_U64, _U16, _I63]
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
@@ -235,6 +241,7 @@ Request = (
     | Inspect
     | Cancel
     | Promote
+    | PromoteRetries
     | ListMessages
     | AwaitDeadLetters
     | Query
@@ -267,6 +274,15 @@ class MessagePage(Struct, frozen=True, array_like=True):
     records: list[ListedRecord]
     next_position: tuple[_U64, _U16, _I63] | None
     is_complete: bool
+    previews: Sequence[tuple[bytes, int] | None] = ()
+    """The start and the size of each record's value. Version 0.4.0 sends none."""
+
+
+class PromotedRetries(Struct, frozen=True, array_like=True):
+    """The result of ``PromoteRetries``. It is MessagePack in ``Response.data``."""
+
+    count: int
+    next_position: tuple[_U64, _U16, _I63] | None
 
 
 class RejectedLetter(Struct, frozen=True, array_like=True):

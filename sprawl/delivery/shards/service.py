@@ -30,6 +30,7 @@ from sprawl.delivery.rpc.messages import (
     ListMessages,
     NextChunk,
     Promote,
+    PromoteRetries,
     Pull,
     Query,
     ReadStarts,
@@ -234,6 +235,9 @@ class LocalShards:
                 response.has_more = True
             case Promote():
                 response.inspected = await self._broker.promote_message(live, request)
+                response.has_more = True
+            case PromoteRetries():
+                response.data = encode(await self._broker.promote_retries(live, request))
                 response.has_more = True
             case ListMessages():
                 response.data = encode(await self._broker.list_messages(live, request))

@@ -26,6 +26,8 @@ from sprawl.delivery.rpc.messages import (
     MessagePage,
     MessageState,
     Promote,
+    PromotedRetries,
+    PromoteRetries,
     RejectedLetter,
 )
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
@@ -94,6 +96,11 @@ class Broker(Protocol):
 
     async def promote_message(self, live: LiveSubscription, request: Promote) -> MessageState:
         """Durably promote a message in a local partition. Raises Unavailable or Timeout."""
+
+    async def promote_retries(
+        self, live: LiveSubscription, request: PromoteRetries
+    ) -> PromotedRetries:
+        """Durably promote the retries in the local partitions. Raises Unavailable or Timeout."""
 
     async def list_messages(self, live: LiveSubscription, request: ListMessages) -> MessagePage:
         """List the unsettled messages of the local partitions. Raises Unavailable."""

@@ -33,6 +33,8 @@ from sprawl.delivery.rpc.messages import (
     MessageState,
     Poll,
     Position,
+    PromotedRetries,
+    PromoteRetries,
     Pull,
     RejectedLetter,
     Request,
@@ -408,6 +410,25 @@ class RemoteShards:
         except Timeout as error:
             raise unreachable_error(error) from error
         return pages
+
+    async def promote_retries(self) -> int:
+        """Promote the retries on every partition leader, and return their number.
+
+        Raises Unavailable or Timeout, possibly after some were promoted.
+        """
+        count = 0
+
+        async def promote_at(node_id: str | None, led: Slots) -> None:
+            nonlocal count
+            step = PromotedRetries(0, (0, 0, 0))
+            while step.next_position is not None:
+                response = await self._request(node_id, led, PromoteRetries(step.next_position))
+                step = decode_result(response.data, PromotedRetries)
+                count += step.count
+
+        slots = self._remote_slots | slots_of(self._live.native.slots)
+        await at_all_leaders(self._router, slots, promote_at, SHARD_LEADER_WAIT_S)
+        return count
 
     async def seek(self, sought: Sequence[tuple[int, Position]]) -> None:
         """Seek to each (slot, position) on that slot's leader, and wait for the commit.

@@ -13,8 +13,10 @@ from sprawl.edge.schemas.explain import (
     Explanation,
     PromoteRequest,
     Promotion,
+    Retried,
     UnsettledMessagePage,
 )
+from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.v1 import dead_letters, messages, subscription_messages
 from sprawl.limits import MESSAGE_LIST_PAGE_MAX, READ_LIMIT_MAX
 
@@ -77,6 +79,18 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: Promotion},
         errors=_CHANGE_ERRORS,
         since="0.4.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{one}:retry",
+        name="retry_messages",
+        summary="Make all messages that wait for a retry due now.",
+        permission="consume",
+        handler=subscription_messages.retry,
+        request=Nothing,
+        responses={200: Retried},
+        errors=("bad_json", "invalid_member", "subscription_not_found", "not_available"),
+        since="0.5.0",
     )
     yield Endpoint(
         method="GET",

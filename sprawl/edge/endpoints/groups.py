@@ -3,8 +3,14 @@
 from collections.abc import Iterator
 
 from sprawl.edge.endpoints.endpoint import PAGE, Endpoint, Parameter, integer
-from sprawl.edge.schemas.groups import ConsumerGroup, GroupPage
-from sprawl.edge.v1 import groups
+from sprawl.edge.schemas.groups import (
+    ConsumerGroup,
+    GroupDiagnosisPage,
+    GroupPage,
+    OffsetChanges,
+    OffsetReset,
+)
+from sprawl.edge.v1 import group_reset, groups
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -53,4 +59,40 @@ def endpoints() -> Iterator[Endpoint]:
         responses={204: None},
         errors=("group_not_found", "group_not_empty", "invalid_parameter"),
         since="0.2.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path=f"{one}/offsets:reset",
+        name="reset_offsets",
+        summary="Move a consumer group without members to a time or an offset.",
+        permission="consume",
+        handler=group_reset.reset,
+        parameters=(Parameter("dry_run", bool, "Only return the offsets, and change nothing."),),
+        request=OffsetReset,
+        responses={200: OffsetChanges},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "missing_member",
+            "invalid_parameter",
+            "invalid_topic",
+            "topic_not_found",
+            "group_not_found",
+            "group_not_empty",
+            "too_many_requests",
+            "not_available",
+        ),
+        since="0.5.0",
+    )
+    yield Endpoint(
+        method="GET",
+        path="/v1/group-diagnoses",
+        name="list_group_diagnoses",
+        summary="List the consumer groups that make no progress or lose messages, with the causes.",
+        permission="authenticated",
+        handler=groups.diagnoses,
+        parameters=PAGE,
+        responses={200: GroupDiagnosisPage},
+        errors=("invalid_parameter", "not_available"),
+        since="0.5.0",
     )

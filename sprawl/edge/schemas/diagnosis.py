@@ -7,7 +7,7 @@ from sprawl.edge.schemas.fields import Count, Time
 
 
 class Diagnosis(TypedDict):
-    """Why a subscription makes no progress or loses messages (`detail`), and what to do."""
+    """Why a subscription or group makes no progress or loses messages (`detail`), and what to do."""
 
     code: str
     severity: Literal["warning", "info"]

@@ -91,8 +91,17 @@ class Promotion(TypedDict):
     subscriptions: list[SubscriptionPromotion]
 
 
+class Retried(TypedDict):
+    """The number of messages whose wait for a retry has ended."""
+
+    retried: Count
+
+
 class UnsettledMessage(TypedDict):
-    """A message that a subscription has yet to settle. `until` is the end of its lease or delay."""
+    """A message that a subscription has yet to settle. `until` is the end of its lease or delay.
+
+    `preview`, or `preview_base64` for binary data, has the first 256 bytes of the payload.
+    """
 
     id: str
     topic: str
@@ -101,6 +110,9 @@ class UnsettledMessage(TypedDict):
     timestamp: Time
     key: str | None
     key_base64: NotRequired[str]
+    preview: NotRequired[str]
+    preview_base64: NotRequired[str]
+    payload_bytes: NotRequired[Count]
     state: UnsettledState
     reason: str
     attempts: Count

@@ -1,9 +1,16 @@
-"""Response bodies of ``/v1/consumer-groups``."""
+"""Request and response bodies of ``/v1/consumer-groups``."""
 
-from typing import TypedDict
+from typing import Annotated, TypedDict
+
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.broker.groups.report import State
-from sprawl.edge.schemas.fields import Count, Time
+from sprawl.edge.schemas.diagnosis import Diagnosis
+from sprawl.edge.schemas.fields import Count, Seconds, Time
+from sprawl.limits import OFFSET_MAX, PARTITIONS_MAX, TOPIC_BYTES_MAX
+
+_Topic = Annotated[str, Meta(min_length=1, max_length=TOPIC_BYTES_MAX)]
+_Partition = Annotated[int, Meta(ge=0, le=PARTITIONS_MAX - 1)]
 
 
 class GroupSummary(TypedDict):
@@ -15,6 +22,8 @@ class GroupSummary(TypedDict):
     topics: list[str]
     members_count: Count
     lag: Count | None
+    lag_s: Seconds | None
+    diagnosis: Diagnosis | None
 
 
 class GroupMember(TypedDict):
@@ -35,6 +44,7 @@ class GroupPartition(TypedDict):
     committed_offset: Count | None
     end_offset: Count | None
     lag: Count | None
+    lag_s: Seconds | None
     member_id: str | None
     committed: Time | None
 
@@ -54,3 +64,54 @@ class GroupPage(TypedDict):
     groups: list[GroupSummary]
     next_page_token: str | None
     node_id: str
+
+
+class GroupDiagnosis(Diagnosis):
+    """The diagnosis of one consumer group."""
+
+    group: str
+
+
+class GroupDiagnosisPage(TypedDict):
+    """Warnings by group name. A page can be empty although another follows."""
+
+    diagnoses: list[GroupDiagnosis]
+    next_page_token: str | None
+
+
+class GroupOffset(Struct, forbid_unknown_fields=True):
+    """The new offset in one partition."""
+
+    topic: _Topic
+    partition: _Partition
+    offset: Annotated[int, Meta(ge=0, le=OFFSET_MAX)]
+
+
+class OffsetReset(Struct, forbid_unknown_fields=True):
+    """Either `offsets`, or a position `to`: `earliest`, `latest`, `offset:N`, `time:T` or `-10m`.
+
+    `to` applies to every topic in which the group has an offset, or to `topic` and its `partitions`.
+    """
+
+    to: Annotated[str, Meta(max_length=128)] | UnsetType = UNSET
+    topic: _Topic | UnsetType = UNSET
+    partitions: (
+        Annotated[list[_Partition], Meta(min_length=1, max_length=PARTITIONS_MAX)] | UnsetType
+    ) = UNSET
+    offsets: Annotated[list[GroupOffset], Meta(min_length=1)] | UnsetType = UNSET
+
+
+class OffsetChange(TypedDict):
+    """A group's committed offset in a partition before and after a reset."""
+
+    topic: str
+    partition: Count
+    previous_offset: Count | None
+    offset: Count
+    end_offset: Count
+
+
+class OffsetChanges(TypedDict):
+    """The result of a reset, or its preview."""
+
+    offsets: list[OffsetChange]

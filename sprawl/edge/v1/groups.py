@@ -11,7 +11,6 @@ from sprawl.broker.groups.report import (
     Bounds,
     MemberReport,
     PartitionReport,
-    fetch_bounds,
     report_with_assignments,
 )
 from sprawl.broker.operations.requests import Caller, GroupEntry, ListGroups
@@ -26,6 +25,7 @@ from sprawl.edge.schemas.groups import (
     GroupPartition,
     GroupSummary,
 )
+from sprawl.features import Feature, require_feature
 from sprawl.limits import SLOTS_COUNT, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
 
 
@@ -50,6 +50,20 @@ async def page(call: Call) -> Response:
     return json_response(document)
 
 
+async def diagnoses(call: Call) -> Response:
+    """Return one page of the warnings about the groups that the caller may see."""
+    limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
+    require_feature(call.view.cluster, Feature.GROUP_DIAGNOSES, "diagnosing consumer groups")
+    caller, token = Caller(call.principal, call.peer), call.query.get("page_token", "")
+    found = await call.broker.group_listing.cluster_page(caller, "", token, limit, only_stuck=True)
+    listed = [
+        {"group": one.name, **structs.asdict(one.diagnosis)}
+        for one in found.groups
+        if one.diagnosis is not None and one.diagnosis.severity == "warning"
+    ]
+    return json_response({"diagnoses": listed, "next_page_token": next_page_token(found)})
+
+
 async def get(call: Call) -> Response:
     """Return a group with its members and offsets."""
     name, groups = call.path["group"], call.broker.groups
@@ -58,13 +72,17 @@ async def get(call: Call) -> Response:
     if not groups.exists(name):
         raise group_not_found(name)
     report = await report_with_assignments(call.engine, groups, name)
-    bounds = await fetch_bounds(call.engine, call.broker.partitions, [report])
+    (status,) = await call.broker.group_monitor.measure([report])
+    lags_s = {(one.topic, one.partition): one.lag_s for one in status.partitions}
     details: ConsumerGroup = {
-        **_summary(call.broker.group_listing.entry(report, bounds)),
+        **_summary(call.broker.group_listing.entry(status)),
         "generation": report.generation,
         "assignor": report.assignor,
         "members": [_member(one) for one in report.members],
-        "partitions": [_partition(one, bounds) for one in report.partitions],
+        "partitions": [
+            _partition(one, status.bounds, lags_s.get((one.topic, one.partition), 0))
+            for one in report.partitions
+        ],
     }
     return json_response(details)
 
@@ -80,7 +98,8 @@ async def delete(call: Call) -> Response:
 
 
 def _summary(group: GroupEntry) -> GroupSummary:
-    return cast("GroupSummary", structs.asdict(group))
+    diagnosis = None if group.diagnosis is None else structs.asdict(group.diagnosis)
+    return cast("GroupSummary", structs.asdict(group) | {"diagnosis": diagnosis})
 
 
 def _member(member: MemberReport) -> GroupMember:
@@ -93,14 +112,15 @@ def _member(member: MemberReport) -> GroupMember:
     }
 
 
-def _partition(report: PartitionReport, bounds: Bounds) -> GroupPartition:
-    committed = report.committed
+def _partition(report: PartitionReport, bounds: Bounds, lag_s: float) -> GroupPartition:
+    committed, lag = report.committed, report.lag(bounds)
     return {
         "topic": report.topic,
         "partition": report.partition,
         "committed_offset": None if committed is None else committed.offset,
         "end_offset": report.end_offset(bounds),
-        "lag": report.lag(bounds),
+        "lag": lag,
+        "lag_s": None if lag is None else lag_s,
         "member_id": report.member_id,
         "committed": None if committed is None else rfc3339(committed.at_ns),
     }

@@ -1,6 +1,7 @@
-"""The handler that lists a subscription's unsettled messages."""
+"""The handlers that list a subscription's unsettled messages and retry the failed ones."""
 
 from base64 import b64encode
+from codecs import getincrementaldecoder
 from typing import Final, cast, get_args
 
 from starlette.responses import Response
@@ -14,11 +15,14 @@ from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import choice, integer
 from sprawl.edge.schemas.explain import UnsettledMessage, UnsettledMessagePage
+from sprawl.edge.schemas.requests import Nothing
 from sprawl.errors import InvalidRequest
 from sprawl.limits import MESSAGE_LIST_PAGE_MAX
 from sprawl.native_types import ListedRecord
+from sprawl.security import rights
 
 _LIMIT_DEFAULT: Final = 100
 
@@ -37,14 +41,27 @@ async def page(call: Call) -> Response:
     found = await list_messages(call.broker.disk_waits, live, ListMessages(state, start, limit))
     end = found.next_position
     document: UnsettledMessagePage = {
-        "messages": [_describe(live, one) for one in found.records],
+        "messages": [
+            _describe(live, *one) for one in zip(found.records, found.previews, strict=True)
+        ],
         "next_page_token": None if end is None else format_message_id(end),
         "complete": found.is_complete,
     }
     return json_response(document)
 
 
-def _describe(live: LiveSubscription, record: ListedRecord) -> UnsettledMessage:
+async def retry(call: Call) -> Response:
+    """Make every message that waits for a retry due now."""
+    decode(call.body, Nothing)
+    live = call.broker.delivery.table.get(call.path["name"])
+    if live.config.push is not None and not rights.is_admin(call.principal):
+        raise rights.forbidden(call.principal, "retry a webhook's messages without the admin right")
+    return json_response({"retried": await call.broker.promotion.promote_retries(live)})
+
+
+def _describe(
+    live: LiveSubscription, record: ListedRecord, preview: tuple[bytes, int] | None
+) -> UnsettledMessage:
     state = record.state
     topic_id, partition, offset = state.position
     blocker = None
@@ -71,4 +88,12 @@ def _describe(live: LiveSubscription, record: ListedRecord) -> UnsettledMessage:
             message["key"] = record.key.decode()
         except UnicodeDecodeError:
             message["key_base64"] = b64encode(record.key).decode()
+    if preview is not None:
+        start, size = preview
+        message["payload_bytes"] = size
+        try:
+            # A truncated value may end inside a character.
+            message["preview"] = getincrementaldecoder("utf-8")().decode(start, len(start) == size)
+        except UnicodeDecodeError:
+            message["preview_base64"] = b64encode(start).decode()
     return message

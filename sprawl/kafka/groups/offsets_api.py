@@ -6,10 +6,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from sprawl._hot.kafka_codec import Rows
-from sprawl.broker.groups.offsets import reset_offset
+from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.operations.requests import Participants, VerifyParticipants
 from sprawl.broker.pacing import paced
-from sprawl.broker.subscriptions.access import require_manage
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import (
     Commit,
@@ -81,7 +80,9 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
         if identity.generation < 0:
             call.node.groups.check_new_topics(name, commits)
             changes = _describe_changes(call, name, commits)
-            await _seek_shared_subscription(call, name, commits)
+            await seek_shared_subscription(
+                call.principal, call.node.delivery, call.node.groups, name, commits
+            )
             # A member may have joined during the seek.
             coordinator.require_serving(name)
             _check_sender(coordinator, call, identity)
@@ -284,17 +285,6 @@ def _describe_changes(call: Call, name: str, commits: _Commits) -> str:
             if at not in current or current[at].offset != one.offset
         ]
     return ",".join(changes)
-
-
-async def _seek_shared_subscription(call: Call, name: str, commits: _Commits) -> None:
-    """Move the subscription that the group's HTTP consumers share, as a reset over HTTP does."""
-    node = call.node
-    if group_subscription_name(name) in node.delivery:
-        require_manage(call.principal, node.delivery, group_subscription_name(name))
-        for topic, offsets in commits.items():
-            async for partition, commit in paced(offsets.items()):
-                if (offset := commit.offset) >= 0:
-                    await reset_offset(node.delivery, node.groups, (name, topic, partition), offset)
 
 
 def _partition_results(topics: _Topics, errors: _Errors, default: ErrorCode) -> list[Fields]:

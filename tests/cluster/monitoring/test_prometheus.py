@@ -66,6 +66,7 @@ def prometheus(folder, cluster):
 def test_dashboard_queries_return_data_and_a_dead_node_raises_alerts(nodes, tmp_path):
     cluster = start_cluster(nodes, *[settings_of(f"file://{tmp_path}/objects", "metrics")] * 3)
     call(cluster[0], "PUT", "/v1/subscriptions/work", json={"topics": ["jobs"]})
+    call(cluster[0], "PUT", "/offsets/jobs/readers", json={"offset": 0})
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     with prometheus(tmp_path, cluster) as api:
 
@@ -73,7 +74,9 @@ def test_dashboard_queries_return_data_and_a_dead_node_raises_alerts(nodes, tmp_
             store(cluster[0], "jobs", "x")
             query = target["expr"].replace("$job", "sprawl").replace("$__rate_interval", "1m")
             wanted = {
-                label: {"topic": "jobs", "subscription": "work"}.get(label, ".+")
+                label: {"topic": "jobs", "subscription": "work", "group": "readers"}.get(
+                    label, ".+"
+                )
                 for label in re.findall(r"{{(\w+)}}", target["legendFormat"])
             }
             return any(

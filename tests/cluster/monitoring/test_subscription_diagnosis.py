@@ -164,6 +164,30 @@ def test_hung_handler_is_found_although_its_lease_is_extended(node, keys):
     assert "2 messages behind" in found["detail"]
 
 
+def test_seven_of_eight_handlers_hang(node):
+    queue = Jobs(node, "mostly-hung", lease_s=1)
+    queue.add("abcdefg")
+    for _ in range(7):
+        queue.lease("web-1", lease_s=600)
+
+    def run_one_job():
+        queue.add("h")
+        queue.respond("ack", [queue.lease("web-1", lease_s=600)])
+
+    until(lambda: "7 of 7 leases" in await_warning(queue, "handler_stuck", run_one_job)["detail"])
+
+
+def test_queue_that_was_created_after_its_jobs(node):
+    for _ in range(3):
+        store(node, "thumbnails", "job")
+    queue = Queue(node, "resizer", topics=["thumbnails"], **{"from": "latest"})
+    found = await_warning(queue, "messages_skipped")
+    assert "the 3 messages" in found["detail"] and found["detail"] in ctl(node, "doctor").stdout
+    assert ctl(node, *found["action"].partition("sprawlctl ")[2].split()).returncode == 0
+    queue.respond("ack", queue.take(3))
+    assert queue.stat("diagnosis") is None
+
+
 def test_missing_worker_and_pause(node):
     queue = Jobs(node, "unattended")
     queue.add("ab")
@@ -246,6 +270,7 @@ def test_healthy_subscriptions_have_no_warning(node):
     retrying.respond("nack", retrying.take(1))
     for used, unused in (("user.maria", "user.mario"), ("jobs.us", "jobs.uk"), ("t.1", "t.2")):
         store(node, used, "hello")
+        Queue(node, f"reader-{used}", topics=[used])
         for topic in (used, unused):
             Queue(node, f"healthy-{topic}", topics=[topic], **{"from": "latest"})
     # Once this one warns, all thresholds have passed for the others.

@@ -178,6 +178,25 @@ def test_the_list_of_mirrors_needs_describe_configs(secured):
     assert len(user.request("GET", "/v1/mirrors").json()["mirrors"]) == 1
 
 
+@pytest.mark.parametrize("missing", ["allow read topic @", "allow read group @"])
+def test_resetting_offsets_needs_read_on_the_group_and_the_topic(secured, missing):
+    others = {"allow read topic @", "allow read group @"} - {missing}
+    user = secured.user("allow read topic @.other", missing.replace("read", "describe"), *others)
+    secured.call("POST", f"/v1/topics/{user.name}/messages", a=1)
+    path, body = (
+        f"/v1/consumer-groups/{user.name}/offsets:reset",
+        {"to": "latest", "topic": user.name},
+    )
+    assert user.status("POST", path, **body) == 403
+    secured.call("POST", path, **body)
+    explicit = {"offsets": [{"topic": user.name, "partition": 0, "offset": 0}]}
+    for query in ("", "?dry_run=true"):
+        for one in (body, explicit, {"to": "earliest"}):
+            assert user.status("POST", path + query, **one) == 403
+    user.grant(missing)
+    assert user.status("POST", path, to="earliest") == 200
+
+
 @pytest.mark.parametrize("other_rights", [{}, {"monitor": True}], ids=["only-acls", "with-rights"])
 def test_deleting_a_group_needs_delete(secured, other_rights):
     user = secured.user("allow read topic @", "allow read group @:*", **other_rights)

@@ -4,9 +4,11 @@ import time
 from datetime import datetime
 
 from sprawl.limits import DELAY_S_MAX
-from tests.support.api.calls import ask, call
+from tests.support.api.calls import ask, call, store
 from tests.support.api.jobs import publish
 from tests.support.api.queues import Queue
+from tests.support.api.tiers import publish_lines
+from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
 STATES = ("waiting", "delayed", "blocked", "leased", "dead_lettered")
@@ -146,7 +148,43 @@ def nack_with_a_long_delay(node, name):
     assert queue.pull() == []
 
 
+def preview_payloads(node, name):
+    queue = _partitioned_queue(node, name)
+    for payload in ("Köln", "€" * 100, b"\xff\x00"):
+        store(node, name, payload)
+    found = {one["payload_bytes"]: one for one in listed(queue, limit=2)}
+    assert (found[5]["preview"], found[300]["preview"]) == ("Köln", "€" * 85)
+    assert found[2]["preview_base64"] == "/wA="
+
+
+def retry_all_failed_jobs(node, name):
+    queue = _partitioned_queue(node, name, retry=[3600])
+    publish_lines(node, name, [{"key": key, "payload": "job"} for key in KEYS])
+    store(node, name, "scheduled", headers={"Sprawl-Delay": "1h"})
+    running, *failed = queue.take(len(KEYS))
+    queue.respond("nack", failed)
+    assert ctl(node, "subscription", "retry", name).stdout.split() == ["retried", str(len(failed))]
+    assert queue.call("retry") == {"retried": 0}
+    assert ids_of(queue.take(len(failed))) == ids_of(failed)
+    assert [one["preview"] for one in listed(queue, "delayed")] == ["scheduled"]
+    queue.respond("ack", [running])
+
+
+def keep_retries_across(queue, crash):
+    """Retry more jobs than one step promotes, and receive them after ``crash()``."""
+    for _ in range(5):
+        publish_lines(queue.node, queue.name, [{"payload": "job"}] * 1000)
+        queue.respond("nack", queue.take(1000), delay_s=3600)
+    assert queue.call("retry") == {"retried": 5000}
+    crash()
+    for _ in range(5):
+        queue.respond("ack", queue.take(1000))
+    assert queue.stat("backlog") == 0
+
+
 SCENARIOS = (
+    preview_payloads,
+    retry_all_failed_jobs,
     list_and_count_as_explain_does,
     promote_in_every_state,
     accept_late_results_on_request,

@@ -23,9 +23,11 @@ class Log:
         }
 
     def topic_get(self, _name):
+        partition = {"low_offset": 10, "high_offset": 1000, "records": 990}
         return {
-            "topic_id": "",
-            "partitions": [{"low_offset": 10, "high_offset": 1000, "records": 990}],
+            "topic_id": "a" * 13,
+            "config": {},
+            "partitions": [partition | {"slot": 0, "newest_ns": None}],
         }
 
     def topic_id_and_partitions(self, _name):

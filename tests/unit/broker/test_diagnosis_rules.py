@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from sprawl.broker.diagnosis.rules import Observation, diagnose
+from sprawl.broker.diagnosis.rules import Observation, SkippedTopic, diagnose
 from sprawl.broker.diagnosis.spelling import similar_names
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.health import DeliveryHealth
@@ -65,6 +65,9 @@ def blocker(state, attempts=1, due_s=0):
             observe(leased_s=700, health=history((1, 1, 0)), blocker=blocker("leased")),
             "warning handler_stuck",
         ),
+        (observe(leased_s=900, health=history((1, 1, 0))), "warning handler_stuck"),
+        (observe(health=history((59, 0, 50))), "info deliveries_failing"),
+        (observe(health=history((60, 0, 50))), "warning deliveries_failing"),
         (observe(blocker=blocker("delayed", 3, 30)), "info retry_blocks_key"),
         (observe(blocker=blocker("delayed", 4, 1)), "warning retry_blocks_key"),
         (observe(health=history((90, 0, 50), (1, 0, 50))), "warning deliveries_failing"),
@@ -78,6 +81,39 @@ def blocker(state, attempts=1, due_s=0):
 def test_finding(seen, expected):
     found = diagnose(seen)
     assert f"{found.severity} {found.code}" == expected
+
+
+@pytest.mark.parametrize(
+    ("hung", "leased", "code"),
+    [
+        (7, 8, "handler_stuck"),
+        (7, 100, "handler_stuck"),
+        (2, 3, "handler_stuck"),
+        (2, 8, "long_running"),
+        (1, 1, "long_running"),
+    ],
+)
+def test_some_handlers_hang_while_another_acknowledges(hung, leased, code):
+    seen = observe(health=history((1, 1, 0)))
+    seen.stats.in_flight = leased
+    seen.stats.states.consumers[7] = ConsumerLeases(leased, [Lease(ago(90), "m", 1, 0)] * hung)
+    assert diagnose(seen).code == code
+
+
+@pytest.mark.parametrize(
+    ("age_s", "count", "is_shared", "severity"),
+    [
+        (59, 5, False, "info"),
+        (9_000, 5, False, "warning"),
+        (60, 5, True, "info"),
+        (60, None, False, "info"),
+        (9_000, None, False, None),
+    ],
+)
+def test_skipped_messages_are_a_warning_only_in_an_unused_queue(age_s, count, is_shared, severity):
+    topic = SkippedTopic("jobs", ago(age_s), count, is_shared)
+    found = diagnose(observe(has_idle_consumer=True, skipped_topic=topic))
+    assert (found and found.severity) == severity
 
 
 def test_drops_are_reported_while_they_are_recent_and_the_policy_applies():

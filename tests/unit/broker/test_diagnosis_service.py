@@ -26,6 +26,7 @@ def diagnose(backlog=0, **offsets):
     topics = {name: {"high_offset": 5, **fields} for name, fields in offsets.items()}
     config = SubscriptionConfig(topics=tuple(topics))
     live = Mock(config=config, now_ns=lambda: 0, touched_ns=0, is_paused=False, is_throttled=False)
+    live.positioned = None
     stats = SubscriptionStats(
         partitions_count=len(topics),
         backlog=backlog,

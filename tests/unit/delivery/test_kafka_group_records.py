@@ -1,15 +1,12 @@
-"""The stored form of Kafka groups, and the reports and metrics derived from it."""
+"""The stored form of Kafka groups."""
 
 import random
 
 import pytest
 
-from sprawl.broker.groups.lag import GroupLag
 from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import Commit, slot_of_group
-from sprawl.limits import SUBSCRIPTION_SERIES_MAX
-from sprawl.metrics.labeled import OTHER
 from sprawl.upgrade.subscription_records import UNPREFIXED_KINDS, by_owner_slot
 from tests.support.fakes.group_log import Log
 
@@ -50,18 +47,6 @@ def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
 )
 def test_unknown_consumer_formats_yield_nothing(data):
     assert subscribed_topics(data) == assigned_partitions(data, {"ab": 1}) == []
-
-
-async def test_groups_with_the_least_lag_share_a_metric_label():
-    groups = (log := Log()).open()
-    for lag in range(1, SUBSCRIPTION_SERIES_MAX + 3):
-        groups.reset_offset((f"g{lag}", "t", 0), 1000 - lag)
-    groups.reset_offset(("before-start", "t", 0), 0)
-    sampler = GroupLag(log, groups, None)
-    await sampler.sample()
-    values = sampler.values(lambda _: True)
-    assert len(values) == SUBSCRIPTION_SERIES_MAX + 1
-    assert (values["before-start"].lag, values[OTHER].lag) == (990, 1 + 2 + 3)
 
 
 def test_leader_epochs_and_negative_offsets_survive_a_restart():

@@ -16,8 +16,12 @@ from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.common.transaction_names import with_transaction_names
+from sprawl.cli.ctl.monitoring.consumer_warnings import (
+    PATH_BY_KIND,
+    ConsumerWarnings,
+    fetch_warnings,
+)
 from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
-from sprawl.cli.ctl.monitoring.subscription_warnings import SubscriptionWarnings, fetch_warnings
 from sprawl.client import Client
 from sprawl.errors import Conflict, NotFound, SprawlError
 from sprawl.units import approximate_duration
@@ -117,7 +121,7 @@ class _Report:
         self._tolerated = _ADVISORY_CODES.union(ignored)
         self._rows: list[dict[str, object]] = []
         self._problems: dict[tuple[str, str | None, str], _Problem] = {}
-        self._subscriptions = SubscriptionWarnings()
+        self._consumers: dict[str, ConsumerWarnings] = {}
 
     def _add_check_result(self, url: str, check: str, status: object, detail: str = "") -> None:
         self._rows.append({"node": url, "check": check, "status": status, "detail": detail})
@@ -191,19 +195,19 @@ class _Report:
             else:
                 self._add_failed_check(url, "rules", error)
 
-    async def check_subscriptions(self, url: str, client: Client) -> None:
+    async def check_consumers(self, url: str, client: Client, kind: str) -> None:
         # Any node reports on the whole cluster. A stuck queue is no broker fault, so it only warns.
-        if self._subscriptions.is_fetched:
+        if kind in self._consumers:
             return
         try:
-            self._subscriptions = await fetch_warnings(client)
+            self._consumers[kind] = await fetch_warnings(client, kind)
         except NotFound:
-            detail = "the node is too old to diagnose subscriptions"
-            self._add_check_result(url, "subscriptions", "unknown", detail)
+            detail = f"the node is too old to diagnose {kind}s"
+            self._add_check_result(url, f"{kind}s", "unknown", detail)
         except SprawlError as error:
-            self._add_check_result(url, "subscriptions", "unknown", error.detail)
+            self._add_check_result(url, f"{kind}s", "unknown", error.detail)
         else:
-            self._add_check_result(url, "subscriptions", *self._subscriptions.summarize())
+            self._add_check_result(url, f"{kind}s", *self._consumers[kind].summarize())
 
     async def check_mirrors(self, url: str, client: Client) -> None:
         # A stopped copier is no broker fault either. Other checks report an old or failed node.
@@ -218,16 +222,16 @@ class _Report:
     def print(self, output: str) -> None:
         problems = self._problems.values()
         if output != "table":
-            out.rows(
-                [*self._rows, *map(_problem_row, problems), *self._subscriptions.rows()], output
-            )
+            warnings = [row for one in self._consumers.values() for row in one.rows()]
+            out.rows([*self._rows, *map(_problem_row, problems), *warnings], output)
             return
         out.rows(self._rows, output)
         for one in problems:
             where = "" if one.node_id is None else f" on {one.node_id}"
             text = f"\n{one.severity.upper()} {one.code}{where}: {one.detail}\n  {one.action}"
             out.line(out.escaped(text))
-        self._subscriptions.print()
+        for consumers in self._consumers.values():
+            consumers.print()
 
 
 def _problem_row(problem: _Problem) -> dict[str, object]:
@@ -264,7 +268,7 @@ def doctor(ignored: tuple[str, ...], nodes: tuple[str, ...], output: str) -> Non
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
-    It also warns about subscriptions that are stuck or lose messages, mirrors that are not being
+    It also warns about stuck subscriptions and consumer groups, mirrors that are not being
     copied, and certificates that expire within 14 days. These warnings do not change the exit
     status.
     """
@@ -283,7 +287,8 @@ async def _run_checks(
                     await report.check_endpoint(url, check, client.get(path))
                 await report.check_fencing(url, client)
                 await report.check_cluster(url, client)
-                await report.check_subscriptions(url, client)
+                for kind in PATH_BY_KIND:
+                    await report.check_consumers(url, client, kind)
                 await report.check_mirrors(url, client)
     report.print(output)
     return report.status

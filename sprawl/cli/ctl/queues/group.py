@@ -1,4 +1,4 @@
-"""``sprawlctl group``: inspect and delete consumer groups."""
+"""``sprawlctl group``: inspect, reset and delete consumer groups."""
 
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -6,8 +6,9 @@ from urllib.parse import urlencode
 import click
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
-from sprawl.cli.ctl.common.responses import list_field, read
+from sprawl.cli.ctl.common.escapes import escape_line
+from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.responses import list_field, read, require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
@@ -17,7 +18,7 @@ _PATH: Final = "/v1/consumer-groups"
 
 @click.group()
 def group() -> None:
-    """Inspect consumer groups and their lag."""
+    """Inspect consumer groups and reset their offsets."""
 
 
 @group.command("ls")
@@ -25,15 +26,18 @@ def group() -> None:
 @nodes_option
 @output_option
 def ls(prefix: str, nodes: tuple[str, ...], output: str) -> None:
-    """List consumer groups with their state and total lag."""
+    """List consumer groups with their state, lag and diagnosis."""
 
     async def work(client: Client) -> None:
-        found, token = [], ""
+        found: list[dict[str, Any]] = []
+        token = ""
         while token is not None:
             query = urlencode({"prefix": prefix, "page_token": token})
             page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
             found += list_field(page, "groups")
             token = page["next_page_token"]
+        if output == "table":
+            found = [one | {"diagnosis": (one.get("diagnosis") or {}).get("code")} for one in found]
         out.rows(found, output, if_empty="no consumer groups")
 
     run_with(nodes, work)
@@ -47,7 +51,62 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     """Show a group's members, and its offset and lag in each partition."""
 
     async def work(client: Client) -> None:
-        out.record(read(await client.get(_path(name)), dict[str, Any]), output)
+        details = read(await client.get(_path(name)), dict[str, Any])
+        found = details.pop("diagnosis", None) if output == "table" else None
+        out.record(details, output)
+        if found:
+            detail, action = escape_line(found["detail"]), escape_line(found["action"])
+            out.line(f"\n{found['severity'].upper()} {found['code']}: {detail}\n  {action}")
+
+    run_with(nodes, work)
+
+
+@group.command("reset")
+@click.argument("name")
+@click.argument("to", type=Range())
+@click.option("--topic", help="Reset this topic, instead of all in which the group has an offset.")
+@click.option(
+    "--partition",
+    "partitions",
+    type=click.IntRange(min=0),
+    multiple=True,
+    help="Reset only this partition. Repeatable.",
+)
+@yes_options
+@nodes_option
+@output_option
+def reset(
+    name: str,
+    to: str,
+    topic: str | None,
+    partitions: tuple[int, ...],
+    yes: bool,
+    dry_run: bool,
+    nodes: tuple[str, ...],
+    output: str,
+) -> None:
+    """Move a group's offsets to TO, after a preview. Stop its Kafka consumers first.
+
+    TO is earliest, latest, offset:N, -10m (after --) or 2026-01-01T00:00:00Z.
+    """
+
+    async def work(client: Client) -> None:
+        async def send(body: object, query: str = "") -> list[dict[str, object]]:
+            request = client.post(f"{_path(name)}/offsets:reset{query}", body)
+            return list_field(await require_endpoint(request, since="0.5.0"), "offsets")
+
+        given = {"to": to, "topic": topic, "partitions": partitions or None}
+        body = {key: value for key, value in given.items() if value is not None}
+        changes = await send(body, "" if yes and not dry_run else "?dry_run=true")
+        out.rows(changes, output)
+        if yes or dry_run:
+            return
+        if not confirm(f"Reset {escape_line(name)} to these offsets?"):
+            raise click.Abort
+        # By now, a relative position could resolve to other offsets than the preview showed.
+        fields = ("topic", "partition", "offset")
+        await send({"offsets": [{key: one[key] for key in fields} for one in changes]})
+        out.status_line("The offsets were reset.", output)
 
     run_with(nodes, work)
 

@@ -25,7 +25,7 @@ from sprawl.cli.ctl.queues.subscription_config import (
     given_options,
     require_push_url,
 )
-from sprawl.cli.ctl.queues.subscription_jobs import messages, workers
+from sprawl.cli.ctl.queues.subscription_jobs import messages, retry, workers
 from sprawl.cli.ctl.queues.subscription_progress import progress_rows
 from sprawl.cli.ctl.queues.subscription_table import print_subscription
 from sprawl.client import Client
@@ -39,7 +39,7 @@ from sprawl.client.subscriptions import (
 from sprawl.errors import Conflict, NotFound
 
 
-@click.group(commands=[messages, workers])
+@click.group(commands=[messages, retry, workers])
 def subscription() -> None:
     """Manage subscriptions."""
 

@@ -1,4 +1,4 @@
-"""``sprawlctl subscription messages`` and ``workers``: list unsettled messages and their holders."""
+"""``sprawlctl subscription messages``, ``retry`` and ``workers``: manage unsettled messages."""
 
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -15,7 +15,17 @@ from sprawl.client import Client
 from sprawl.client.subscriptions import path_of
 
 _PAGE_MAX: Final = 1_000
-_MESSAGE_COLUMNS: Final = ("id", "key", "state", "attempts", "until", "blocked_by", "last_error")
+_MESSAGE_COLUMNS: Final = (
+    "id",
+    "key",
+    "state",
+    "attempts",
+    "until",
+    "blocked_by",
+    "last_error",
+    "payload",
+)
+_PAYLOAD_CHARACTERS_MAX: Final = 60
 _WORKER_COLUMNS: Final = ("name", "address", "state", "leased", "last_seen")
 
 
@@ -43,7 +53,7 @@ class _Workers(Struct):
 @nodes_option
 @output_option
 def messages(name: str, state: str | None, limit: int, nodes: tuple[str, ...], output: str) -> None:
-    """List a subscription's unsettled messages with their attempts and last errors.
+    """List a subscription's unsettled messages with their payloads, attempts and last errors.
 
     UNTIL is when a delayed message is due, or when a lease expires.
     """
@@ -63,12 +73,32 @@ def messages(name: str, state: str | None, limit: int, nodes: tuple[str, ...], o
             page = read(await require_endpoint(request, since="0.4.0"), _MessagePage)
             found += page.messages
             token, is_complete = page.next_page_token, is_complete and page.complete
-        rows = _select(found, _MESSAGE_COLUMNS) if output == "table" else found
-        out.rows(rows, output, if_empty=f"no {state or 'unsettled'} messages")
+        if output == "table":
+            found = _select(
+                [one | {"payload": _format_payload(one)} for one in found], _MESSAGE_COLUMNS
+            )
+        out.rows(found, output, if_empty=f"no {state or 'unsettled'} messages")
         if token is not None:
             out.print_stderr(f"stopped at --limit {limit}; there may be more messages")
         if not is_complete:
             out.print_stderr("warning: blocked messages may be missing just after a crash")
+
+    run_with(nodes, work)
+
+
+@click.command("retry")
+@click.argument("name")
+@nodes_option
+@output_option
+def retry(name: str, nodes: tuple[str, ...], output: str) -> None:
+    """Retry all failed messages now, without waiting for their backoff.
+
+    For dead letters, use dlq redrive.
+    """
+
+    async def work(client: Client) -> None:
+        request = client.post(f"{path_of(name)}:retry", {})
+        out.record(read(await require_endpoint(request, since="0.5.0"), dict[str, Any]), output)
 
     run_with(nodes, work)
 
@@ -99,6 +129,17 @@ def workers(name: str, nodes: tuple[str, ...], output: str) -> None:
             out.rows(held, output)
 
     run_with(nodes, work)
+
+
+def _format_payload(message: dict[str, Any]) -> str | None:
+    if "preview_base64" in message:
+        return f"({message['payload_bytes']} bytes, binary)"
+    text: str = message.get("preview", "")
+    return (
+        f"{text[:_PAYLOAD_CHARACTERS_MAX]}…"
+        if len(text) > _PAYLOAD_CHARACTERS_MAX
+        else text or None
+    )
 
 
 def _select(rows: list[dict[str, Any]], columns: tuple[str, ...]) -> list[dict[str, Any]]:

@@ -45,7 +45,7 @@ impl StateCounts {
 
 impl Progress {
     /// Iterates over the open, parked and restored records in a range, except the early ones.
-    fn statuses(
+    pub(super) fn statuses(
         &self,
         Range { start, end }: Range<u64>,
     ) -> impl Iterator<Item = (u64, Status, Attempts)> + '_ {

@@ -7,6 +7,9 @@ use super::{Attempts, Parked, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
 
 impl Progress {
+    /// The number of parked records that one call of `promote_retries` examines.
+    pub(crate) const RETRIES_PER_STEP: usize = 4_096;
+
     /// Makes the record at `offset` due now. `due_ns` is the end of the delay that it was published
     /// with. Returns `false` and does nothing unless the record waits for that or for a retry.
     ///
@@ -23,6 +26,19 @@ impl Progress {
             self.pages.note_promoted(offset);
         }
         is_promoted
+    }
+
+    /// Makes the retries at or above `from` due now. Returns their number, and the offset at which to
+    /// continue if more may follow.
+    pub(crate) fn promote_retries(&mut self, from: u64, now_ns: i64) -> (usize, Option<u64>) {
+        let next = self.parked.iter_from(from).nth(Self::RETRIES_PER_STEP).map(|(due, _)| due.offset);
+        let mut offsets: Vec<u64> = self
+            .statuses(from..next.unwrap_or(u64::MAX))
+            .filter(|(_, status, attempts)| attempts.delivered > 0 && status.is_waiting_at(now_ns))
+            .map(|(offset, ..)| offset)
+            .collect();
+        offsets.retain(|offset| self.promote(*offset, None, now_ns));
+        (offsets.len(), next)
     }
 
     /// Returns `true` if the delay that a record was published with no longer applies.

@@ -147,6 +147,35 @@ impl Subscription {
         is_promoted
     }
 
+    /// Makes some retries due now, in the order of partition id and offset from `start`. Returns their
+    /// number, and the start of the next step or `None` at the end.
+    pub fn promote_retries(
+        &mut self,
+        start: (PartitionId, u64),
+        now_ns: i64,
+    ) -> (usize, Option<(PartitionId, u64)>) {
+        let indexes = self.by_partition_id.iter().map(|(id, at)| (*id, *at));
+        let mut remaining: Vec<_> = indexes.filter(|(id, _)| *id >= start.0).collect();
+        remaining.sort_unstable();
+        let mut total = 0;
+        for (id, at) in remaining {
+            let from = if id == start.0 { start.1 } else { 0 };
+            if total >= Progress::RETRIES_PER_STEP {
+                return (total, Some((id, from)));
+            }
+            let (count, next) = self.sources[at as usize].progress.promote_retries(from, now_ns);
+            total += count;
+            if count > 0 {
+                self.has_freed = true;
+                self.changed(at, Unwritten::Settled);
+            }
+            if let Some(offset) = next {
+                return (total, Some((id, offset)));
+            }
+        }
+        (total, None)
+    }
+
     /// Acknowledges every record leased to a consumer.
     pub fn ack_all(&mut self, consumer: u32) {
         self.has_freed |= self.has_suspects() || !self.fences.is_empty();

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// The cost of one search for candidates, in scanned bytes.
 const SEARCH_BYTES: usize = READ_SCAN_BYTES_MAX / 32;
+/// The length to which a listed value is truncated.
+const PREVIEW_BYTES: usize = 256;
 
 /// The parameters of [`Subscription::list`].
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +41,8 @@ pub struct ListedRecord {
     pub timestamp_ms: i64,
     /// Its key.
     pub key: Option<Vec<u8>>,
+    /// The start of its value, and the size of the whole value.
+    pub preview: (Vec<u8>, usize),
     /// Its delivery state.
     pub state: RecordState,
 }
@@ -152,11 +156,13 @@ impl Lister<'_> {
                     next = next.min(record.offset as u64);
                     return;
                 }
+                let value = record.value.unwrap_or_default();
                 records.push(ListedRecord {
                     position: (source.id(), record.offset as u64),
                     topic: source.topic_name(log, record).into(),
                     timestamp_ms: record.timestamp_ms,
                     key: record.key.map(<[u8]>::to_vec),
+                    preview: (value[..value.len().min(PREVIEW_BYTES)].to_vec(), value.len()),
                     state,
                 });
             });

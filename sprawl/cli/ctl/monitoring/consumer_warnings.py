@@ -1,4 +1,4 @@
-"""Fetch and print the warnings about subscriptions for ``sprawlctl doctor``."""
+"""Fetch and print the warnings about subscriptions and consumer groups for ``sprawlctl doctor``."""
 
 import time
 from collections import Counter
@@ -12,29 +12,31 @@ from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.responses import read
 from sprawl.client import Client
 
+PATH_BY_KIND: Final = {"subscription": "/v1/diagnoses", "group": "/v1/group-diagnoses"}
 _FETCH_S_MAX: Final = 20
 _PRINTED_PER_CODE_MAX: Final = 10
 
 
 class _Warning(Struct):
-    subscription: str
     code: str
     detail: str
     action: str
+    subscription: str = ""
+    group: str = ""
 
 
 class _Page(Struct):
     diagnoses: list[_Warning]
     next_page_token: str | None
-    complete: bool
+    complete: bool = True
 
 
-class SubscriptionWarnings(Struct):
-    """A cluster's warnings. ``omission`` says which subscriptions were not checked, if any."""
+class ConsumerWarnings(Struct):
+    """The warnings about one kind of consumer. ``omission`` says which were not checked, if any."""
 
+    kind: str
     warnings: list[_Warning] = []
     omission: str = ""
-    is_fetched: bool = False
 
     def summarize(self) -> tuple[str, str]:
         """Return the status and the detail of the check."""
@@ -51,7 +53,7 @@ class SubscriptionWarnings(Struct):
                 "status": "warning",
                 "detail": one.detail,
                 "action": one.action,
-                "subscription": one.subscription,
+                self.kind: one.subscription or one.group,
             }
             for one in self.warnings
         ]
@@ -62,25 +64,26 @@ class SubscriptionWarnings(Struct):
         for one in self.warnings:
             counts[one.code] += 1
             if counts[one.code] <= _PRINTED_PER_CODE_MAX:
-                heading = f"WARNING {one.code} in subscription {one.subscription}: {one.detail}"
+                name = one.subscription or one.group
+                heading = f"WARNING {one.code} in {self.kind} {name}: {one.detail}"
                 out.line(f"\n{escape_line(heading)}\n  {escape_line(one.action)}")
         for code, count in counts.items():
             if (rest := count - _PRINTED_PER_CODE_MAX) > 0:
-                out.line(f"\nWARNING {code} in {rest:,} more; -o ndjson lists all subscriptions")
+                out.line(f"\nWARNING {code} in {rest:,} more; -o ndjson lists all {self.kind}s")
 
 
-async def fetch_warnings(client: Client) -> SubscriptionWarnings:
-    """Read the pages of ``/v1/diagnoses`` for a limited time."""
-    found, deadline_s = SubscriptionWarnings(is_fetched=True), time.monotonic() + _FETCH_S_MAX
+async def fetch_warnings(client: Client, kind: str) -> ConsumerWarnings:
+    """Read the pages of warnings for a limited time."""
+    found, deadline_s = ConsumerWarnings(kind), time.monotonic() + _FETCH_S_MAX
     query = ""
     while True:
-        page = read(await client.get(f"/v1/diagnoses{query}"), _Page)
+        page = read(await client.get(f"{PATH_BY_KIND[kind]}{query}"), _Page)
         found.warnings += page.diagnoses
         if not page.complete:
-            found.omission = "a node did not report its subscriptions"
+            found.omission = f"a node did not report its {kind}s"
         if page.next_page_token is None:
             return found
         if time.monotonic() >= deadline_s:
-            found.omission = f"timed out; names after {page.next_page_token} were not checked"
+            found.omission = f"timed out before all {kind}s were checked"
             return found
         query = f"?{urlencode({'page_token': page.next_page_token})}"

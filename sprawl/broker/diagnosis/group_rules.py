@@ -1,0 +1,186 @@
+"""Decide why a consumer group makes no progress or loses messages. Does no I/O and reads no clock.
+
+The first warning in ``_RULES`` is the diagnosis, or else the first ``info``.
+"""
+
+import shlex
+from collections.abc import Sequence
+from math import inf
+from typing import Final
+
+from msgspec import Struct
+
+from sprawl.broker.diagnosis.findings import finding, format_duration, format_messages
+from sprawl.broker.operations.requests import Diagnosis
+from sprawl.limits import DIAGNOSIS_STALL_S, GROUP_ABANDONED_S, LOSS_WARNING_S
+
+
+class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
+    """A partition in which a group's committed offset is not the end offset.
+
+    - ``lag_s``: the age of the first record from that offset on.
+    - ``idle_s``: the time since the group last used the topic, or 0 while a member subscribes to it.
+    - ``stalled_s``: how long an active group has stayed at this offset although records follow.
+    - ``removed``: the offsets from the committed one to the log start offset.
+    """
+
+    topic: str
+    partition: int
+    offset: int
+    lag: int
+    lag_s: float
+    idle_s: float = 0
+    stalled_s: float = 0
+    removed: int = 0
+    is_past_end: bool = False
+    retention_s: float = inf
+
+    @property
+    def label(self) -> str:
+        """The partition's name in a sentence."""
+        return f"partition {self.partition} of topic {self.topic}"
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether Kafka would have expired the offset."""
+        return self.idle_s >= GROUP_ABANDONED_S
+
+
+class GroupObservation(Struct, frozen=True):
+    """The state of a group. ``uncommitted_s`` is how long it has had members and records, but no offset."""
+
+    name: str
+    partitions: Sequence[PartitionLag]
+    is_rebalancing: bool = False
+    uncommitted_s: float = 0
+
+    def command(self, verb: str) -> str:
+        """Return a ``sprawlctl group`` command that is safe to paste into a shell."""
+        separator = "-- " if self.name.startswith("-") else ""
+        return f"sprawlctl group {verb} {separator}{shlex.quote(self.name)}"
+
+
+def diagnose_group(seen: GroupObservation) -> Diagnosis | None:
+    """Return the most important finding, or None for a healthy group."""
+    findings = [found for rule in _RULES if (found := rule(seen)) is not None]
+    return min(findings, key=lambda one: one.severity != "warning", default=None)
+
+
+def _offset_out_of_range(seen: GroupObservation) -> Diagnosis | None:
+    if (first := next((one for one in seen.partitions if one.is_past_end), None)) is None:
+        return None
+    return finding(
+        "offset_out_of_range",
+        f"The committed offset {first.offset} is past the end of {first.label}.",
+        f"Stop the consumers, and choose a position with: {seen.command('reset')} TO",
+        warns=not first.is_abandoned,
+    )
+
+
+def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
+    # A consumer that assigns its own partitions is not a member, but it commits.
+    if not (
+        idle := [one for one in seen.partitions if one.lag and one.idle_s >= DIAGNOSIS_STALL_S]
+    ):
+        return None
+    first = max(idle, key=lambda one: (not one.is_abandoned, one.lag_s))
+    lag = sum(one.lag for one in idle if one.topic == first.topic)
+    loss = _messages_lost(seen) or _loss_imminent(seen)
+    return finding(
+        "no_consumer",
+        f"Topic {first.topic} has had no consumer for {format_duration(first.idle_s)}, "
+        f"with {format_messages(lag)} waiting.{f' {loss.detail}' if loss else ''}",
+        f"Start a consumer. If the group is unused, delete it with: {seen.command('delete')}",
+        warns=first.lag_s >= DIAGNOSIS_STALL_S and not first.is_abandoned,
+    )
+
+
+def _rebalance_stuck(seen: GroupObservation) -> Diagnosis | None:
+    stalled_s = max((one.stalled_s for one in seen.partitions), default=seen.uncommitted_s)
+    if not seen.is_rebalancing or stalled_s < DIAGNOSIS_STALL_S:
+        return None
+    return finding(
+        "rebalance_stuck",
+        f"The group is rebalancing, and a partition has not advanced for {format_duration(stalled_s)}.",
+        f"Look for a member that restarts or exceeds max.poll.interval.ms with: {seen.command('show')}",
+        warns=True,
+    )
+
+
+def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
+    if not (stalled := [one for one in seen.partitions if one.stalled_s >= DIAGNOSIS_STALL_S]):
+        return None
+    first = max(stalled, key=lambda one: one.stalled_s)
+    total = f" In all, {len(stalled):,} partitions are stalled." if len(stalled) > 1 else ""
+    return finding(
+        "consumer_stalled",
+        f"The committed offset in {first.label} has been {first.offset} for "
+        f"{format_duration(first.stalled_s)}, with {format_messages(first.lag)} waiting.{total}",
+        "Check whether the consumer hangs, fails on a record or omits the commit; "
+        f"find it with: {seen.command('show')}",
+        warns=True,
+    )
+
+
+def _no_commits(seen: GroupObservation) -> Diagnosis | None:
+    if seen.uncommitted_s < DIAGNOSIS_STALL_S:
+        return None
+    return finding(
+        "no_commits",
+        f"The members have committed no offset for {format_duration(seen.uncommitted_s)}, "
+        "although their topics have messages.",
+        "Check whether they hang, omit the commit, or skipped the messages with auto.offset.reset=latest.",
+        warns=True,
+    )
+
+
+def _messages_lost(seen: GroupObservation) -> Diagnosis | None:
+    if not (behind := [one for one in seen.partitions if one.removed]):
+        return None
+    return finding(
+        "messages_lost",
+        f"Up to {format_messages(sum(one.removed for one in behind))} after the committed offsets "
+        "can no longer be read.",
+        f"Raise the retention of topic {behind[0].topic}. A consumer resumes at the position that "
+        "auto.offset.reset selects.",
+        # A running consumer may have read them and be about to commit.
+        warns=any(one.idle_s >= DIAGNOSIS_STALL_S and not one.is_abandoned for one in behind),
+    )
+
+
+def _loss_imminent(seen: GroupObservation) -> Diagnosis | None:
+    first = min(seen.partitions, key=lambda one: one.retention_s - one.lag_s, default=None)
+    if first is None or (left_s := first.retention_s - first.lag_s) > min(
+        LOSS_WARNING_S, first.lag_s
+    ):
+        return None
+    return finding(
+        "loss_imminent",
+        f"The next message in {first.label} reaches its retention age in {format_duration(left_s)}.",
+        f"Add consumers, or raise it with: sprawlctl topic edit {first.topic} --retention-age AGE",
+        warns=not first.is_abandoned,
+    )
+
+
+def _consumer_lagging(seen: GroupObservation) -> Diagnosis | None:
+    first = max(seen.partitions, key=lambda one: one.lag_s, default=None)
+    if first is None or first.lag_s < DIAGNOSIS_STALL_S:
+        return None
+    return finding(
+        "consumer_lagging",
+        f"The group is {format_duration(first.lag_s)} behind in {first.label}.",
+        "If the lag keeps growing, add consumers or partitions.",
+        warns=False,
+    )
+
+
+_RULES: Final = (
+    _offset_out_of_range,
+    _no_consumer,
+    _rebalance_stuck,
+    _consumer_stalled,
+    _no_commits,
+    _messages_lost,
+    _loss_imminent,
+    _consumer_lagging,
+)

@@ -1,0 +1,205 @@
+"""Measure the lag of this node's consumer groups in messages and in seconds, and diagnose them.
+
+Consumers commit an unchanged offset again and again, so a commit's time does not show progress. A
+stall is found by comparing measurements instead, and a new coordinator starts to time it from zero.
+"""
+
+import random
+from collections import OrderedDict
+from collections.abc import Callable, Container, Iterator, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final, NamedTuple
+
+from sprawl.broker.diagnosis.group_rules import GroupObservation, PartitionLag, diagnose_group
+from sprawl.broker.engine import Engine
+from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, fetch_bounds
+from sprawl.broker.operations.requests import Diagnosis
+from sprawl.broker.pacing import paced
+from sprawl.broker.timestamps.lookup import Query, TimeLookup
+from sprawl.clock import SECOND_NS
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.groups.name_map import NameMap
+from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
+from sprawl.limits import DIAGNOSIS_STALL_S
+
+_CACHED_TIMES_MAX: Final = 50_000
+_LOOKUPS_MAX: Final = 2_000
+
+_Stalls = dict[Query | None, int]
+"""When a group was first seen at each of its lagging positions. None stands for having no offset."""
+
+
+class GroupStatus(NamedTuple):
+    """A measured group. ``lag`` and ``lag_s`` are None without a commit or a reachable leader."""
+
+    report: GroupReport
+    bounds: Bounds
+    partitions: Sequence[PartitionLag]
+    lag: int | None
+    lag_s: float | None
+    diagnosis: Diagnosis | None
+
+
+class _Position(NamedTuple):
+    topic: str
+    offset: int
+    lag: int
+    bounds: PartitionBounds
+
+    @property
+    def query(self) -> Query:
+        return self.bounds.target, max(self.offset, self.bounds.start)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupMonitor:
+    """Measures groups on request. ``stuck`` has those whose last diagnosis was a warning."""
+
+    engine: Engine
+    partitions: Partitions | None
+    times: TimeLookup
+    subscription_names: Container[str]
+    now_ns: Callable[[], int]
+    stuck: NameMap[bool] = field(default_factory=NameMap, init=False)
+    _stalls: dict[str, _Stalls] = field(default_factory=dict, init=False)
+    # The result of each query, and the partition's end offset at that time.
+    _append_times: OrderedDict[Query, tuple[int, int]] = field(
+        default_factory=OrderedDict, init=False
+    )
+
+    async def measure(
+        self, reports: Sequence[GroupReport], *, reads_log: bool = True
+    ) -> list[GroupStatus]:
+        """Measure groups. Where an append time is neither cached nor read, ``lag_s`` is a lower bound."""
+        bounds = await fetch_bounds(self.engine, self.partitions, reports)
+        positions = [list(_lagging_positions(one, bounds)) async for one in paced(reports)]
+        if reads_log:
+            await self._load_append_times(positions)
+        pairs = paced(zip(reports, positions, strict=True))
+        return [self._evaluate(report, bounds, lagging) async for report, lagging in pairs]
+
+    def stuck_names(self, after: str) -> Iterator[str]:
+        """Yield the names in ``stuck`` above ``after``, in order."""
+        while (name := self.stuck.first_name_from(f"{after}\0")) is not None:
+            yield name
+            after = name
+
+    async def prune(self, exists: Callable[[str], bool]) -> None:
+        """Drop the state of the groups that were deleted or have moved."""
+        async for name in paced([*self._stalls, *self.stuck]):
+            if not exists(name):
+                self._stalls.pop(name, None)
+                self.stuck.discard(name)
+
+    def _append_time(self, position: _Position) -> int | None:
+        append_ns, end = self._append_times.get(position.query, (0, -1))
+        return append_ns if append_ns or end == position.bounds.end else None
+
+    async def _load_append_times(self, positions: list[list[_Position]]) -> None:
+        ends = {
+            one.query: one.bounds.end
+            async for of_group in paced(positions)
+            for one in of_group
+            if one.lag and self._append_time(one) is None
+        }
+        if not ends:
+            return
+        # In a fixed order, busy groups could use up every request.
+        queries = random.sample(list(ends), min(len(ends), _LOOKUPS_MAX))
+        for query, append_ns in (await self.times.find_append_times(queries)).items():
+            self._append_times[query] = append_ns, ends[query]
+        while len(self._append_times) > _CACHED_TIMES_MAX:
+            self._append_times.popitem(last=False)
+
+    def _evaluate(
+        self, report: GroupReport, bounds: Bounds, positions: list[_Position]
+    ) -> GroupStatus:
+        name, lag = report.name, report.lag(bounds)
+        seen, stalls = self._observe(report, bounds, positions)
+        lag_s = None if lag is None else max((one.lag_s for one in seen.partitions), default=0.0)
+        diagnosis = diagnose_group(seen) if seen.partitions or seen.uncommitted_s else None
+        if diagnosis is not None and self._is_consumed_elsewhere(report):
+            diagnosis = None
+        # An unreachable leader must not look like progress.
+        if all(one.topic in bounds for one in report.partitions):
+            if stalls:
+                self._stalls[name] = stalls
+            else:
+                self._stalls.pop(name, None)
+            if diagnosis is not None and diagnosis.severity == "warning":
+                self.stuck[name] = True
+            else:
+                self.stuck.discard(name)
+        return GroupStatus(report, bounds, seen.partitions, lag, lag_s, diagnosis)
+
+    def _observe(
+        self, report: GroupReport, bounds: Bounds, positions: list[_Position]
+    ) -> tuple[GroupObservation, _Stalls]:
+        now_ns, earlier = self.now_ns(), self._stalls.get(report.name, {})
+        used_ns = _last_use_by_topic(report, now_ns)
+        stalls: _Stalls = {}
+
+        def age_s(at_ns: int) -> float:
+            return round(max(0, now_ns - at_ns) / SECOND_NS, 3)
+
+        def describe(position: _Position) -> PartitionLag:
+            topic, offset, lag, known = position
+            append_ns, idle_s = self._append_time(position), age_s(used_ns[topic])
+            lag, since_ns = 0 if append_ns == 0 else lag, now_ns
+            if lag and idle_s < DIAGNOSIS_STALL_S:
+                since_ns = stalls[known.target, offset] = earlier.get(
+                    (known.target, offset), now_ns
+                )
+            return PartitionLag(
+                topic=topic,
+                partition=known.target.partition,
+                offset=offset,
+                lag=lag,
+                lag_s=age_s(append_ns or min(since_ns, known.newest_ns or now_ns)) if lag else 0.0,
+                idle_s=idle_s,
+                stalled_s=age_s(since_ns),
+                removed=0 if known.retention.compacts else max(0, known.start - offset),
+                is_past_end=offset > known.end,
+                retention_s=known.retention.age_s or inf,
+            )
+
+        # Members that were listed through the legacy API need not be running.
+        is_uncommitted = not used_ns and any(one.host is not None for one in report.members)
+        if is_uncommitted and any(
+            one.records for topic in report.subscribed_topics for one in bounds.get(topic, ())
+        ):
+            stalls[None] = earlier.get(None, now_ns)
+        partitions, uncommitted_s = list(map(describe, positions)), age_s(stalls.get(None, now_ns))
+        return GroupObservation(
+            report.name, partitions, report.state == "rebalancing", uncommitted_s
+        ), stalls
+
+    def _is_consumed_elsewhere(self, report: GroupReport) -> bool:
+        """Return True if the consumers share a subscription, or still read the source of a mirror."""
+        if group_subscription_name(report.name) in self.subscription_names:
+            return True
+        return not report.members and all(
+            one.committed
+            and one.committed.leader_epoch == MIRRORED_EPOCH
+            and self.engine.mirror_topic(one.topic)
+            for one in report.partitions
+        )
+
+
+def _lagging_positions(report: GroupReport, bounds: Bounds) -> Iterator[_Position]:
+    for one in report.partitions:
+        if one.committed is not None and one.end_offset(bounds) not in (None, one.committed.offset):
+            known = bounds[one.topic][one.partition]
+            yield _Position(one.topic, one.committed.offset, one.lag(bounds) or 0, known)
+
+
+def _last_use_by_topic(report: GroupReport, now_ns: int) -> dict[str, int]:
+    """Return when each topic with an offset last had a member or a commit."""
+    emptied_ns = 0 if report.members else report.rebalanced_ns
+    used_ns: dict[str, int] = {}
+    for one in report.partitions:
+        if one.committed is not None:
+            at_ns = now_ns if one.topic in report.subscribed_topics else one.committed.at_ns
+            used_ns[one.topic] = max(used_ns.get(one.topic, emptied_ns), at_ns)
+    return used_ns

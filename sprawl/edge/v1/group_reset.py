@@ -1,0 +1,172 @@
+"""Reset a consumer group's offsets, by the rules of ``kafka-consumer-groups.sh --reset-offsets``.
+
+The group must have no members. An offset outside a partition moves to its nearest end, and a time
+selects the first record with at least that timestamp, or else the end.
+"""
+
+import re
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from msgspec import UNSET
+from msgspec.structs import replace
+from starlette.responses import Response
+
+from sprawl.broker.groups.access import require_group
+from sprawl.broker.groups.offsets import seek_shared_subscription
+from sprawl.broker.groups.report import Bounds, PartitionReport, fetch_bounds, report_group
+from sprawl.broker.topics.lookup import find_topic
+from sprawl.delivery.groups.offsets import (
+    Commit,
+    group_not_found,
+    group_subscription_name,
+    is_name_too_long,
+)
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response
+from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.query import flag
+from sprawl.edge.schemas.groups import OffsetChange, OffsetReset
+from sprawl.errors import InvalidRequest, Unavailable
+from sprawl.features import Feature, require_feature
+from sprawl.limits import GROUP_NAME_LENGTH_MAX, OFFSET_MAX
+from sprawl.security import rights
+from sprawl.units import parse_nanoseconds
+
+_Partition = tuple[str, int]
+
+
+class _Position(NamedTuple):
+    """An offset, or a timestamp in milliseconds."""
+
+    value: int
+    is_time: bool = False
+
+
+async def reset(call: Call) -> Response:
+    """Set a group's offsets, or only return the changes. Runs on the group's coordinator."""
+    name, broker = call.path["group"], call.broker
+    request, is_dry_run = decode(call.body, OffsetReset), flag(call.query, "dry_run")
+    if is_name_too_long(name):
+        detail = f"the group name exceeds {GROUP_NAME_LENGTH_MAX} bytes"
+        raise InvalidRequest(detail, code="invalid_parameter")
+    changes = await _plan_changes(call, _select_positions(call, request))
+    commits: dict[str, dict[int, Commit]] = {}
+    for one in changes:
+        commits.setdefault(one["topic"], {})[one["partition"]] = Commit(one["offset"])
+    # During each wait, a member may join or the group may move.
+    _require_resettable(call, commits)
+    if not is_dry_run:
+        await seek_shared_subscription(
+            call.principal, broker.delivery, broker.groups, name, commits
+        )
+        _require_resettable(call, commits)
+        broker.groups.store_offsets(name, commits)
+        await broker.wait_durable()
+    return json_response({"offsets": changes})
+
+
+def _require_resettable(call: Call, topics: Collection[str]) -> None:
+    name, broker = call.path["group"], call.broker
+    broker.delivery.require_local_slot(group_subscription_name(name))
+    rights.require_read(call.principal, *topics)
+    require_group(call.principal, broker.authenticator, broker.groups, name, topics)
+    broker.groups.require_no_members(name)
+    broker.groups.check_new_topics(name, topics)
+
+
+def _select_positions(call: Call, request: OffsetReset) -> dict[_Partition, _Position]:
+    """Authorize a request, and return the position of each partition that it selects."""
+    name, groups = call.path["group"], call.broker.groups
+    if request.offsets is not UNSET:
+        if request != OffsetReset(offsets=request.offsets):
+            raise _invalid("offsets", "offsets cannot be combined with to, topic or partitions")
+        _require_resettable(call, {one.topic for one in request.offsets})
+        return {(one.topic, one.partition): _Position(one.offset) for one in request.offsets}
+    if request.to is UNSET:
+        raise InvalidRequest("set to or offsets", code="missing_member", location="/to")
+    position = _parse_position(request.to.strip(), call.view.now_ns())
+    topics = [] if request.topic is UNSET else [request.topic]
+    _require_resettable(call, topics)
+    if not (topics or groups.exists(name)):
+        raise group_not_found(name)
+    if not (topics := topics or list(groups.offsets_of(name))):
+        raise _invalid("topic", f"consumer group {name[:64]!r} has no offsets; name a topic")
+    if request.partitions is not UNSET and len(topics) > 1:
+        raise _invalid("topic", "the group has several topics; name the one with these partitions")
+    return {
+        (topic, number): position
+        for topic in topics
+        for number in request.partitions or range(len(find_topic(call.engine, topic)["partitions"]))
+    }
+
+
+def _parse_position(text: str, now_ns: int) -> _Position:
+    if text in ("earliest", "latest"):
+        return _Position(0 if text == "earliest" else OFFSET_MAX)
+    if found := re.fullmatch("offset:([0-9]{1,19})", text):
+        return _Position(int(found[1]))
+    with suppress(ValueError, OverflowError):
+        if text.startswith("-"):
+            return _Position(max(0, now_ns + parse_nanoseconds(text)) // 1_000_000, is_time=True)
+        if found := re.fullmatch(r"time:(\d{4}-\d\d-\d\d(.*))", text):
+            at = datetime.fromisoformat(found[1].upper())
+            if at.tzinfo or not found[2]:
+                seconds = at.replace(tzinfo=at.tzinfo or UTC).timestamp()
+                return _Position(max(0, round(seconds * 1000)), is_time=True)
+    raise _invalid(
+        "to",
+        f"{text[:64]!r} is not a position; use earliest, latest, offset:N, -10m, "
+        "a date (time:2026-01-31) or a time with a zone (time:2026-01-31T08:00:00Z)",
+    )
+
+
+async def _plan_changes(
+    call: Call, positions: Mapping[_Partition, _Position]
+) -> list[OffsetChange]:
+    bounds = await _fetch_bounds(call, positions)
+    queries = {
+        (topic, number): (bounds[topic][number].target, one.value)
+        for (topic, number), one in positions.items()
+        if one.is_time
+    }
+    if queries:
+        require_feature(call.view.cluster, Feature.GROUP_DIAGNOSES, "a reset to a time")
+    found = await call.broker.time_lookup.find_offsets(queries.values())
+    committed = call.broker.groups.committed_in(call.path["group"], bounds)
+    previous = {(topic, number): offset for topic, number, offset in committed}
+    changes: list[OffsetChange] = []
+    for (topic, number), one in sorted(positions.items()):
+        known = bounds[topic][number]
+        offset = found[queries[topic, number]] if one.is_time else one.value
+        changes.append(
+            {
+                "topic": topic,
+                "partition": number,
+                "previous_offset": previous.get((topic, number)),
+                "offset": min(max(offset, known.start), known.end),
+                "end_offset": known.end,
+            }
+        )
+    return changes
+
+
+async def _fetch_bounds(call: Call, partitions: Collection[_Partition]) -> Bounds:
+    selected = [PartitionReport(*one, None, None) for one in partitions]
+    report = replace(report_group(call.broker.groups, call.path["group"]), partitions=selected)
+    bounds = await fetch_bounds(call.engine, call.broker.partitions, [report])
+    for topic, number in partitions:
+        if topic not in bounds:
+            raise Unavailable(f"a leader of topic {topic} did not respond", retry_after_s=1)
+        if number >= len(bounds[topic]):
+            count = len(find_topic(call.engine, topic)["partitions"])
+            raise _invalid(
+                "partitions", f"topic {topic} has no partition {number}; use 0 to {count - 1}"
+            )
+    return bounds
+
+
+def _invalid(field: str, detail: str) -> InvalidRequest:
+    return InvalidRequest(detail, code="invalid_member", location=f"/{field}")

@@ -1,0 +1,155 @@
+"""The lag, diagnoses and metrics of consumer groups, with a manual clock."""
+
+import shlex
+from unittest.mock import Mock
+
+import pytest
+
+from sprawl.broker.diagnosis.group_rules import GroupObservation
+from sprawl.broker.groups import lag
+from sprawl.broker.groups.monitor import GroupMonitor
+from sprawl.broker.groups.report import report_group
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.groups.memberships import Member, Membership
+from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, Commit
+from sprawl.limits import GROUP_ABANDONED_S, SUBSCRIPTION_SERIES_MAX
+from sprawl.metrics.labeled import OTHER
+from tests.support.fakes.group_log import Log
+
+
+class Coordinator(Log):
+    """Coordinates groups on a topic whose offsets 10 to 999 were appended at the start."""
+
+    def __init__(self):
+        super().__init__()
+        self.now_ns = self.append_ns = SECOND_NS
+        self.queries, self.config, self.is_mirror = [], {}, False
+        self.groups = self.open()
+        self.groups._now_ns = lambda: self.now_ns
+        self.monitor = GroupMonitor(
+            engine=self,
+            partitions=None,
+            times=self,
+            subscription_names=(),
+            now_ns=lambda: self.now_ns,
+        )
+        self.sampler = lag.GroupLag(self.groups, self.monitor)
+
+    def topic_get(self, name):
+        return super().topic_get(name) | {"config": self.config}
+
+    def mirror_topic(self, _name):
+        return self.is_mirror
+
+    async def find_append_times(self, queries):
+        self.queries += queries
+        return dict.fromkeys(queries, self.append_ns)
+
+    def join(self, state="Stable"):
+        member = Member(member_id="m", session_timeout_s=9, rebalance_timeout_s=9)
+        group = Mock(topics={"t"}, snapshot=lambda: Membership("g", state, members=(member,)))
+        self.groups.memberships.attach(Mock(active_group=lambda _: group))
+
+    def commit(self, offset, name="g", epoch=-1):
+        self.groups.store_offsets(name, {"t": {0: Commit(offset, "", epoch)}})
+
+    async def after(self, seconds):
+        self.now_ns += seconds * SECOND_NS
+        (status,) = await self.monitor.measure([report_group(self.groups, "g")])
+        return status.diagnosis and f"{status.diagnosis.severity} {status.diagnosis.code}"
+
+
+@pytest.fixture
+def node():
+    return Coordinator()
+
+
+@pytest.mark.parametrize(
+    ("state", "offset", "seconds", "expected"),
+    [
+        (None, 1000, 600, None),
+        (None, 500, 59, None),
+        (None, 500, 60, "warning no_consumer"),
+        (None, 500, GROUP_ABANDONED_S, "info no_consumer"),
+        (None, 1001, 0, "warning offset_out_of_range"),
+        ("Stable", 0, 0, "info messages_lost"),
+        ("Stable", 1000, 600, None),
+        ("Stable", 500, 59, None),
+        ("Stable", 500, 60, "warning consumer_stalled"),
+        ("Stable", -1, 60, "warning no_commits"),
+        ("PreparingRebalance", 500, 60, "warning rebalance_stuck"),
+    ],
+)
+async def test_finding(node, state, offset, seconds, expected):
+    node.commit(offset)
+    if state:
+        node.join(state)
+    await node.after(0)
+    assert await node.after(seconds) == expected
+
+
+@pytest.mark.parametrize(
+    ("step", "age_s", "expected"),
+    [
+        (0, 0, "warning consumer_stalled"),
+        (1, 0, "info consumer_lagging"),
+        (1, 150, "warning loss_imminent"),
+    ],
+)
+async def test_consumer_that_commits_without_being_a_member(node, step, age_s, expected):
+    node.config = {"retention": {"age_s": age_s}}
+    for turn in range(4):
+        node.commit(500 + turn * step)
+        found = await node.after(30)
+    assert found == expected
+
+
+async def test_new_consumer_has_a_minute_to_commit(node):
+    node.commit(500)
+    await node.after(0)
+    await node.after(600)
+    node.join()
+    assert await node.after(1) == "info consumer_lagging"
+
+
+async def test_offsets_without_readable_records_are_not_a_stall(node):
+    node.commit(500)
+    node.append_ns = 0
+    assert await node.after(600) is None
+
+
+async def test_copied_offsets_need_a_consumer_once_the_mirror_is_promoted(node):
+    node.commit(500, epoch=MIRRORED_EPOCH)
+    node.is_mirror = True
+    assert await node.after(600) is None
+    node.is_mirror = False
+    assert await node.after(0) == "warning no_consumer"
+
+
+async def test_passes_take_turns_to_read_and_look_up_an_offset_once(node, monkeypatch):
+    monkeypatch.setattr(lag, "_READS_S_MAX", 0)
+    for offset in range(100, 400):
+        node.commit(offset, f"g{offset}")
+    node.now_ns += 90 * SECOND_NS
+    for count in (100, 200, 300, 300):
+        await node.sampler.sample()
+        assert len(node.queries) == len(node.monitor.stuck) == count
+    assert node.sampler.values(bool)["g399"] == (601, 0, 90, 1)
+    node.groups.delete("g398")
+    await node.sampler.sample()
+    assert list(node.monitor.stuck_names("g396")) == ["g397", "g399"]
+
+
+async def test_groups_with_the_least_lag_share_a_metric_label(node):
+    for count in range(1, SUBSCRIPTION_SERIES_MAX + 3):
+        node.commit(1000 - count, f"g{count}")
+    node.commit(0, "before-start")
+    await node.sampler.sample()
+    values = node.sampler.values(bool)
+    assert len(values) == SUBSCRIPTION_SERIES_MAX + 1
+    assert (values["before-start"].lag, values[OTHER].lag) == (990, 1 + 2 + 3)
+
+
+def test_command_quotes_the_group_name():
+    name = "-it's; $a b"
+    assert shlex.split(GroupObservation(name, []).command("show"))[3:] == ["--", name]
