@@ -32,3 +32,51 @@ def test_follow_lag_and_delete_a_group(page, tmp_path):
         page.click("Delete")
         page.submit(confirm=name)
         page.expect("No consumer groups yet")
+
+
+def test_from_the_warning_to_a_reset_with_a_preview(page, node, api):
+    api.publish("orders", list("abcde"))
+    page.open(node)
+    page.expect("Healthy", ".page-header .badge")
+    page.click("Topics")
+    page.wait(lambda: page.texts("[data-label=Disk]") == page.texts("[data-label=Size]") != [])
+    api.put("/offsets/orders/shipping", json={"offset": 9}).raise_for_status()
+    page.wait(lambda: api.ok("GET", "group-diagnoses")["diagnoses"])
+    page.open(node)
+    page.expect("Needs attention", ".page-header .badge")
+    page.click("shipping", ".notice a")
+    page.expect("past the end of partition 0", ".notice.warn")
+
+    page.click("Reset offsets")
+    page.click("Preview")
+    page.expect("Replays 9", "dialog td")
+    page.choose("start", "Offset")
+    page.fill(offset="3")
+    page.click("Preview")
+    page.expect("Replays 6", "dialog td")
+    assert api.ok("GET", "consumer-groups/shipping")["partitions"][0]["committed_offset"] == 9
+    page.submit()
+    page.wait(lambda: page.texts("td")[:5] == ["orders", "0", "3", "5", "2"])
+
+
+def test_lists_fit_a_phone(page, node, api):
+    name = "notifications-for-customers-in-europe-and-africa"
+    api.ok("PUT", f"subscriptions/{name}", topics=[name])
+    api.publish(name, ["x" * 500])
+    api.put(f"/offsets/{name}/{name}", json={"offset": 0}).raise_for_status()
+    size = {"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": True}
+    page.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+    script = """return [...document.querySelectorAll("td")]
+        .filter((e) => e.getBoundingClientRect().right > 360).map((e) => e.dataset.label)"""
+    try:
+        for route, label in {
+            "groups": "Lag",
+            "subscriptions": "Backlog",
+            f"groups/{name}": "Lag",
+            f"subscriptions/{name}/messages": "Payload",
+        }.items():
+            page.open(node, route)
+            assert page.find(f"td[data-label={label}]").is_displayed()
+            assert page.script(script) == []
+    finally:
+        page.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})

@@ -34,3 +34,18 @@ def test_from_the_warning_to_the_worker_that_runs_the_promoted_job(page, node, a
     page.wait(lambda: {"web-1:4711", "Busy", job["id"]} <= set(page.texts("td")))
     page.expect("1 consumer", ".stats")
     page.wait(lambda: not page.texts(".notice.warn"))
+
+
+def test_job_list_shows_payloads_and_retries_all(page, node, api):
+    path, payloads = "subscriptions/mailer", ['{"to": "José"}', "<i>second</i>"]
+    api.ok("PUT", path, topics=["emails"], retry=[3_600])
+    api.publish("emails", payloads)
+    jobs = api.ok("POST", f"{path}:pull", wait_s=20)["messages"]
+    api.ok("POST", f"{path}:nack", ack_ids=[one["ack_id"] for one in jobs], reason="mailbox full")
+    page.open(node, f"{path}/messages")
+    page.wait(lambda: page.texts("[data-label=Payload]") == payloads)
+    assert page.texts("[data-label=Reason]") == ["Last error: mailbox full"] * 2
+    page.click("Retry all")
+    page.expect("2 failed messages", "dialog")
+    page.submit()
+    page.wait(lambda: page.texts("td .badge") == ["Waiting"] * 2)

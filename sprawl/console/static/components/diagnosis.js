@@ -1,5 +1,5 @@
 // @ts-check
-// Shows the node's diagnosis of why a subscription makes no progress or loses messages.
+// Shows the node's diagnosis of why a subscription or group makes no progress or loses messages.
 import { get } from "../lib/api.js";
 import { plural, sentence } from "../lib/format.js";
 import { ClusterHealth } from "../lib/health.js";
@@ -11,7 +11,7 @@ import { Badge, Notice } from "./feedback.js";
 /**
  * @import { Member, Resource } from "../lib/types.js"
  * @typedef {{code: string, severity: "warning" | "info", detail: string, action: string}} Diagnosis
- * @typedef {Diagnosis & {subscription: string}} Warning
+ * @typedef {Diagnosis & {subscription?: string, group?: string}} Warning
  */
 
 const WARNINGS_POLL_MS = 30_000;
@@ -40,7 +40,7 @@ export const DiagnosisBadge = ({ diagnosis }) => html`
 export function DiagnosisNotice({ name, diagnosis, mayConsume }) {
   if (!diagnosis) return null;
   const related = mayConsume && RELATED_TABS[diagnosis.code];
-  const [advice, command] = diagnosis.action.split(/(?=sprawlctl )/);
+  const [advice, command] = diagnosis.action.split(/(sprawlctl .*)/s);
   return html`
     <${Notice} tone=${toneOf(diagnosis)}>
       <div class="problems">
@@ -51,13 +51,16 @@ export function DiagnosisNotice({ name, diagnosis, mayConsume }) {
     <//>`;
 }
 
-/** @param {AbortSignal} signal */
-async function loadWarnings(signal) {
+/**
+ * @param {string} path
+ * @param {AbortSignal} signal
+ */
+async function loadWarnings(path, signal) {
   /** @type {Warning[]} */
   const warnings = [];
   let token = "";
   for (let index = 0; index < PAGES_MAX && warnings.length <= WARNINGS_SHOWN_MAX; index++) {
-    const page = await get("v1/diagnoses", { page_token: token }, signal);
+    const page = await get(path, { page_token: token }, signal);
     warnings.push(...page.diagnoses);
     token = page.next_page_token;
     if (!token) break;
@@ -65,10 +68,15 @@ async function loadWarnings(signal) {
   return warnings;
 }
 
-/** List the first subscriptions that have a warning. While a node is down, the cluster banner has the cause. */
-export function SubscriptionWarnings() {
-  /** @type {Resource<Warning[]>} */
-  const { data: warnings = [] } = useResource(loadWarnings, [], WARNINGS_POLL_MS);
+/** @type {(path: string) => Resource<Warning[]>} */
+export const useWarnings = (path) =>
+  useResource((/** @type {AbortSignal} */ signal) => loadWarnings(path, signal), [path], WARNINGS_POLL_MS);
+
+/**
+ * List the first warnings. While a node is down, the cluster banner has the cause.
+ * @param {{warnings?: Warning[]}} props
+ */
+export function ConsumerWarnings({ warnings = [] }) {
   /** @type {Member[]} */
   const members = useContext(ClusterHealth).data?.members ?? [];
   if (!warnings.length || members.some(({ liveness }) => liveness !== "alive")) return null;
@@ -76,8 +84,8 @@ export function SubscriptionWarnings() {
   return html`
     <${Notice} tone="warn">
       <ul class="problems">
-        ${warnings.slice(0, WARNINGS_SHOWN_MAX).map(({ subscription, detail }) => html`
-          <li><a href=${link("subscriptions", subscription)}>${subscription}</a>: ${detail}</li>`)}
+        ${warnings.slice(0, WARNINGS_SHOWN_MAX).map(({ subscription, group, detail }) => html`
+          <li>${group && "Group "}<a href=${group ? link("groups", group) : link("subscriptions", subscription)}>${group ?? subscription}</a>: ${detail}</li>`)}
         ${hiddenCount > 0 && html`
           <li>At least ${plural(hiddenCount, "more warning")}; run <code>sprawlctl doctor</code>.</li>`}
       </ul>

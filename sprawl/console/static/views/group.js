@@ -1,14 +1,16 @@
+import { DiagnosisNotice } from "../components/diagnosis.js";
 import { DialogButton } from "../components/dialog.js";
 import { Empty, Loaded } from "../components/feedback.js";
 import { GroupState } from "../components/group-state.js";
 import { Card, Header, Stats } from "../components/page.js";
 import { Table } from "../components/table.js";
 import { get, request } from "../lib/api.js";
-import { NONE, ago, count } from "../lib/format.js";
+import { NONE, ago, count, duration } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link, navigate } from "../lib/router.js";
+import { ResetOffsets } from "./group-reset.js";
 
 const member = ({ member_id }) => html`<span title=${member_id}>${member_id ?? NONE}</span>`;
 
@@ -18,6 +20,7 @@ const PARTITIONS = [
   ["Committed offset", (one) => count(one.committed_offset), "number"],
   ["End offset", (one) => count(one.end_offset), "number"],
   ["Lag", (one) => count(one.lag), "number"],
+  ["Time lag", (one) => duration(one.lag_s), "number"],
   ["Last commit", (one) => ago(one.committed)],
   ["Member", member, "clip"],
 ];
@@ -31,11 +34,12 @@ const MEMBERS = [
 
 function Details({ group }) {
   const stats = [
-    ["Lag", count(group.lag)],
+    ["Lag", count(group.lag), group.lag_s > 0 && `${duration(group.lag_s)} behind`],
     ["Members", count(group.members_count), group.assignor],
     ["Generation", count(group.generation)],
   ];
   return html`
+    <${DiagnosisNotice} diagnosis=${group.diagnosis} />
     <${Stats} items=${stats} />
     <${Card} title="Partitions">
       <${Table} columns=${PARTITIONS} rows=${group.partitions}><${Empty} title="No offsets" /><//>
@@ -64,6 +68,8 @@ function GroupPage({ name }) {
   }
   return html`
     <${Header} section="groups" title=${name} badge=${group && html`<${GroupState} group=${group} />`}>
+      ${group?.topics.length > 0 && group.topics.every(read) && html`
+        <${ResetOffsets} path=${path} topics=${group.topics} onDone=${resource.reload} />`}
       ${group?.state === "empty" && group.topics.every(read) && html`
         <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} action=${remove}>
           <p>This discards its committed offsets. The topics keep their messages.</p>

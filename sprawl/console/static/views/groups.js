@@ -5,7 +5,7 @@ import { Card, Header } from "../components/page.js";
 import { SortedTable } from "../components/sorted-table.js";
 import { TopicLinks } from "../components/subscription-state.js";
 import { formatThroughput } from "../lib/activity.js";
-import { count } from "../lib/format.js";
+import { count, duration } from "../lib/format.js";
 import { loadGroups } from "../lib/lists.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
@@ -17,6 +17,7 @@ export const GROUP_COLUMNS = [
   ["Topics", (one) => html`<${TopicLinks} topics=${one.topics} />`, "clip"],
   ["Members", (one) => count(one.members_count), "number", "members_count"],
   ["Lag", (one) => count(one.lag), "number", "lag"],
+  ["Time lag", (one) => duration(one.lag_s), "number", "lag_s"],
   ["Incoming msg/s", (one) => formatThroughput(one.rate), "number", "rate"],
 ];
 

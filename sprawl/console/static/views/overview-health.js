@@ -2,7 +2,7 @@ import { Badge } from "../components/feedback.js";
 import { ClusterHealth, isCritical } from "../lib/health.js";
 import { html, useContext } from "../lib/preact.js";
 
-export function HealthBadge() {
+export function HealthBadge({ warnings }) {
   const { data, error } = useContext(ClusterHealth);
   if (error) return html`<${Badge}>Health unknown<//>`;
   if (!data) return null;
@@ -11,5 +11,7 @@ export function HealthBadge() {
   if (problems.length || members.some((member) => member.liveness !== "alive")) {
     return html`<${Badge} tone="warn">Degraded<//>`;
   }
-  return html`<${Badge} tone="good">${isDetailed ? "Healthy" : "All nodes up"}<//>`;
+  if (warnings.some((one) => one.data?.length)) return html`<${Badge} tone="warn">Needs attention<//>`;
+  const isChecked = isDetailed && warnings.every((one) => one.data && !one.error);
+  return html`<${Badge} tone="good">${isChecked ? "Healthy" : "All nodes up"}<//>`;
 }

@@ -1,4 +1,4 @@
-import { SubscriptionWarnings } from "../components/diagnosis.js";
+import { ConsumerWarnings, useWarnings } from "../components/diagnosis.js";
 import { Loaded } from "../components/feedback.js";
 import { Card, Facts, Header, Stats } from "../components/page.js";
 import { get } from "../lib/api.js";
@@ -11,7 +11,7 @@ import { Anomalies, Forecast } from "./overview-forecast.js";
 import { HealthBadge } from "./overview-health.js";
 import { LeaderMoves } from "./overview-moves.js";
 import { Nodes, Storage } from "./overview-nodes.js";
-import { MirrorWarnings } from "./topic-mirror.js";
+import { MirrorWarnings, useStalledMirrors } from "./topic-mirror.js";
 
 const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
 
@@ -70,13 +70,17 @@ function Access({ cluster }) {
 export function Overview() {
   const { monitor } = useRights();
   const cluster = useResource((signal) => get("v1/cluster", { load: monitor }, signal), [monitor], POLL_MS);
-  const badge = html`<${HealthBadge} />`;
+  const subscriptions = useWarnings("v1/diagnoses");
+  const groups = useWarnings("v1/group-diagnoses");
+  const mirrors = useStalledMirrors();
+  const badge = html`<${HealthBadge} warnings=${[subscriptions, groups, mirrors]} />`;
   return html`
     <${Header} title="Overview" badge=${badge}>
       ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
     <//>
-    <${SubscriptionWarnings} />
-    <${MirrorWarnings} />
+    <${ConsumerWarnings} warnings=${subscriptions.data} />
+    <${ConsumerWarnings} warnings=${groups.data} />
+    <${MirrorWarnings} stalled=${mirrors.data} />
     <${Loaded} resource=${cluster}>
       ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} />`}
     <//>`;

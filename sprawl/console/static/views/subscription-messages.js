@@ -1,10 +1,12 @@
 // @ts-check
-// A subscription's unsettled messages by state, and the action that runs a delayed one now.
+// A subscription's unsettled messages by state, and the actions that run delayed ones now.
+import { DialogButton } from "../components/dialog.js";
 import { Badge, Empty, Failure, Loaded, Notice } from "../components/feedback.js";
 import { Card } from "../components/page.js";
+import { Preview } from "../components/payload.js";
 import { Pager, Table } from "../components/table.js";
 import { get, post, subscriptionPath } from "../lib/api.js";
-import { NONE, count, duration, sentence, time } from "../lib/format.js";
+import { NONE, bytes, count, duration, plural, sentence, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useAction, useResource } from "../lib/resource.js";
 import { link, navigate, queryString, withQuery } from "../lib/router.js";
@@ -21,6 +23,9 @@ import { link, navigate, queryString, withQuery } from "../lib/router.js";
  * @property {number} attempts
  * @property {string | null} last_error
  * @property {string | null} until
+ * @property {string} [preview]
+ * @property {string} [preview_base64]
+ * @property {number} [payload_bytes]
  *
  * @typedef {{messages: Job[], next_page_token: string | null, complete: boolean}} JobPage
  */
@@ -44,6 +49,12 @@ export function timeUntil(text) {
   return html`<span title=${time(text)}>${seconds < 1 ? "now" : `in ${duration(seconds)}`}</span>`;
 }
 
+/** @param {Job} job */
+function payloadOf({ preview, preview_base64: base64, payload_bytes: size }) {
+  if (size === undefined) return NONE;
+  return html`<div class="excerpt mono" title=${bytes(size)}><${Preview} message=${{ payload: preview, base64 }} /></div>`;
+}
+
 /**
  * Fill a page. The node limits the work per request, so a response can be short or empty.
  * @param {string} name
@@ -65,8 +76,8 @@ async function loadJobs(name, { state, page }, signal) {
   return found;
 }
 
-/** @param {{subscription: Subscription, query: Query}} props */
-export function SubscriptionMessages({ subscription: { name }, query }) {
+/** @param {{subscription: Subscription & {states?: {retrying: number}}, query: Query}} props */
+export function SubscriptionMessages({ subscription: { name, states }, query }) {
   const resource = useResource((/** @type {AbortSignal} */ signal) => loadJobs(name, query, signal), [name, query], POLL_MS);
   /** @type {{run: (id: string) => void, busy?: boolean, result?: string, error?: RequestError}} */
   const promote = useAction(async (/** @type {string} */ id) => {
@@ -81,11 +92,18 @@ export function SubscriptionMessages({ subscription: { name }, query }) {
     ["State", ({ state }) => html`<${Badge} tone=${TONES[state]}>${sentence(state.replace("_", "-"))}<//>`],
     ["Attempts", (job) => count(job.attempts), "number"],
     ["Due", (job) => timeUntil(job.state === "delayed" ? job.until : null), "number"],
+    ["Payload", payloadOf, "wrap"],
     ["Reason", (job) => (job.last_error ? `Last error: ${job.last_error}` : sentence(job.reason)), "wrap"],
     ["", ({ id, state }) => state === "delayed" && html`
       <button disabled=${promote.busy} onClick=${() => promote.run(id)}>Promote</button>`],
   ];
-  const filters = html`
+  const retryAll = () => post(`${subscriptionPath(name)}:retry`).then(resource.reload);
+  const retrying = states?.retrying ?? 0;
+  const actions = html`
+    ${retrying > 0 && html`
+      <${DialogButton} label="Retry all" title="Retry failed messages" action=${retryAll}>
+        <p>This ends the backoff of ${plural(retrying, "failed message")}. Each retry counts as an attempt.</p>
+      <//>`}
     <div class="segments" role="group" aria-label="State">
       ${FILTERS.map((state) => html`
         <button aria-pressed=${state === (query.state ?? "")} onClick=${() => navigate(withQuery({ state }))}>
@@ -93,7 +111,7 @@ export function SubscriptionMessages({ subscription: { name }, query }) {
         </button>`)}
     </div>`;
   return html`
-    <${Card} title="Unsettled messages" actions=${filters}>
+    <${Card} title="Unsettled messages" actions=${actions}>
       <${Failure} error=${promote.error} />
       ${promote.result && html`<${Notice}>${promote.result}<//>`}
       <${Loaded} resource=${resource}>

@@ -66,10 +66,14 @@ async function loadStalled(signal) {
   return stalled;
 }
 
-/** List the first mirrors that are not being copied. */
-export function MirrorWarnings() {
-  /** @type {Resource<Mirror[]>} */
-  const { data: stalled = [] } = useResource(loadStalled, [], WARNINGS_POLL_MS);
+/** @type {() => Resource<Mirror[]>} */
+export const useStalledMirrors = () => useResource(loadStalled, [], WARNINGS_POLL_MS);
+
+/**
+ * List the first mirrors that are not being copied.
+ * @param {{stalled?: Mirror[]}} props
+ */
+export function MirrorWarnings({ stalled = [] }) {
   if (!stalled.length) return null;
   const hiddenCount = stalled.length - WARNINGS_SHOWN_MAX;
   return html`

@@ -2,7 +2,7 @@ import { DialogButton } from "../components/dialog.js";
 import { Badge, Loaded } from "../components/feedback.js";
 import { Card, Header, Stats, Tabs } from "../components/page.js";
 import { Table } from "../components/table.js";
-import { TIER_COLUMNS } from "../components/tiers.js";
+import { TIER_COLUMNS, storedBytes } from "../components/tiers.js";
 import { loadOptionalActivity } from "../lib/activity.js";
 import { get, post, request, topicPath } from "../lib/api.js";
 import { bytes, compact, count, sum } from "../lib/format.js";
@@ -46,13 +46,13 @@ function Partitions({ topic }) {
 
 function Totals({ topic: { partitions, ...topic } }) {
   const size = (tier) =>
-    partitions[0].tiers[tier] ? bytes(sum(partitions, (one) => one.tiers[tier]?.bytes)) : "Off";
+    partitions[0].tiers[tier] ? bytes(sum(partitions, (one) => storedBytes(one.tiers, tier))) : "Off";
   return html`<${Stats} items=${[
     ["Messages", count(topic.messages)],
     ["Published", compact(topic.rate), "msg/s"],
     ["Partitions", count(partitions.length)],
     ["In memory", size("memory")],
-    ["Only on disk", size("disk")],
+    ["On disk", size("disk")],
     ["Only in cloud", size("cloud")],
   ]} />`;
 }
