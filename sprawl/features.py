@@ -66,6 +66,8 @@ class Feature(IntEnum):
     # Version 0.5.0.
     FILTER_RESULTS = 11  # Progress records count filtered messages.
     MIRRORS = 11  # The topic settings `mirror` and `time_basis`, and imported log entries.
+    FOLLOWER_COMMITS = 11  # A follower confirms the commit of a write that it has requested.
+    STREAM_OVERDRAFT = 11  # A large write may exceed the credit of a forwarded stream.
     HELD_RANGES = 11  # Progress records store the keys of held messages.
     WATCH_LEASES = 11  # A request to watch partitions states the length of its lease.
     STREAM_POSITIONS = 11  # Forwarded streams carry position labels.

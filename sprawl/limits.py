@@ -1367,6 +1367,8 @@ REMOTE_FETCH_RETRY_S: Final = 1.0
 
 # Flow-control window of a forwarded connection, in each direction.
 FORWARD_WINDOW_BYTES: Final = 256 * KIB
+# Bytes by which large requests and responses to one peer may together exceed their windows.
+FORWARD_OVERDRAFT_BYTES_MAX: Final = 8 * MIB
 # Bytes of one frame of forwarded requests or responses.
 FORWARD_FRAME_BYTES: Final = 512 * KIB
 # Requests after which a frame is sent early, so that the leader can work in parallel.

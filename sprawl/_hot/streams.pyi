@@ -53,13 +53,19 @@ class Streams:
         wake: Callable[[], None],
         hurry: Callable[[], None],
         failed: Callable[[Exception], None],
+        may_overdraw: Callable[[], bool],
     ) -> None:
         """Create the multiplexer.
 
         ``accept(address, port, hops, table_epoch, stream)`` must set an incoming stream's sink.
         ``wake`` is called when output is queued, ``hurry`` when it should be flushed at once, and
-        ``failed`` with any exception from a sink.
+        ``failed`` with any exception from a sink. ``may_overdraw`` returns whether the peer accepts
+        data beyond a stream's credit.
         """
+
+    @property
+    def overdraft_bytes(self) -> int:
+        """The bytes that the open streams have sent beyond their credit."""
 
     @property
     def count(self) -> int:

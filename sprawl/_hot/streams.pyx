@@ -2,9 +2,9 @@
 """Multiplexes forwarded connections over one link to another node.
 
 Writes become frames, and received frames become calls of each stream's sink
-(``sprawl.cluster.forward.sink.Sink``). Each stream is ordered, never exceeds its credit, and gets
-no callbacks after it closes. This module does no I/O. Its reference model is
-``tests/models/streams.py``.
+(``sprawl.cluster.forward.sink.Sink``). Each stream is ordered, and gets no callbacks after it
+closes. Only a large write exceeds its stream's credit, within a limit that all streams share. This
+module does no I/O. Its reference model is ``tests/models/streams.py``.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -12,7 +12,12 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from collections import deque
 
 from sprawl.errors import LinkBroken
-from sprawl.limits import FORWARD_FRAME_BYTES, FORWARD_FRAME_RECORDS, FORWARD_WINDOW_BYTES
+from sprawl.limits import (
+    FORWARD_FRAME_BYTES,
+    FORWARD_FRAME_RECORDS,
+    FORWARD_OVERDRAFT_BYTES_MAX,
+    FORWARD_WINDOW_BYTES,
+)
 
 cdef enum:
     VERSION = 1
@@ -29,6 +34,7 @@ cdef enum:
 ctypedef unsigned long long u64
 
 cdef Py_ssize_t WINDOW_BYTES = FORWARD_WINDOW_BYTES
+cdef Py_ssize_t OVERDRAFT_BYTES_MAX = FORWARD_OVERDRAFT_BYTES_MAX
 cdef Py_ssize_t FRAME_BYTES = FORWARD_FRAME_BYTES
 # Each record has two parts: a header and a body.
 cdef Py_ssize_t FRAME_PARTS = 2 * FORWARD_FRAME_RECORDS
@@ -70,10 +76,12 @@ cdef class Stream:
     cdef unsigned int number
     # 0 if this node opened the stream, YOURS if the peer did.
     cdef int direction
+    # Negative while the stream is overdrawn.
     cdef Py_ssize_t credit
     cdef object backlog
     cdef bint is_full
     cdef bint ends
+    cdef bint has_sent_end
     cdef bint is_reading
     cdef Py_ssize_t owed
     cdef u64 taken
@@ -100,8 +108,7 @@ cdef class Stream:
     def end(self):
         if self.is_open and not self.ends:
             self.ends = True
-            if not self.backlog_bytes:
-                self.send_end()
+            self.flush_backlog()
 
     def reset(self, *, bint dismisses=False):
         if self.is_open:
@@ -121,7 +128,7 @@ cdef class Stream:
             return 0
         self.owed += size
         self.taken += size
-        if self.owed > WINDOW_BYTES:
+        if self.owed > WINDOW_BYTES + OVERDRAFT_BYTES_MAX:
             raise LinkBroken(f"forwarding stream sent {self.owed} bytes without credit")
         self.sink.fed(data)
         if self.owed >= WINDOW_BYTES // 2:
@@ -129,8 +136,8 @@ cdef class Stream:
         return 0
 
     cdef int add_credit(self, Py_ssize_t size) except -1:
-        self.credit += size
-        if self.backlog_bytes:
+        self.set_credit(self.credit + size)
+        if self.backlog_bytes or self.ends:
             self.flush_backlog()
             if self.is_full and self.backlog_bytes <= self.low and self.is_open:
                 self.is_full = False
@@ -143,24 +150,33 @@ cdef class Stream:
             self.owed = 0
         return 0
 
+    cdef void set_credit(self, Py_ssize_t credit) noexcept:
+        self.mux.overdraft_bytes += min(self.credit, 0) - min(credit, 0)
+        self.credit = credit
+
     cdef int flush_backlog(self) except -1:
-        cdef Py_ssize_t size
+        cdef Py_ssize_t size, allowed
         cdef bytes data
-        while self.backlog_bytes and self.credit:
+        while self.backlog_bytes and self.credit > 0:
             data = self.backlog.popleft()
-            size = len(data)
-            if size > self.credit:
-                self.backlog.appendleft(data[self.credit:])
-                size = self.credit
-                data = data[:size]
-            self.credit -= size
+            size, allowed = len(data), self.credit
+            # Small writes come from open-ended streams, whose readers may stall for a long time.
+            if size > max(allowed, WINDOW_BYTES // 2) and self.mux.may_overdraw():
+                allowed += OVERDRAFT_BYTES_MAX - self.mux.overdraft_bytes
+            if size > allowed:
+                self.backlog.appendleft(data[allowed:])
+                size = allowed
+            self.set_credit(self.credit - size)
             self.backlog_bytes -= size
-            self.mux.add(DATA | self.direction, self.number, data)
-        if self.ends and not self.backlog_bytes:
+            for at in range(0, size, WINDOW_BYTES):
+                self.mux.add(DATA | self.direction, self.number, data[at:min(at + WINDOW_BYTES, size)])
+        # Closing would release an overdraft whose bytes the peer still holds.
+        if self.ends and not (self.has_sent_end or self.backlog_bytes or self.credit < 0):
             self.send_end()
         return 0
 
     cdef int send_end(self) except -1:
+        self.has_sent_end = True
         self.mux.add(END | self.direction, self.number, number_bytes(self.taken, 8))
         if self.direction:
             # An END from the accepting side closes both directions.
@@ -176,6 +192,8 @@ cdef class Streams:
     cdef object wake
     cdef object hurry
     cdef object failed
+    cdef object may_overdraw
+    cdef readonly Py_ssize_t overdraft_bytes
     cdef dict ours
     cdef dict theirs
     cdef unsigned int number
@@ -183,7 +201,8 @@ cdef class Streams:
     cdef Py_ssize_t size
     cdef object frames
 
-    def __init__(self, accept, *, wake, hurry, failed):
+    def __init__(self, accept, *, wake, hurry, failed, may_overdraw):
+        self.may_overdraw = may_overdraw
         self.accept = accept
         self.wake = wake
         self.hurry = hurry
@@ -299,6 +318,7 @@ cdef class Streams:
 
     cdef int drop(self, Stream stream) except -1:
         stream.is_open = False
+        stream.set_credit(0)
         (self.theirs if stream.direction else self.ours).pop(stream.number, None)
         return 0
 

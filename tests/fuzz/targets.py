@@ -442,7 +442,13 @@ def forward(data: bytes) -> bool:
         stream.sink = _Sink(stream)
         taken.append(address)
 
-    streams = Streams(accept, wake=lambda: None, hurry=lambda: None, failed=failures.append)
+    streams = Streams(
+        accept,
+        wake=lambda: None,
+        hurry=lambda: None,
+        failed=failures.append,
+        may_overdraw=lambda: True,
+    )
     with suppress(LinkBroken):
         streams.receive(data)
     while streams.take() is not None:

@@ -1,7 +1,7 @@
 """Reference model of ``sprawl._hot.streams``, which multiplexes streams over one peer link.
 
-Each stream delivers bytes in order, never exceeds its flow-control credit, and makes no callbacks
-after closing. The model performs no I/O.
+Each stream delivers bytes in order, exceeds its credit only for a large write, and makes no
+callbacks after closing. The model performs no I/O.
 """
 
 import struct
@@ -12,7 +12,12 @@ from typing import Final, Protocol, cast
 
 from sprawl.cluster.forward.sink import Sink
 from sprawl.errors import LinkBroken
-from sprawl.limits import FORWARD_FRAME_BYTES, FORWARD_FRAME_RECORDS, FORWARD_WINDOW_BYTES
+from sprawl.limits import (
+    FORWARD_FRAME_BYTES,
+    FORWARD_FRAME_RECORDS,
+    FORWARD_OVERDRAFT_BYTES_MAX,
+    FORWARD_WINDOW_BYTES,
+)
 
 VERSION: Final = 1
 _HEAD: Final = struct.Struct("<B3xII")
@@ -51,6 +56,7 @@ class Stream:
         "_bundle",
         "_credit",
         "_ends",
+        "_has_sent_end",
         "_is_full",
         "_is_taking",
         "_mark",
@@ -81,7 +87,7 @@ class Stream:
         self._credit = FORWARD_WINDOW_BYTES
         self._backlog: deque[bytes] = deque()
         self._is_full = False
-        self._ends = False
+        self._ends = self._has_sent_end = False
         self._is_taking = True
         self._owed = 0
         self._taken = 0
@@ -107,8 +113,7 @@ class Stream:
         """Close the write side after the backlog is sent."""
         if self.is_open and not self._ends:
             self._ends = True
-            if not self._backlog:
-                self._say_end()
+            self._send_on()
 
     def reset(self, *, dismisses: bool = False) -> None:
         """Abort the stream without notifying the sink."""
@@ -134,7 +139,7 @@ class Stream:
         size = len(data)
         self._owed += size
         self._taken += size
-        if self._owed > FORWARD_WINDOW_BYTES:
+        if self._owed > FORWARD_WINDOW_BYTES + FORWARD_OVERDRAFT_BYTES_MAX:
             raise LinkBroken(f"a stream brought {self._owed} bytes without credit")
         self.sink.fed(data)
         if self._owed >= FORWARD_WINDOW_BYTES // 2:
@@ -143,7 +148,7 @@ class Stream:
     def credited(self, size: int) -> None:
         """Add credit from the peer and send buffered data."""
         self._credit += size
-        if self._backlog:
+        if self._backlog or self._ends:
             self._send_on()
             if self._is_full and self.backlog_bytes <= self.low and self.is_open:
                 self._is_full = False
@@ -155,18 +160,23 @@ class Stream:
             self._owed = 0
 
     def _send_on(self) -> None:
-        while self._backlog and self._credit:
-            data = self._backlog.popleft()
-            if len(data) > self._credit:
-                self._backlog.appendleft(data[self._credit :])
-                data = data[: self._credit]
+        while self._backlog and self._credit > 0:
+            data, allowed = self._backlog.popleft(), self._credit
+            if len(data) > FORWARD_WINDOW_BYTES // 2 and self._bundle.may_overdraw():
+                allowed += FORWARD_OVERDRAFT_BYTES_MAX - self._bundle.overdraft_bytes
+            if len(data) > allowed:
+                self._backlog.appendleft(data[allowed:])
+                data = data[:allowed]
             self._credit -= len(data)
             self.backlog_bytes -= len(data)
-            self._bundle.add(_DATA | self._mark, self.number, data)
-        if self._ends and not self._backlog:
+            for at in range(0, len(data), FORWARD_WINDOW_BYTES):
+                part = data[at : at + FORWARD_WINDOW_BYTES]
+                self._bundle.add(_DATA | self._mark, self.number, part)
+        if self._ends and not self._has_sent_end and not self._backlog and self._credit >= 0:
             self._say_end()
 
     def _say_end(self) -> None:
+        self._has_sent_end = True
         self._bundle.add(Kind.END | self._mark, self.number, _END.pack(self._taken))
         if self._mark:
             # END from the accepting side closes both directions.
@@ -189,11 +199,13 @@ class Streams:
         wake: Callable[[], None],
         hurry: Callable[[], None],
         failed: Callable[[Exception], None],
+        may_overdraw: Callable[[], bool],
     ) -> None:
         self._accept = accept
         self._wake = wake
         self._hurry = hurry
         self._failed = failed
+        self.may_overdraw = may_overdraw
         self._ours: dict[int, Stream] = {}
         self._theirs: dict[int, Stream] = {}
         self._number = 0
@@ -205,6 +217,11 @@ class Streams:
     def count(self) -> int:
         """Open streams, of both directions."""
         return len(self._ours) + len(self._theirs)
+
+    @property
+    def overdraft_bytes(self) -> int:
+        """The bytes that the open streams have sent beyond their credit."""
+        return sum(max(0, -one._credit) for one in (*self._ours.values(), *self._theirs.values()))
 
     def open(self, address: str, port: int, hops: int, table_epoch: int, sink: Sink) -> Stream:
         """Begins a stream for a client."""

@@ -22,6 +22,7 @@ class Forwarding:
         accept: Creates the protocol for an incoming connection, as for a listening socket.
         hurry: Flushes a peer's link before the current event loop iteration ends.
         table_epoch: Returns the epoch of the slot table in use.
+        accepts_overdraft: Returns whether a peer accepts data beyond a stream's credit.
         link_wait_s: How long requests for a disconnected node wait for a link.
     """
 
@@ -33,6 +34,7 @@ class Forwarding:
         *,
         hurry: Callable[[str], None] = lambda _: None,
         table_epoch: Callable[[], int] = lambda: 0,
+        accepts_overdraft: Callable[[str], bool] = lambda _: False,
         link_wait_s: float = FORWARD_LINK_WAIT_S,
     ) -> None:
         self._node_id = node_id
@@ -40,6 +42,7 @@ class Forwarding:
         self._new_protocol = accept
         self._hurry = hurry
         self._table_epoch = table_epoch
+        self._accepts_overdraft = accepts_overdraft
         self._loop = asyncio.get_running_loop()
         self._link_wait_s = link_wait_s
         self._streams_by_peer = {node_id: self._new_streams(node_id)}
@@ -111,7 +114,11 @@ class Forwarding:
             self._hurry(node_id)
 
         streams = Streams(
-            self._accept, wake=wake, hurry=hurry, failed=self._report_connection_error
+            self._accept,
+            wake=wake,
+            hurry=hurry,
+            failed=self._report_connection_error,
+            may_overdraw=lambda: self._accepts_overdraft(node_id),
         )
         return streams
 

@@ -389,6 +389,7 @@ class Cluster:
             listener.factory,
             hurry=lambda node_id: self._links.flush(node_id),  # noqa: PLW0108 # created later
             table_epoch=lambda: self._router.table_epoch,
+            accepts_overdraft=lambda node_id: self._router.accepts_overdraft(node_id),  # noqa: PLW0108
         )
         listener.use_forwarder(forwarding.open)
         return forwarding

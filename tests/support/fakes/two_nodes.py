@@ -89,7 +89,13 @@ class Node:
 
     def _connected(self, listener: interfaces.Listener) -> None:
         self.listener = listener
-        self.forwarding = Forwarding(self.node_id, self._send, listener.factory, link_wait_s=0.05)
+        self.forwarding = Forwarding(
+            self.node_id,
+            self._send,
+            listener.factory,
+            accepts_overdraft=lambda _: True,
+            link_wait_s=0.05,
+        )
         listener.use_forwarder(self.forwarding.open)
 
     def _send(self, node_id: str, body: bytes) -> bool:

@@ -9,7 +9,7 @@ import pytest
 import websockets
 
 from sprawl._native import SlotTable
-from sprawl.limits import SLOTS_COUNT
+from sprawl.limits import SLOTS_COUNT, UNSENT_BYTES_MAX
 from tests.support.fakes.two_nodes import A, B, Pair, topic_of, until
 
 THEIRS = topic_of(B)
@@ -367,6 +367,14 @@ async def test_body_larger_than_the_window_is_forwarded_in_chunks(pair: Pair) ->
         MESSAGES, params={"from": "earliest"}, headers={"Accept": "application/x-sprawl-batch"}
     )
     assert body in read.content
+
+
+async def test_no_page_is_forwarded_while_slow_clients_hold_too_much(pair: Pair) -> None:
+    pair.a.engine.add_unsent(UNSENT_BYTES_MAX)
+    assert (await pair.http.post(MESSAGES, content=b"x")).status_code == 201
+    assert (await pair.http.get(MESSAGES)).json()["code"] == "busy"
+    pair.a.engine.add_unsent(-UNSENT_BYTES_MAX)
+    assert (await pair.http.get(MESSAGES)).status_code == 200
 
 
 async def test_client_disconnect_closes_the_stream_at_the_leader(pair: Pair) -> None:

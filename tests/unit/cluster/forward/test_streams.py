@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._hot import streams as compiled
 from sprawl.errors import LinkBroken
-from sprawl.limits import FORWARD_FRAME_RECORDS, FORWARD_WINDOW_BYTES
+from sprawl.limits import FORWARD_FRAME_RECORDS, FORWARD_OVERDRAFT_BYTES_MAX, FORWARD_WINDOW_BYTES
 from tests.models import streams as plain
 
 
@@ -43,7 +43,8 @@ class Sink:
 class Two:
     """Two connected multiplexers. ``deliver`` moves frames between them."""
 
-    def __init__(self, module: Any) -> None:
+    def __init__(self, module: Any, *, may_overdraw: bool = False) -> None:
+        self._may_overdraw = lambda: may_overdraw
         self.told: list[object] = []
         self.there: list[Any] = []
         self.one = self._streams(module, "one", self._reject)
@@ -51,7 +52,13 @@ class Two:
 
     def _streams(self, module: Any, name: str, accept: Callable[..., None]) -> Any:
         tell = lambda what: lambda: self.told.append((name, what))  # noqa: E731 - told twice
-        return module.Streams(accept, wake=tell("wake"), hurry=tell("hurry"), failed=pytest.fail)
+        return module.Streams(
+            accept,
+            wake=tell("wake"),
+            hurry=tell("hurry"),
+            failed=pytest.fail,
+            may_overdraw=self._may_overdraw,
+        )
 
     def _reject(self, *_: object) -> None:
         pytest.fail("unexpected stream to the first node")
@@ -76,7 +83,7 @@ class Two:
 def play(module: Any, seed: int) -> list[object]:
     """Run a seeded random history against one implementation and return its trace."""
     rng = Random(seed)
-    two = Two(module)
+    two = Two(module, may_overdraw=seed % 3 > 0)
     here: list[Any] = []
     for _ in range(300):
         streams = here + two.there
@@ -97,6 +104,7 @@ def play(module: Any, seed: int) -> list[object]:
             two.deliver()
         two.told.append((two.one.count, two.two.count, [s.backlog_bytes for s in streams]))
         two.told.append([stream.is_dismissed for stream in streams])
+        two.told.append((two.one.overdraft_bytes, two.two.overdraft_bytes))
     two.one.cut()
     return two.told
 
@@ -120,6 +128,53 @@ def test_data_in_flight_is_limited_to_one_window() -> None:
     for _ in range(10):
         two.deliver()
     assert (fed(), stream.backlog_bytes) == (3 * FORWARD_WINDOW_BYTES, 0)
+
+
+def received_bytes(two):
+    return sum(len(event[2]) for event in two.told if event[1] == "fed")
+
+
+def test_large_request_and_response_do_not_wait_for_credit():
+    two, size = Two(compiled, may_overdraw=True), 4_000_000
+    stream = two.open(0)
+    stream.write(bytes(size))
+    assert stream.backlog_bytes == 0
+    two.deliver()
+    two.there[0].write(bytes(size))
+    two.deliver()
+    assert received_bytes(two) == 2 * size
+    two.deliver()
+    assert two.one.overdraft_bytes == two.two.overdraft_bytes == 0
+
+
+def test_stalled_readers_share_one_overdraft_even_if_their_streams_end():
+    two, size = Two(compiled, may_overdraw=True), 3_000_000
+    readers = [two.open(number) for number in range(5)]
+    two.deliver()
+    for reader, writer in zip(readers, two.there, strict=True):
+        reader.pause()
+        writer.write(bytes(size))
+        writer.end()
+        two.deliver()
+    assert received_bytes(two) == 5 * FORWARD_WINDOW_BYTES + FORWARD_OVERDRAFT_BYTES_MAX
+    readers[4].resume()
+    for _ in range(20):
+        two.deliver()
+    assert ("here 4", "ended", 0) in two.told
+    readers[0].reset()
+    for reader in readers[1:]:
+        reader.resume()
+    for _ in range(20):
+        two.deliver()
+    assert (received_bytes(two), two.two.count, two.two.overdraft_bytes) == (5 * size, 0, 0)
+
+
+def test_small_writes_never_overdraw():
+    two = Two(compiled, may_overdraw=True)
+    stream = two.open(0)
+    for _ in range(10):
+        stream.write(bytes(100_000))
+    assert stream.backlog_bytes == 1_000_000 - FORWARD_WINDOW_BYTES
 
 
 def test_many_requests_flush_early_but_responses_do_not() -> None:

@@ -88,7 +88,7 @@ impl Edge {
     }
 
     /// Rejects a page read while the budget for unread response bytes is exhausted.
-    fn check_unsent(&self) -> Result<(), Problem> {
+    pub(crate) fn check_unsent(&self) -> Result<(), Problem> {
         if !self.unsent.is_used_up() {
             return Ok(());
         }

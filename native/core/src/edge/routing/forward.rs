@@ -11,14 +11,15 @@ use crate::edge::proxy::retry;
 use crate::edge::proxy::split::{BodyFormat, Ending, RoutedMessage, Split};
 use crate::edge::proxy::upstream::Upstream;
 use crate::edge::rate_limits::Address;
+use crate::edge::read::encode::Form;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
-use crate::edge::request::route::{is_long_poll, is_pull, route, FastRoute, NDJSON};
+use crate::edge::request::route::{is_long_poll, is_pull, route, wanted_form, FastRoute, NDJSON};
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
-use crate::http::{Framing, Head, Method};
+use crate::http::{Framing, Head, Known, Method};
 use crate::json::publish::parse_legacy;
 use crate::limits::{
     FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS,
@@ -146,6 +147,12 @@ impl Edge {
         if leaves && !body.is_empty() && self.forwarded.is_used_up() {
             place = Err(forward_budget_exceeded());
         }
+        let is_stream =
+            || matches!(wanted_form(head.get(Known::Accept).unwrap_or_default()), Form::Sse | Form::Ndjson);
+        if leaves && matches!(fast_route, Some(FastRoute::Fetch(_))) && !is_stream() {
+            // The leader may send a whole page at once, which a slow client then leaves here.
+            place = self.check_unsent().and(place);
+        }
         let mut minified = None;
         if leaves && body.len() > SMALL_POLL_BYTES && is_long_poll(head) {
             match self.admit_large_poll(head, body) {
@@ -184,7 +191,7 @@ impl Edge {
             // A chunked body cannot be parsed again, and a body over budget must not wait in
             // memory.
             if head.framing != Framing::Chunked
-                && problem.code != Code::TooManyRequests
+                && !matches!(problem.code, Code::TooManyRequests | Code::Busy)
                 && self.await_leader(connection, leader_wait_ns, now_ns)
             {
                 return Some(Served::Incomplete);
