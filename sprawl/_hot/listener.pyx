@@ -144,10 +144,12 @@ cdef class Listener:
 
     def synced(self, end_lsn, mark):
         """Record an fsync up to commit sequence ``mark``; release responses and wake readers."""
-        self.release_committed(self.port.engine.synced(end_lsn, mark))
+        self.release_committed(self.port.engine.synced(end_lsn, mark), True)
 
-    cdef void release_committed(self, list woken):
+    cdef void release_committed(self, list woken, bint has_synced):
         cdef Protocol protocol
+        # A callback may wait for the local fsync alone.
+        cdef bint has_progress = has_synced
         # These marks cover both the local fsync and any required replication.
         mark, quorum = self.port.engine.synced_mark, self.port.engine.replicated_mark
         if mark != self.released_mark or quorum != self.released_quorum:
@@ -157,20 +159,21 @@ cdef class Listener:
                 protocol.commit_advanced()
             if held and self.port.engine.is_dirty():
                 self.port.schedule()
-            if self.commit_callbacks:
-                waiting, self.commit_callbacks = self.commit_callbacks, []
-                ready = []
-                for entry in waiting:
-                    is_ready = entry[0] <= mark or self.port.engine.has_reached(entry[0])
-                    (ready if is_ready else self.commit_callbacks).append(entry)
-                for _, call, _ in ready:
-                    call(True)
+            has_progress = True
+        if has_progress and self.commit_callbacks:
+            waiting, self.commit_callbacks = self.commit_callbacks, []
+            ready = []
+            for entry in waiting:
+                is_ready = entry[0] <= mark or self.port.engine.has_reached(entry[0])
+                (ready if is_ready else self.commit_callbacks).append(entry)
+            for _, call, _ in ready:
+                call(True)
         if woken:
             self.port.watches.wake_readers(woken)
 
     def on_replicated(self, woken):
         """Handle replication progress: release responses and wake the ``woken`` partitions."""
-        self.release_committed(woken)
+        self.release_committed(woken, False)
         if self.port.leaderless and self.port.engine.slots_changes != self.slots_changes:
             self.retry_leaderless()
         if self.port.engine.is_dirty():

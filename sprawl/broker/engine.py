@@ -192,6 +192,26 @@ class Engine(Protocol):
     def is_dirty(self) -> bool:
         """Return True if the end of the current tick has work to do."""
 
+    def local_mark(self) -> int:
+        """Like ``mark``, for a caller that waits only for the local fsync."""
+
+    def uncommitted_ends(self, slots: bytes) -> list[tuple[int, int, int]]:
+        """Return (slot, epoch, end) of the slots in a bitset that have uncommitted entries.
+
+        Returns none unless this node leads them all, and one follower completes their quorums.
+        """
+
+    def has_synced_as_leader(self, ends: Sequence[tuple[int, int, int]]) -> bool:
+        """Return whether this node has synced up to these ends, and still leads in their epochs."""
+
+    def can_confirm_commits(self, slots: bytes) -> bool:
+        """Return whether this node is an assigned, in-sync follower of the slots in a bitset."""
+
+    def confirm_commit(
+        self, ends: Sequence[tuple[int, int, int]]
+    ) -> Literal["unknown", "awaits_leader", "awaits_fsync", "committed"]:
+        """Return what this replica knows about the commit of ends that their leader has synced."""
+
     def mark(self) -> int:
         """Return the commit sequence that covers all writes so far, or 0 without a disk tier.
 

@@ -141,6 +141,7 @@ class LocalBroker:
         )
         self.operations: Final = router
         slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
+        self.follower_commits: Final = slots.follower_commits
         self._user_coordinator: Final = UserCoordinator(self.delivery.users, slots, peers, spawn)
         self.users: Final = (
             None

@@ -20,7 +20,6 @@ from sprawl.broker.atomic_publish.writer import (
     not_committed,
     retry_error,
 )
-from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import (
     AwaitStableOffsets,
     BeginResult,
@@ -38,10 +37,10 @@ from sprawl.limits import HTTP_TRANSACTION_ABORTED_RETENTION_S, HTTP_TRANSACTION
 class UnsharedTransactions:
     """Drives HTTP transactions with the operations of version 0.3.0."""
 
-    def __init__(self, view: NodeView, router: OperationRouter, transactions: Transactions) -> None:
+    def __init__(self, router: OperationRouter, transactions: Transactions) -> None:
         self._router: Final = router
         self._transactions: Final = transactions
-        self._writer: Final = TransactionWriter(view, router)
+        self._writer: Final = TransactionWriter(transactions.slots, router)
 
     async def run(self, request: TransactionRequest) -> None:
         """Finish a request whose topics are set, or raise."""

@@ -1,7 +1,7 @@
 """Bank transfers in a simulated cluster: transactions that debit one topic and credit another.
 
 Producers follow Kafka's protocol in both transaction versions, and time out, retry and abandon
-transactions. Every replica is read all the time. The invariants are:
+transactions. Others send HTTP transactions. Every replica is read all the time. The invariants are:
 
 - A record is read only if its producer has requested a commit that was not definitely rejected.
 - All replicas show the same records at the same offsets.
@@ -10,18 +10,26 @@ transactions. Every replica is read all the time. The invariants are:
 """
 
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
+from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import orjson
 
 from sprawl._native import slot_of
+from sprawl.broker.atomic_publish import shared_transaction
+from sprawl.broker.atomic_publish.request import _key_id
 from sprawl.broker.operations.requests import Participants
-from sprawl.broker.transactions import coordinator
+from sprawl.broker.transactions import coordinator, service
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.transactions.records import Producer, TopicPartition, slot_of_transaction
+from sprawl.delivery.transactions.records import (
+    SHARED_ID_PREFIX,
+    Producer,
+    TopicPartition,
+    slot_of_transaction,
+)
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import SprawlError
 from tests.sim import slots
@@ -72,7 +80,18 @@ class Bank(Consumers):
         self.transfers: Final[list[Transfer]] = []
         self._end_ns: Final = world.now_ns + TRANSFERS_S * SECOND_NS
         self._running_count = 0
+        self.http_commits_count = 0
         coordinator.secrets = SimpleNamespace(randbits=world.rng.getrandbits)  # type: ignore[attr-defined,assignment]
+        shared_transaction.secrets = SimpleNamespace(token_hex=self._new_shared_id)
+        service.time = SimpleNamespace(monotonic=lambda: world.now_ns / SECOND_NS)
+
+    def _new_shared_id(self, _size: int) -> str:
+        return self._name_in_simulated_slot(lambda name: SHARED_ID_PREFIX + name)
+
+    def _name_in_simulated_slot(self, id_of: Callable[[str], str]) -> str:
+        while slot_of_transaction(id_of(name := self._rng.randbytes(12).hex())) >= slots.COUNT:
+            pass
+        return name
 
     def some_slots(self) -> list[int]:
         coordinators = map(slot_of_transaction, self._transactional_ids)
@@ -145,6 +164,34 @@ class Bank(Consumers):
             )
         for number, name in enumerate(self._transactional_ids):
             self._start(self._run_producer(name, bumps_epoch=number % 2 == 0))
+        for is_keyed in (False, True):
+            self._start(self._run_http_client(is_keyed=is_keyed))
+
+    def _new_transfer(self) -> tuple[int, Transfer]:
+        amount, accounts = self._rng.randint(1, 100), self._rng.sample(list(self._accounts), 2)
+        self.transfers.append(Transfer(dict(zip(accounts, (-amount, amount), strict=True))))
+        return len(self.transfers) - 1, self.transfers[-1]
+
+    def _run_http_client(self, *, is_keyed: bool) -> _Steps:
+        while self._world.now_ns < self._end_ns:
+            number, transfer = self._new_transfer()
+            transfer.state = "committing"
+            publish = partial(
+                TransactionNode.publish_atomically,
+                values={name: f"{number} {change}" for name, change in transfer.amounts.items()},
+                partitions=self._partitions,
+                key=self._name_in_simulated_slot(partial(_key_id, "")) if is_keyed else None,
+            )
+            result = yield self._rng.randrange(slots.COUNT), publish
+            if result is None:
+                transfer.state = "committed"
+                self.http_commits_count += 1
+            elif isinstance(result, SprawlError) and result.outcome == "none":
+                transfer.state = "aborted"
+                assert not transfer.read_in, f"transfer {number} was rejected after it was read"
+            yield self._rng.uniform(0, 0.6)
+        # A late request must not begin after the final checks.
+        yield 3 * REQUEST_TIMEOUT_S
 
     def _run_producer(self, name: str, *, bumps_epoch: bool) -> _Steps:
         timeout_ms = self._rng.choice((1_000, 5_000))
@@ -177,13 +224,10 @@ class Bank(Consumers):
         self, name: str, producer: Producer, sequences: Counter[Any], bumps_epoch: bool
     ) -> _Steps:
         """Run one transaction. Return the next producer, or None after abandoning it."""
-        rng, slot, number = self._rng, slot_of_transaction(name), len(self.transfers)
-        amount = rng.randint(1, 100)
-        accounts = rng.sample(list(self._accounts), 2)
-        transfer = Transfer(dict(zip(accounts, (-amount, amount), strict=True)))
-        self.transfers.append(transfer)
+        rng, slot = self._rng, slot_of_transaction(name)
+        number, transfer = self._new_transfer()
         if not bumps_epoch:
-            added = Participants(tuple(self._partitions[account] for account in accounts))
+            added = Participants(tuple(self._partitions[account] for account in transfer.amounts))
             yield from self._call(
                 slot,
                 lambda at: at.service.coordinator.add_participants(name, producer, added, None),

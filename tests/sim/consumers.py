@@ -16,6 +16,7 @@ from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import AcksCommitted
 from sprawl.errors import NotFound
 from sprawl.model import COORDINATOR_SLOT
 from tests.sim import slots
@@ -236,7 +237,8 @@ class Consumers:
             outcome, written = at.all.acks.apply_nowait(account.name, verb, ack_ids)
             if written is not None:
                 await asyncio.shield(written)
-            await at.wait_durable()
+            if not isinstance(written, AcksCommitted):
+                await at.wait_durable()
             self.ledger.acked(verb, leases, outcome)
             return True
 

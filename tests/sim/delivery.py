@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from sprawl._native import LoadedRecords, Page, RecordRead, SlotTable, Subscription
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.links import Links
 from sprawl.cluster.reads.partitions import Partitions
@@ -76,6 +77,9 @@ class Delivery:
         self.all: Final = watched_subscriptions(
             self, engine, found, records, now_ns=host.node_ns, slots=served
         )
+        self.waits: Final = DiskWaits()
+        self.waits.attach(self)
+        self.follower_commits: Final = FollowerCommits(engine, self.waits)
         self.all.broker = self
         self.groups: Final = Groups(found, records, engine, now_ns=host.node_ns)
         self.ownership: Final = Ownership(
@@ -95,8 +99,6 @@ class Delivery:
         self._table: SlotTable | None = None
         if disk.is_replica:
             self.ownership.suspend_retention()
-        self.waits: Final = DiskWaits()
-        self.waits.attach(self)
         self.all.table.attach(self)
         self.ownership.attach(self, self._turn_soon)
         # An owner that does not store a partition learns of new messages through remote reads.

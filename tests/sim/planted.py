@@ -470,10 +470,10 @@ def _part_answers_early() -> None:
     """A shard confirms an ack or a seek before it is committed."""
     consumers.every = 1
 
-    async def buggy(_self: LocalShards, _written: object) -> None:
-        pass
+    async def buggy(_self: LocalShards, *_: object) -> list[object]:
+        return []
 
-    LocalShards._await_commit = buggy  # type: ignore[assignment,method-assign]
+    LocalShards.await_commit = buggy  # type: ignore[assignment,method-assign]
 
 
 def _parts_unused() -> None:

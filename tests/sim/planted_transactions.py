@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.broker.transactions.coordinator import Coordinator
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.delivery.transactions import state_machine
@@ -34,6 +35,15 @@ def _decision_not_durable() -> None:
         pass
 
     Coordinator._wait_reliable = return_at_once
+
+
+def _commit_not_confirmed() -> None:
+    """A node takes the leader's fsync for the commit, without checking its own replica."""
+
+    async def return_at_once(*_):
+        pass
+
+    FollowerCommits.can_confirm, FollowerCommits.confirm = lambda *_: True, return_at_once
 
 
 def _markers_not_repeated() -> None:
@@ -69,6 +79,7 @@ TRANSACTION_BUGS: Final = {
     "log-state-forgotten": _log_state_forgotten,
     "stale-coordinator-state": _stale_coordinator_state,
     "decision-not-durable": _decision_not_durable,
+    "commit-not-confirmed": _commit_not_confirmed,
     "markers-not-repeated": _markers_not_repeated,
     "retry-rejected": _retry_rejected,
     "late-end-accepted": _late_end_accepted,

@@ -1,6 +1,7 @@
 """Bank transfers stay atomic under random faults, and fail with a planted bug."""
 
 import multiprocessing
+from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 
 import pytest
@@ -19,23 +20,24 @@ def _transfer_money(cluster):
     # Seal often, so that restarts depend on the checkpoint.
     cluster.window_bytes = 2_000
     cluster.run(schedule_faults)
-    return sum(transfer.state == "committed" for transfer in bank.transfers)
+    count = sum(transfer.state == "committed" for transfer in bank.transfers)
+    return Counter(http=bank.http_commits_count, kafka=count - bank.http_commits_count)
 
 
 def _run(seeds, bug=""):
-    """Run the seeds in this process, and return the number of committed transfers."""
+    """Run the seeds in this process, and return the number of committed transfers by protocol."""
     cloud.share, world.PUBLISHES_COUNT = 0, 30
     world.clusters[:] = ["abc", "abc", "abcd"]
     begin()
     if bug:
         TRANSACTION_BUGS[bug]()
-    committed_count = 0
+    commits = Counter()
     for seed in seeds:
         try:
-            committed_count += run_scenario(seed, _transfer_money)
+            commits += run_scenario(seed, _transfer_money)
         except AssertionError as error:
             raise AssertionError(f"seed {seed}: {error}") from error
-    return committed_count
+    return commits
 
 
 @pytest.fixture
@@ -46,13 +48,13 @@ def run(monkeypatch):
 
 
 def test_transfers_are_atomic(run):
-    assert run([0]) >= 20
+    assert run([0]) >= Counter(kafka=20, http=5)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_transfers_are_atomic_in_many_runs(run):
-    assert run(range(1, BUG_SEEDS_MAX)) >= 10 * BUG_SEEDS_MAX
+    assert run(range(1, BUG_SEEDS_MAX)) >= Counter(kafka=10 * BUG_SEEDS_MAX, http=5 * BUG_SEEDS_MAX)
 
 
 @pytest.mark.long

@@ -1,6 +1,6 @@
 """Runs a simulated node's real transaction coordinator and participant on the virtual clock.
 
-This module replaces only the routing of operations, and the Produce handler.
+This module replaces only the routing of operations, the Produce handler and the group commit.
 """
 
 import asyncio
@@ -8,8 +8,21 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
-from sprawl._native import encode_batch
-from sprawl.broker.operations.requests import Participants, VerifyParticipants, slot_of_operation
+import orjson
+
+from sprawl._native import encode_batch, topic_id_text
+from sprawl.broker.atomic_publish.appender import TransactionAppender
+from sprawl.broker.atomic_publish.request import Message, TransactionRequest
+from sprawl.broker.atomic_publish.shared_transaction import SharedTransaction
+from sprawl.broker.atomic_publish.writer import TransactionWriter, retry_error
+from sprawl.broker.operations.requests import (
+    AppendTransaction,
+    AwaitStableOffsets,
+    Caller,
+    Participants,
+    VerifyParticipants,
+    slot_of_operation,
+)
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.broker.transactions.service import Transactions
 from sprawl.clock import SECOND_NS
@@ -48,6 +61,10 @@ class TransactionNode:
         self.service: Final = Transactions(
             slots, delivery.all.transactions, delivery.groups, stand_in, None, self._spawn
         )
+        self._writer: Final = TransactionWriter(slots, stand_in)
+        self._appender: Final = TransactionAppender(
+            host.engine, stand_in, delivery.waits, self.service.participant
+        )
         self._loop.within(self.service.start)
 
     def _spawn(self, _name: str, work: Any) -> "asyncio.Task[None]":
@@ -58,7 +75,7 @@ class TransactionNode:
     @property
     def cluster(self) -> SimpleNamespace:
         table = self.host.state.table
-        return SimpleNamespace(table=table, first_epoch=1)
+        return SimpleNamespace(table=table, first_epoch=1, supports=lambda _: True)
 
     @property
     def missing_quorum(self) -> str | None:
@@ -91,7 +108,7 @@ class TransactionNode:
         host, slot = self.host, slot_of_operation(operation, self.host.engine)
         leader = host.table and host.table.leader_id(slot)
         if leader == host.name:
-            return await self.service.execute(operation)
+            return await self._execute(operation)
         link, peer = host.links.get(leader or ""), host.world.hosts.get(leader or "")
         if link is None or peer not in self._nodes:
             raise not_leader_error(slot)
@@ -109,11 +126,42 @@ class TransactionNode:
                 host.world.at(host, host.world.rng.randrange(5 * MS), finish, result)
 
         if (host.name, peer.name) not in host.world.blocked:
-            self._nodes[peer].receive(lambda node: node.service.execute(operation), respond)
+            self._nodes[peer].receive(lambda node: node._execute(operation), respond)
         self._loop.call_later(REQUEST_TIMEOUT_S, finish, Timeout("no response", code="leader_lost"))
         if isinstance(result := await response, Exception):
             raise result
         return result
+
+    async def _execute(self, operation: Any) -> Any:
+        if isinstance(operation, AppendTransaction):
+            return await self._appender.append(operation)
+        if isinstance(operation, AwaitStableOffsets):
+            return None
+        return await self.service.execute(operation)
+
+    async def publish_atomically(
+        self, values: dict[str, str], partitions: dict[str, TopicPartition], key: str | None
+    ) -> None:
+        """Make one attempt of an HTTP transaction, with a value for each topic."""
+        fields = [{"topic": name, "partition": 0, "payload": values[name]} for name in values]
+        parsed = self.host.engine.parse_transaction(orjson.dumps({"messages": fields}))
+        request = TransactionRequest(
+            list(map(Message._make, parsed)), 0, key, Caller(None, ""), int
+        )
+        config = {"dedup_window_s": 600}
+        request.set_topics(
+            {
+                name: SimpleNamespace(topic_id=topic_id_text(one.topic_id), config=config)
+                for name, one in partitions.items()
+            }
+        )
+
+        def give_up(*_: Any, **__: Any) -> None:
+            request.fail(retry_error(Timeout("the request was handed back")))
+
+        scheduler = SimpleNamespace(look_up=give_up, retry=give_up, isolate_topics=list)
+        await SharedTransaction([request], scheduler, self.service, self, self._writer).run(int)
+        await request.result
 
     async def produce(
         self,

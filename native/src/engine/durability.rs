@@ -11,6 +11,9 @@ use sprawl_core::log::DiskLimits;
 /// First position, bytes, end position, where batches with idempotency keys begin.
 type PyWindow<'py> = (u64, Vec<Slice>, u64, Bound<'py, PyBytes>);
 
+/// Flag bit in a mark that needs only the local fsync.
+const LOCAL_FLAG: u64 = 1 << 62;
+
 #[pymethods]
 impl Engine {
     /// The levels that a publish may ask for here, weakest first.
@@ -29,6 +32,10 @@ impl Engine {
 
     fn mark(&self) -> u64 {
         self.lock().edge.log.storage.disk.mark()
+    }
+
+    fn local_mark(&self) -> u64 {
+        self.mark() | LOCAL_FLAG
     }
 
     fn take_commit(&self, bytes_max: u64) -> Option<(u64, Vec<Slice>, u64, u64)> {
@@ -63,7 +70,11 @@ impl Engine {
 
     fn has_reached(&self, mark: u64) -> bool {
         let log = &self.lock().edge.log;
-        log.storage.has_reached(mark, &log.replication)
+        if mark & LOCAL_FLAG == 0 {
+            log.storage.has_reached(mark, &log.replication)
+        } else {
+            mark & !LOCAL_FLAG <= log.storage.locally_synced_mark()
+        }
     }
 
     fn synced(&self, end_lsn: u64, mark: u64) -> Vec<u32> {

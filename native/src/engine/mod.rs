@@ -2,6 +2,7 @@
 //!
 //! This file creates and configures an engine. Each submodule adds the methods for one subject.
 mod durability;
+mod follower_commit;
 mod http_transactions;
 mod isolation;
 mod kafka_config;

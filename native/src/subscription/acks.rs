@@ -130,6 +130,12 @@ impl ForwardedAcks {
         self.lock().results.iter().any(Result::is_ok)
     }
 
+    #[getter]
+    fn has_local(&self) -> bool {
+        let forwarded = self.lock();
+        forwarded.remote.len() < forwarded.results.len()
+    }
+
     fn results(&self) -> Vec<&'static str> {
         self.lock().results.iter().copied().map(final_result).collect()
     }

@@ -12,6 +12,7 @@ from sprawl._native import topic_id_text
 from sprawl.broker.atomic_publish.batches import locate_errors
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
+from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests import (
     AppendResult,
@@ -24,6 +25,7 @@ from sprawl.broker.transactions.participant import Participant
 from sprawl.clock import SECOND_NS
 from sprawl.errors import NotFound, Unavailable
 from sprawl.limits import HTTP_TRANSACTION_READABLE_WAIT_S
+from sprawl.model import slots_of
 
 _POLL_S: Final = 0.005
 
@@ -41,6 +43,7 @@ class TransactionAppender:
         self._engine: Final = engine
         self._now_ns: Final = view.now_ns
         self._disk_waits: Final = disk
+        self._follower_commits: Final = FollowerCommits(engine, disk)
         self._participant: Final = participant
 
     async def append(self, request: AppendTransaction) -> AppendResult:
@@ -52,7 +55,10 @@ class TransactionAppender:
         if engine.is_throttling:
             await self._await_throttle(batches)
         self._require_same_topics(batches)
-        guards = await self._participant.verify(producer, [batch.target for batch in batches])
+        targets = [batch.target for batch in batches]
+        guards = await self._participant.verify(
+            producer, targets, sender_verifies=request.sender_verifies
+        )
         self._require_same_topics(batches)
         now_ns = self._now_ns()
         for batch in batches:
@@ -74,14 +80,19 @@ class TransactionAppender:
                 )
             receipts.append(_parse_receipt(batch, receipt))
             mark = max(mark, batch_mark)
-        await self._disk_waits.synced(mark)
+        ends = []
+        if request.sender_confirms:
+            slots = slots_of(target.slot for target in targets)
+            ends = await self._follower_commits.sync_as_leader(slots)
+        else:
+            await self._disk_waits.synced(mark)
         blocked = [
             (batch.target, receipt.base_offset)
             for batch, receipt in zip(batches, receipts, strict=True)
             if engine.transactions.last_stable_offset(batch.target.topic_id, receipt.partition)
             < receipt.base_offset
         ]
-        return AppendResult(receipts, blocked, pause_s=0.0)
+        return AppendResult(receipts, blocked, pause_s=0.0, unconfirmed=ends)
 
     async def await_stable_offsets(self, request: AwaitStableOffsets) -> None:
         """Wait briefly until the last stable offset of each partition has passed its offset."""

@@ -79,7 +79,7 @@ class GroupCommit:
         self._node_view: Final = view
         self._router: Final = router
         self._transactions: Final = transactions
-        self._writer: Final = TransactionWriter(view, router)
+        self._writer: Final = TransactionWriter(transactions.slots, router)
         self._spawn: Final = spawn
         # A queue exists while its next transaction is scheduled, or waits for the previous one.
         self._queues: Final[dict[_QueueKey, _Queue]] = {}

@@ -1,5 +1,6 @@
 """Run one transaction for a group of requests: begin, claim the keys, append, and commit."""
 
+import asyncio
 import secrets
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
@@ -23,6 +24,7 @@ from sprawl.broker.operations.requests import (
     ClaimKeys,
     EndTransaction,
     KeyClaim,
+    Participants,
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.receipts import KeyedRequest, SharedReceipts
@@ -34,12 +36,15 @@ from sprawl.delivery.transactions.records import (
     TopicPartition,
     slot_of_transaction,
 )
+from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, RateLimited, SprawlError, StorageFull
 from sprawl.limits import HTTP_TRANSACTION_TIMEOUT_S
 
 _LOCAL_ID_ATTEMPTS: Final = 64
 # The cause of an abort is not reported to the other requests, because it may name their topics.
 _ABORTED: Final = Conflict("the shared transaction was aborted", code="transaction_aborted")
+# A change of coordinator is not the fault of any request, so all of them run again.
+_UNVERIFIED: Final = AppendFailure(_ABORTED, [])
 
 
 class Scheduler(Protocol):
@@ -109,7 +114,7 @@ class SharedTransaction:
                 return
             if len(self._requests) < len(layout.batch_numbers):
                 layout = group_by_partition(self._requests, unkeyed)
-        appended = await self._writer.append(producer, layout.batches, self._requests[0].address)
+        appended = await self._append(producer, layout)
         if isinstance(appended, AppendFailure):
             self._scheduler.isolate_topics(
                 layout.batches[number].topic for number in appended.batch_numbers
@@ -140,7 +145,7 @@ class SharedTransaction:
             return ClaimKeys(producer.producer_id, self._owner, self._window_s, claims)
 
         groups = self._writer.group_by_leader([slot_of_transaction(one.key_id) for one in requests])
-        outcomes = await gather_outcomes(lambda group: self._router.run(claim(group)), groups)
+        outcomes = await gather_outcomes(lambda group: self._writer.claim(claim(group)), groups)
         rejected: dict[int, SprawlError | None] = {}
         for group, outcome in zip(groups, outcomes, strict=True):
             if isinstance(outcome, SprawlError):
@@ -154,6 +159,29 @@ class SharedTransaction:
                 self._scheduler.look_up(requests[at], error)
             else:
                 requests[at].fail(error)
+
+    async def _append(self, producer: Producer, layout: Layout) -> Appended | AppendFailure:
+        """Append the batches. If this node is the coordinator, it verifies them meanwhile."""
+        is_local = slot_of_transaction(self._id) in self._transactions.slots
+        appending = self._writer.append(
+            producer, layout.batches, self._requests[0].address, sender_verifies=is_local
+        )
+        if not is_local:
+            return await appending
+        is_verified, appended = await asyncio.gather(self._verify(producer), appending)
+        return appended if is_verified or isinstance(appended, AppendFailure) else _UNVERIFIED
+
+    async def _verify(self, producer: Producer) -> bool:
+        """Return whether the begin record became durable before any other coordinator took over.
+
+        Otherwise that one may have lacked it, and told a participant to abort its batch.
+        """
+        coordinator = self._transactions.coordinator
+        try:
+            await coordinator.verify_participants(self._id, producer, Participants(), None)
+        except (SprawlError, TransactionRejected):
+            return False
+        return True
 
     async def _commit(self, producer: Producer, layout: Layout, appended: Appended) -> None:
         pairs = list(zip(self._requests, layout.batch_numbers, strict=True))
@@ -174,7 +202,7 @@ class SharedTransaction:
     def _hand_back(self, producer: Producer, layout: Layout, failure: AppendFailure) -> None:
         """After an abort, fail the requests that the error is about, and retry the others."""
         requests, error, failed = self._take_requests(), failure.error, set(failure.batch_numbers)
-        if len(requests) == 1:
+        if len(requests) == 1 and failure is not _UNVERIFIED:
             requests[0].fail(error)
             return
         # A final error may be about another request's message in the same batch, and a request

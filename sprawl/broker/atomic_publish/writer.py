@@ -5,16 +5,21 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple, TypeVar
 
-from sprawl.broker.node_view import NodeView
+from msgspec.structs import replace
+
 from sprawl.broker.operations.requests import (
     AppendResult,
     AppendTransaction,
     BatchReceipt,
+    ClaimKeys,
     TransactionBatch,
+    UnconfirmedClaims,
 )
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.delivery.transactions.records import Producer
+from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.delivery.transactions.records import Producer, slot_of_transaction
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.model import slots_of
 
 _T = TypeVar("_T")
 
@@ -40,8 +45,9 @@ class AppendFailure(NamedTuple):
 class TransactionWriter:
     """Appends to the partitions of transactions that have begun."""
 
-    def __init__(self, view: NodeView, router: OperationRouter) -> None:
-        self._node_view: Final = view
+    def __init__(self, slots: ServedSlots, router: OperationRouter) -> None:
+        self._node_view: Final = slots.view
+        self._commits: Final = slots.follower_commits
         self._router: Final = router
 
     def group_by_leader(self, slots: Sequence[int]) -> list[list[int]]:
@@ -55,17 +61,37 @@ class TransactionWriter:
             groups.setdefault(table.leader_id(slot) or slot, []).append(index)
         return list(groups.values())
 
+    async def claim(self, request: ClaimKeys) -> list[int]:
+        """Durably claim keys of one leader, and return the indexes of the rejected ones."""
+        slots = slots_of(slot_of_transaction(claim.key_id) for claim in request.claims)
+        confirms = self._commits.can_confirm(slots)
+        result = await self._router.run(replace(request, sender_confirms=confirms))
+        if not isinstance(result, UnconfirmedClaims):
+            return result
+        await self._commits.confirm(result.unconfirmed)
+        return result.rejected
+
     async def append(
-        self, producer: Producer, batches: Sequence[TransactionBatch], address: str
+        self,
+        producer: Producer,
+        batches: Sequence[TransactionBatch],
+        address: str,
+        *,
+        sender_verifies: bool = False,
     ) -> Appended | AppendFailure:
         """Append durably, and wait for every leader. A final error precedes a retryable one."""
+
+        async def append_group(group: list[int]) -> AppendResult:
+            own = [batches[number] for number in group]
+            confirms = self._commits.can_confirm(slots_of(batch.target.slot for batch in own))
+            result = await self._router.run(
+                AppendTransaction(producer, own, address, sender_verifies, confirms)
+            )
+            await self._commits.confirm(result.unconfirmed)
+            return result
+
         groups = self.group_by_leader([batch.target.slot for batch in batches])
-        outcomes = await gather_outcomes(
-            lambda group: self._router.run(
-                AppendTransaction(producer, [batches[number] for number in group], address)
-            ),
-            groups,
-        )
+        outcomes = await gather_outcomes(append_group, groups)
         receipts, results, failures = dict[int, BatchReceipt](), [], []
         for group, outcome in zip(groups, outcomes, strict=True):
             if isinstance(outcome, SprawlError):

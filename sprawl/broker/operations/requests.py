@@ -12,6 +12,7 @@ from sprawl.broker.engine import Engine
 from sprawl.client.routing import partition_of
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.rpc.messages import LeaderEnd
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.delivery.state.users import RANGES_COUNT, UsersVersion
@@ -278,12 +279,21 @@ class TopicBacklog(Struct, array_like=True, frozen=True):
 class AppendResult(Struct, array_like=True, frozen=True):
     """A receipt per batch, and the time for which a 0.3.0 leader throttles the publisher.
 
-    ``blocked`` has the base offsets of the batches that follow another open transaction.
+    ``blocked`` has the base offsets of the batches that may follow another open transaction. The
+    batches are durable once the sender has confirmed the ``unconfirmed`` ends.
     """
 
     receipts: list[BatchReceipt]
     blocked: list[tuple[TopicPartition, int]]
     pause_s: Annotated[float, Meta(ge=0, le=1)]
+    unconfirmed: list[LeaderEnd] = []
+
+
+class UnconfirmedClaims(Struct, frozen=True):
+    """The indexes of the rejected keys, and the ends that the sender must confirm for the others."""
+
+    rejected: list[int]
+    unconfirmed: list[LeaderEnd]
 
 
 class RecordFailure(Struct, array_like=True, frozen=True):
@@ -562,12 +572,18 @@ class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True):
 
 
 class AppendTransaction(Operation[AppendResult], tag=17, frozen=True):
-    """Durably append an HTTP transaction's batches for one leader. ``address`` is the client's."""
+    """Durably append an HTTP transaction's batches for one leader. ``address`` is the client's.
+
+    With ``sender_verifies``, the sender is the coordinator, and checks the transaction itself. With
+    ``sender_confirms``, it follows these slots, and can confirm their commit.
+    """
 
     is_write: ClassVar[bool] = True
     producer: Producer
     batches: Annotated[list[TransactionBatch], Meta(min_length=1)]
     address: str
+    sender_verifies: bool = False
+    sender_confirms: bool = False
 
 
 class AwaitStableOffsets(Operation[None], tag=18, frozen=True):
@@ -613,7 +629,7 @@ class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
     window_s: Annotated[int, Meta(ge=0)]
 
 
-class ClaimKeys(Operation[list[int]], tag=51, frozen=True):
+class ClaimKeys(Operation[list[int] | UnconfirmedClaims], tag=51, frozen=True):
     """Durably claim keys of one leader for a transaction. Return the indexes of the rejected ones."""
 
     is_write: ClassVar[bool] = True
@@ -622,6 +638,7 @@ class ClaimKeys(Operation[list[int]], tag=51, frozen=True):
     owner: str
     window_s: Annotated[int, Meta(ge=1)]
     claims: Annotated[list[KeyClaim], Meta(min_length=1)]
+    sender_confirms: bool = False
 
 
 class FindReceipts(Operation[KeyLookup], tag=52, frozen=True):
@@ -662,6 +679,7 @@ class WriteMarkers(Operation[list[int]], tag=23, frozen=True):
 
     A slot is skipped unless it has the epoch in ``leader_epochs``. ``number`` increases with each
     attempt of the sender, and ``is_retry`` means that an earlier attempt may still be under way.
+    The receiver must first confirm the commit of ``unconfirmed_decision``, or else skip all slots.
     """
 
     is_write: ClassVar[bool] = True
@@ -670,6 +688,7 @@ class WriteMarkers(Operation[list[int]], tag=23, frozen=True):
     leader_epochs: Annotated[dict[Slot, int], Meta(min_length=1)]
     number: int
     is_retry: bool
+    unconfirmed_decision: list[LeaderEnd] = []
 
 
 class FindOrphans(Operation[Participants], tag=24, frozen=True):

@@ -8,6 +8,7 @@ from sprawl.broker.disk_waits import DiskWaits, leader_lost
 from sprawl.delivery.rpc.messages import Verb
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.remote_shards import AcksCommitted
 from sprawl.errors import SprawlError
 
 
@@ -50,7 +51,8 @@ class Acks:
         results, written = self.apply(name, command)
         if written is not None:
             await asyncio.shield(written)
-        await self._disk_waits.synced(self._commit_sequence())
+        if not isinstance(written, AcksCommitted):
+            await self._disk_waits.synced(self._commit_sequence())
         return results
 
     def apply(self, name: str, command: AckCommand) -> Applied:
@@ -69,8 +71,9 @@ class Acks:
                 await asyncio.shield(written)
             except SprawlError as error:
                 errors[written] = error
+        is_committed = all(isinstance(written, AcksCommitted) for _, written in applied)
         try:
-            await self._disk_waits.synced(self._commit_sequence() if applied else 0)
+            await self._disk_waits.synced(0 if is_committed else self._commit_sequence())
         except SprawlError as error:
             return [error] * len(applied)
         return [errors.get(written, results) for results, written in applied]
@@ -98,6 +101,8 @@ class Acks:
             error = written.exception()
             if isinstance(error, SprawlError):
                 done(error)
+            elif isinstance(written, AcksCommitted):
+                on_synced(True)
             else:
                 self._disk_waits.when_synced(self._commit_sequence(), on_synced)
 

@@ -214,7 +214,7 @@ class Coordinator:
     ) -> Producer:
         """Begin a transaction under a new id, without waiting until that is durable.
 
-        Participants wait for it when they verify. If the record is lost, its random producer id
+        The verification of its batches waits for it. If the record is lost, its random producer id
         is never assigned again, so the transaction cannot commit.
         """
         if self._record(name) is not None:
@@ -468,12 +468,13 @@ class Coordinator:
         while True:
             try:
                 if not has_markers:
-                    await self._wait_reliable(name)
-                    await self._markers.send(record, is_retry=is_retry)
+                    wait_decided = partial(self._wait_reliable, name)
+                    await self._markers.send(record, wait_decided, is_retry=is_retry)
                     has_markers = True
                 self._write(state_machine.complete(record, self._now_ns()))
             except SprawlError as error:
                 _log.debug("Will retry completing a transaction: %s", error.detail)
+                is_retry = True
                 await asyncio.sleep(_RETRY_S)
             else:
                 return

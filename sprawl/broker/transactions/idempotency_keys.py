@@ -12,7 +12,13 @@ import logging
 from contextlib import suppress
 from typing import Final
 
-from sprawl.broker.operations.requests import ClaimKeys, FindReceipts, KeyLookup, ReadReceipts
+from sprawl.broker.operations.requests import (
+    ClaimKeys,
+    FindReceipts,
+    KeyLookup,
+    ReadReceipts,
+    UnconfirmedClaims,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.coordinator import Coordinator
@@ -26,6 +32,7 @@ from sprawl.delivery.transactions.records import (
     slot_of_transaction,
 )
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.model import slots_of
 
 _log: Final = logging.getLogger("sprawl.transactions")
 
@@ -55,7 +62,7 @@ class IdempotencyKeys:
             "transaction_keys_used_percent": max(keys.usage_percent(), receipts.usage_percent()),
         }
 
-    async def claim(self, request: ClaimKeys) -> list[int]:
+    async def claim(self, request: ClaimKeys) -> list[int] | UnconfirmedClaims:
         """Durably claim keys, and return the indexes of those that are in use or have moved.
 
         Raises RateLimited at the credential's limit, and Timeout if the outcome is unknown.
@@ -81,12 +88,15 @@ class IdempotencyKeys:
                 rejected.append(index)
             else:
                 unload_counts[slot] = table.unload_count(slot)
-        if unload_counts:
-            self.claims_count += len(request.claims) - len(rejected)
+        self.claims_count += len(request.claims) - len(rejected)
+        ends = []
+        if unload_counts and request.sender_confirms:
+            ends = await self._slots.follower_commits.sync_as_leader(slots_of(unload_counts))
+        elif unload_counts:
             await self._slots.disk_waits.synced(self._slots.engine.mark())
         for slot, unload_count in unload_counts.items():
             self._require_continuity(slot, unload_count)
-        return rejected
+        return UnconfirmedClaims(rejected, ends) if ends else rejected
 
     async def find_receipts(self, request: FindReceipts) -> KeyLookup:
         """Ask the coordinators of a key's claims whether one has committed it."""

@@ -13,6 +13,7 @@ from sprawl.delivery.transactions.records import Marker, Producer, TopicPartitio
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, SprawlError
 from sprawl.features import Feature
+from sprawl.model import slots_of
 
 VerificationGuard = tuple[int, int, int] | None
 """Lets the log reject a first batch if a marker arrived during verification. None if not needed."""
@@ -41,7 +42,7 @@ class Participant:
             raise TransactionRejected(*rejection)
 
     async def verify(
-        self, producer: Producer, partitions: Sequence[TopicPartition]
+        self, producer: Producer, partitions: Sequence[TopicPartition], *, sender_verifies: bool
     ) -> list[VerificationGuard]:
         """Verify the appends of a one-request transaction, and return a guard for each partition.
 
@@ -54,6 +55,8 @@ class Participant:
             )
             for one in partitions
         ]
+        if sender_verifies:
+            return guards
         try:
             await self.check_with_coordinator(
                 VerifyParticipants(producer, Participants(tuple(partitions)))
@@ -97,6 +100,11 @@ class Participant:
 
     async def write_markers(self, request: WriteMarkers) -> list[int]:
         """Durably apply a marker, and return the slots in which all participants have it."""
+        if decision := request.unconfirmed_decision:
+            commits = self._slots.follower_commits
+            if not commits.can_confirm(slots_of(slot for slot, _, _ in decision)):
+                return []
+            await commits.confirm(decision)
         if self._is_superseded(request):
             return []
         started_s, done, written = time.monotonic(), self._current_slots(request), set[int]()

@@ -5,6 +5,7 @@ from typing import Final
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
+from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.peers import Peers
 from sprawl.errors import Unavailable
@@ -24,6 +25,7 @@ class ServedSlots:
         self.engine: Final = engine
         self.view: Final = view
         self.disk_waits: Final = disk_waits
+        self.follower_commits: Final = FollowerCommits(engine, disk_waits)
         self._loaded: Final = loaded
         self._peers: Final = peers
 
@@ -41,6 +43,13 @@ class ServedSlots:
         if cluster.table is None:
             return self.view.node_id, cluster.first_epoch
         return cluster.table.leader_id(slot), cluster.table.epoch(slot)
+
+    def followers_of(self, slot: int) -> set[str]:
+        """Return the node ids of a slot's other replicas."""
+        if (table := self.view.cluster.table) is None:
+            return set()
+        members = table.members
+        return {members[index] for index in table.replicas(slot)} - {self.view.node_id}
 
     def require(self, slot: int) -> None:
         """Raise Unavailable unless this node serves the slot and is in a quorum."""

@@ -46,6 +46,9 @@ Position = tuple[tuple[_U64, _U16], _I63, Annotated[int, Meta(gt=-(2**63), le=2*
 CursorEntry = tuple[_U64, _U16, _U32, _U64]
 """Topic id, partition, stamp and next offset."""
 
+LeaderEnd = tuple[Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)], _U32, _I63]
+"""A slot, its leader's epoch, and the sequence up to which that leader has synced."""
+
 KeyReport = tuple[_U64, list[_U16], _I63, list[tuple[_I63, _U64]]]
 """Topic id, partitions, complete-until time, and (append time, hash) of unsettled keys."""
 
@@ -224,6 +227,12 @@ class PromoteRetries(_Request, tag=30):
     start: tuple[_U64, _U16, _I63]
 
 
+class AcknowledgeAsFollower(Acknowledge, tag=21):
+    """Like ``Acknowledge``, from an owner that can confirm the commit in the addressed slots."""
+
+    accepts_late: bool
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
@@ -231,6 +240,7 @@ Request = (
     Pull
     | Acknowledge
     | AcknowledgeLate
+    | AcknowledgeAsFollower
     | Sent
     | Poll
     | GetStats
@@ -302,6 +312,7 @@ class Response(Struct, array_like=True):
     - ``rest``: token for the next chunk of ``data``; 0 if it is complete.
     - ``leased_for_ns``: time until the last lease ends, in response to ``GetStats``.
     - ``is_storing_dead_letters``: whether messages may be unblocked as soon as that is done.
+    - ``unconfirmed``: the acks are durable once the owner has confirmed the commit of these ends.
     """
 
     due_in_ns: int | None = None
@@ -319,6 +330,7 @@ class Response(Struct, array_like=True):
     rejected: list[RejectedLetter] = []
     inspected: MessageState | None = None
     is_storing_dead_letters: bool = False
+    unconfirmed: list[LeaderEnd] = []
 
 
 class _AddressedRequest(Struct, array_like=True, gc=False):

@@ -4,12 +4,33 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from sprawl.delivery.rpc.messages import Address, NextChunk, Query, Request, Response, decode_result
+from sprawl.delivery.rpc.messages import (
+    Address,
+    LeaderEnd,
+    NextChunk,
+    Query,
+    Request,
+    Response,
+    decode_result,
+)
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import SHARD_RETRY_S
 from sprawl.model import Slots, slot_bits
 
 _T = TypeVar("_T")
+
+
+class CommitConfirmation(Protocol):
+    """Lets a follower confirm a commit. Implemented by ``broker.follower_commits``."""
+
+    def can_confirm(self, slots: Slots) -> bool:
+        """Return whether this node is an in-sync follower of all these slots."""
+
+    async def sync_as_leader(self, slots: Slots) -> list[LeaderEnd]:
+        """Sync the writes to led slots, and return the ends to confirm, if any. Raises Timeout."""
+
+    async def confirm(self, ends: Sequence[LeaderEnd]) -> None:
+        """Wait until the result of ``sync_as_leader`` is committed. Raises Timeout."""
 
 
 class ShardRouter(Protocol):
@@ -18,6 +39,13 @@ class ShardRouter(Protocol):
     @property
     def node_id(self) -> str:
         """This node's id."""
+
+    @property
+    def follower_commits(self) -> CommitConfirmation:
+        """The commits that a follower confirms."""
+
+    async def await_commit(self, written: "asyncio.Future[None] | None") -> object:
+        """Wait until this node's changes so far are committed. Raises Timeout."""
 
     def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
         """Group ``slots`` by leader. The key None holds leaderless slots."""

@@ -3,7 +3,8 @@
 Invariants:
 
 - A request has no effect unless the shard serves every slot that it names.
-- Acks, cancellations, promotions and seeks are committed before the response is sent.
+- Acks, cancellations, promotions and seeks are committed before the response is sent, unless the
+  response tells the owner to confirm the commit.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
+    AcknowledgeAsFollower,
     AcknowledgeLate,
     Address,
     AwaitDeadLetters,
@@ -26,6 +28,7 @@ from sprawl.delivery.rpc.messages import (
     GetStats,
     GetStatsWithLeases,
     Inspect,
+    LeaderEnd,
     ListHolds,
     ListMessages,
     NextChunk,
@@ -111,6 +114,7 @@ class LocalShards:
         self._leaders: Final = leaders
         assert delivery.broker is not None, "the broker is built before the cluster"
         self._broker: Final = delivery.broker
+        self.follower_commits: Final = delivery.broker.follower_commits
         self._apply_commits: Final = apply_commits
         self._now_ns: Final = delivery.now_ns
         self.lifecycle: Final = ShardLifecycle(
@@ -209,21 +213,15 @@ class LocalShards:
                 follow_directive(native, directive)
                 await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
-            case Acknowledge(verb, ack_ids, seconds, reason):
-                accepts_late = isinstance(request, AcknowledgeLate)
-                response.outcome, written = delivery.acks.apply_local(
-                    live, verb, ack_ids, seconds, reason, accepts_late=accepts_late
-                )
-                # Dead letters may be stored during the commit, which unblocks messages too.
-                response.has_more = native.take_freed() or bool(native.dead(1))
-                await self._await_commit(written)
+            case Acknowledge():
+                await self._handle_acks(live, address, request, response)
             case Sent(consumer):
                 delivery.acks.settle_sent(live, consumer)
                 response.has_more = native.take_freed()
             case Seek(positions):
                 native.seek_to(positions)
                 response.has_more = True
-                await self._await_commit(delivery.writer.write_soon(live))
+                await self.await_commit(delivery.writer.write_soon(live))
             case FlushDeadLetters():
                 response.rejected = await self._broker.flush_dead_letters(live)
             case AwaitDeadLetters():
@@ -298,16 +296,42 @@ class LocalShards:
         if batch is not None:
             response.data, response.messages, response.gaps = batch
             if live.config.ack == "none":
-                await self._await_commit(self._delivery.writer.write_soon(live))
+                await self.await_commit(self._delivery.writer.write_soon(live))
 
-    async def _await_commit(self, written: "asyncio.Future[None] | None") -> None:
-        """Wait until changes so far are committed. Raises Timeout if the outcome is unknown."""
+    async def _handle_acks(
+        self, live: LiveSubscription, address: Address, request: Acknowledge, response: Response
+    ) -> None:
+        accepts_late, followed = isinstance(request, AcknowledgeLate), 0
+        if isinstance(request, AcknowledgeAsFollower):
+            accepts_late, followed = request.accepts_late, int.from_bytes(address.slots, "little")
+        response.outcome, written = self._delivery.acks.apply_local(
+            live,
+            request.verb,
+            request.ack_ids,
+            request.seconds,
+            request.reason,
+            accepts_late=accepts_late,
+        )
+        # Dead letters may be stored during the commit, which unblocks messages too.
+        response.has_more = live.native.take_freed() or bool(live.native.dead(1))
+        response.unconfirmed = await self.await_commit(written, followed)
+
+    async def await_commit(
+        self, written: "asyncio.Future[None] | None", followed: Slots = 0
+    ) -> list[LeaderEnd]:
+        """Wait until changes so far are committed. Raises Timeout if the outcome is unknown.
+
+        For changes in slots ``followed`` by the owner, it may return ends to confirm instead.
+        """
         try:
             if written is not None:
                 await asyncio.shield(written)
+            if followed:
+                return await self.follower_commits.sync_as_leader(followed)
             await self._broker.wait_durable()
         except SprawlError as error:
             raise Timeout(error.detail, code="leader_lost") from error
+        return []
 
     def _fill_delivery_status(
         self, live: LiveSubscription, response: Response, *, wants_in_flight: bool

@@ -30,6 +30,7 @@ from sprawl.delivery.rpc.messages import (
     PromoteRetries,
     RejectedLetter,
 )
+from sprawl.delivery.rpc.router import CommitConfirmation
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.config import SubscriptionConfig
@@ -81,6 +82,10 @@ _log: Final = logging.getLogger("sprawl.delivery")
 
 class Broker(Protocol):
     """The broker operations needed to handle subscription requests from other nodes."""
+
+    @property
+    def follower_commits(self) -> CommitConfirmation:
+        """The commits that a follower confirms."""
 
     async def wait_durable(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""

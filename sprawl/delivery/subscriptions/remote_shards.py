@@ -20,6 +20,7 @@ from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
+    AcknowledgeAsFollower,
     AcknowledgeLate,
     Address,
     AwaitDeadLetters,
@@ -73,6 +74,10 @@ ELSEWHERE: Final = "elsewhere"
 _RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
 _POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)
 _BYTES_MAX: Final = 2**32 - 1
+
+
+class AcksCommitted(asyncio.Future[None]):
+    """Completes once acks are durable at all their leaders, including this node."""
 
 
 class RemoteShards:
@@ -330,29 +335,37 @@ class RemoteShards:
         outcome: list[str] | None = None,
         *,
         accepts_late: bool = False,
-    ) -> "asyncio.Future[None]":
+    ) -> AcksCommitted:
         """Forward the acks of remote partitions to their leaders, and add the results to ``acks``.
 
-        The returned future completes once the leaders have committed and the local write ``written``
-        is done. It fails with Unavailable if nothing took effect, and otherwise with Timeout.
-        ``outcome`` is replaced with the results before that.
+        ``written`` is the pending local write. The returned future fails with Unavailable if nothing
+        took effect, and otherwise with Timeout.
+        ``outcome`` is replaced with the results before it completes.
         """
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done, commits = AcksCommitted(), self._router.follower_commits
 
         async def forward_to(node_id: str | None, led: Slots) -> None:
             bits = slot_bits(led)
-            is_late = accepts_late and self._live.native.supports(Feature.QUEUES)
-            kind = AcknowledgeLate if is_late else Acknowledge
-            request = kind(verb, acks.ids_in(bits), seconds, reason)
-            acks.complete(bits, (await self._request(node_id, led, request)).outcome)
+            fields = verb, acks.ids_in(bits), seconds, reason
+            if node_id != self._router.node_id and commits.can_confirm(led):
+                request: Acknowledge = AcknowledgeAsFollower(*fields, accepts_late)
+            elif accepts_late and self._live.native.supports(Feature.QUEUES):
+                request = AcknowledgeLate(*fields)
+            else:
+                request = Acknowledge(*fields)
+            response = await self._request(node_id, led, request)
+            await commits.confirm(response.unconfirmed)
+            acks.complete(bits, response.outcome)
 
         async def forward() -> None:
             try:
-                await self._at_leaders_of(acks, forward_to)
+                remote = self._at_leaders_of(acks, forward_to)
+                if acks.has_local:
+                    await asyncio.gather(remote, self._router.await_commit(written))
+                else:
+                    await remote
                 if outcome is not None:
                     outcome[:] = acks.results()
-                if written is not None:
-                    await asyncio.shield(written)
             except SprawlError as error:
                 done.set_exception(error)
                 # Mark the exception as retrieved in case there is no waiter.

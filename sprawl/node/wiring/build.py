@@ -200,9 +200,7 @@ def _wire_components(
     )
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
     broker.operations.upgrade_fallback = over_http.run
-    broker.atomic_publisher.unshared = UnsharedTransactions(
-        view, broker.operations, broker.transactions
-    )
+    broker.atomic_publisher.unshared = UnsharedTransactions(broker.operations, broker.transactions)
     broker.dead_letter_writer.upgrade_fallback = publish_singly
     return Components(
         engine,

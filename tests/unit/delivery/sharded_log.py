@@ -5,6 +5,8 @@ import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Request, Verb, decode_request
 from sprawl.delivery.state.records import SlotRecords, by_slot
@@ -33,6 +35,9 @@ class Host:
         self._log = log
         self.letters: list[int] = []
         """Offsets of the stored dead letters."""
+        waits = DiskWaits()
+        waits.attach(self)
+        self.follower_commits = FollowerCommits(node.engine, waits)
         node.all.broker = self
         self.handle = node.ownership.connect(self)
 
@@ -48,7 +53,7 @@ class Host:
         handlers = asyncio.ensure_future(log.hosts[node_id].handle(body))
         log.handlers.append(handlers)
         response = await asyncio.shield(handlers)
-        if log.loses is type(request):
+        if log.loses and isinstance(request, log.loses):
             log.loses = None
             raise ConnectionFailed("the link broke", code="connection_lost")
         return response
@@ -56,6 +61,14 @@ class Host:
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         self._log.tasks.append(asyncio.ensure_future(work))
         return self._log.tasks[-1]
+
+    def when_synced(self, mark, callback, _is_patient):
+        async def poll():
+            while not self._node.engine.has_reached(mark):
+                await asyncio.sleep(0)
+            callback(True)
+
+        self.spawn(poll())
 
     async def wait_durable(self) -> None:
         engine = self._node.engine

@@ -81,6 +81,7 @@ pub use replication::dispatcher::{
     Dispatcher, Outgoing, PeerCredit, ReceiveEvents, RejectedAppend, ReplicaStatus,
 };
 pub use replication::follower::MessageOutcome;
+pub use replication::follower_commit::{Confirmation, LeaderEnd};
 pub use replication::leadership::{Leadership, SlotLeader};
 pub use replication::metadata::{is_metadata_key, Metadata};
 pub use replication::position_reports::{PendingMessages, ReplicaPosition};

@@ -17,6 +17,7 @@ pub(super) mod cluster_features;
 pub(super) mod dispatcher;
 pub(super) mod epochs;
 pub(super) mod follower;
+pub(super) mod follower_commit;
 pub(super) mod freshness;
 mod invariants;
 pub(super) mod leader;

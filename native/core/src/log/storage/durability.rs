@@ -74,8 +74,14 @@ impl Storage {
     /// Returns the latest tick that is fsynced locally and committed in all replicated slots.
     #[must_use]
     pub fn synced_mark(&self, replication: &Replication) -> u64 {
-        let synced = self.disk.commits.as_ref().map_or(u64::MAX, CommitProgress::synced_mark);
+        let synced = self.locally_synced_mark();
         replication.replicas.as_ref().map_or(synced, |replicas| synced.min(replicas.committed_tick()))
+    }
+
+    /// Returns the latest tick that is fsynced locally.
+    #[must_use]
+    pub fn locally_synced_mark(&self) -> u64 {
+        self.disk.commits.as_ref().map_or(u64::MAX, CommitProgress::synced_mark)
     }
 
     /// Returns the latest `quorum` mark that a majority has in memory. It advances only while such
