@@ -189,13 +189,14 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.queues.__main__ import rows_of as queue_rows_of
     from bench.queues.workload import Workload
     from bench.replicas import FIGURES as REPLICAS_FIGURES
+    from bench.round_trips import FIGURES as ROUND_TRIP_FIGURES
     from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
     from bench.sustained.rows import ROWS as SUSTAINED_ROWS
     from bench.transactions import FIGURES as TRANSACTION_FIGURES
     from bench.webhooks import FIGURES as WEBHOOK_FIGURES
 
     figures = DISK_FIGURES | CLOUD_FIGURES | OVERLOAD_FIGURES | CLUSTER_FIGURES | FAILOVER_FIGURES
-    figures |= BALANCING_FIGURES
+    figures |= BALANCING_FIGURES | ROUND_TRIP_FIGURES
     figures |= CAPACITY_FIGURES | mirror_figures()
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
