@@ -47,7 +47,7 @@ def test_csv_import_reports_skipped_rows_and_the_total(ctl, topic):
     assert "use --csv" in ctl("pub", topic, "--lines", stdin=b"id,name,total\n").err
 
 
-def test_a_stopped_import_can_continue_after_the_reported_line(ctl, topic, monkeypatch):
+def test_a_stopped_import_continues_with_the_corrected_file(ctl, topic, monkeypatch):
     monkeypatch.setattr(pub_lines, "_CHUNK_BYTES", 50)
     monkeypatch.setattr(pub_progress, "_LOG_INTERVAL_S", 0)
     sheet = b"id,note\n" + b"".join(b'%d,"a\nb"\n' % number for number in range(20))
@@ -56,8 +56,7 @@ def test_a_stopped_import_can_continue_after_the_reported_line(ctl, topic, monke
     assert re.match(r"published \d+ \(\d+%\)\n", done.err)
     report = re.search(r"line 42 is not.*published (\d+) .*after line (\d+)", done.err)
     assert (done.status, len(last(ctl, topic, 99))) == (1, int(report[1]))
-    lines = sheet.splitlines(keepends=True)
-    assert publish(stdin=b"".join([lines[0], *lines[int(report[2]) :]])).status == 0
+    assert publish(stdin=sheet).status == 0
     assert last(ctl, topic, 99, field="key") == list(map(str, range(20)))
 
 
@@ -77,6 +76,8 @@ def test_keys_come_from_a_json_field(ctl, topic):
     [
         "pub t --csv --lines",
         "pub t x --dry-run",
+        "pub t x --no-resume",
+        "pub t --csv --import-id=",
         "pub t --ndjson --key-field=a",
         "pub t --csv --encoding=hex",
         "pub t --csv --delimiter=ab",

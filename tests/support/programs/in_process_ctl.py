@@ -25,10 +25,13 @@ def sprawlctl(
     for name in [name for name in os.environ if name.startswith("SPRAWL_")]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
 
-    def run(*arguments: str, stdin: bytes = b"") -> Output:
-        (tmp_path / "stdin").write_bytes(stdin)
-        with (tmp_path / "stdin").open() as file, monkeypatch.context() as patch:
+    def run(*arguments: str, stdin: bytes | Path = b"") -> Output:
+        if isinstance(stdin, bytes):
+            (tmp_path / "stdin").write_bytes(stdin)
+            stdin = tmp_path / "stdin"
+        with stdin.open() as file, monkeypatch.context() as patch:
             patch.setattr(sys, "stdin", file)
             return Output(main(arguments), *capsys.readouterr())
 

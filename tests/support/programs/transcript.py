@@ -100,6 +100,7 @@ class Session:
             "SPRAWL_HTTP_ADDR": "127.0.0.1",
             "SPRAWL_BIND_ADDR": "127.0.0.1",
             "XDG_CONFIG_HOME": str(folder / "config"),
+            "XDG_STATE_HOME": str(folder / "state"),
         }
 
     def perform(self, step: File | Command) -> None:

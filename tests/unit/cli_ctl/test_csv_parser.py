@@ -74,3 +74,27 @@ def test_invalid_rows_are_identified_by_their_first_line():
 def test_ambiguous_input_is_rejected(text, error):
     with pytest.raises(InputError, match=error):
         parse(text, key_field="id")
+
+
+def test_a_single_column_needs_no_option():
+    notes = ["note", "a; b", "c, d", "e,\nf", "007"]
+    for size in (1, 1_000):
+        rows = parse('note\r\nnote\na; b\nc, d\n"e,\nf"\n\n007', size)
+        assert rows == [{"note": note} for note in notes]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Sales\nid,n\n1,2",
+        "Sales\nid;n\n1;2",
+        "Sales\nMay\n\nid,n\n1,2",
+        "1\n2",
+        "Sales\n\nid\na",
+        "# May\nid\na",
+        "a@b.example\nc@d.example",
+    ],
+)
+def test_a_title_or_a_value_is_not_a_single_column_name(text):
+    with pytest.raises(InputError, match="--header-line"):
+        parse(text)

@@ -22,6 +22,9 @@ _DELIMITERS: Final = ",;\t|"
 _SEP_LINE_REGEX: Final = re.compile(r'"?sep=([^"\n])"?[,;\s]*', re.IGNORECASE)
 _QUOTED_REGEX: Final = re.compile(r'"[^"]*"?')
 _NUMBER_OR_DATE_REGEX: Final = re.compile(r"[-+]?\d[-+\d.,/: TZ]*")
+_ADDRESS_REGEX: Final = re.compile(r"\S+(@|://)\S+")
+# A single column name is a title if a table starts within this many lines.
+_TITLE_LINES_MAX: Final = 20
 _WORKBOOK_SIGNATURES: Final = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _QUOTE_ADVICE: Final = 'close each quoted value, and write a quote inside it as ""'
 
@@ -53,6 +56,9 @@ class CsvParser(LineParser):
         self._header: list[str] = []
         self._field_names: list[str] = []
         self._has_valid_row = False
+        # The line of a single column name that may be a title, and the last row's delimiters.
+        self._possible_title_line = 0
+        self._previous_delimiters: set[str] = set()
         # The width of the header or the first row, including empty trailing cells.
         self._cells_count_max = 0
         self._pending_lines: list[str] = []
@@ -144,6 +150,13 @@ class CsvParser(LineParser):
         try:
             for cells in reader:
                 first_line, self.lines_count = self.lines_count + 1, start + reader.line_num
+                if (
+                    self._possible_title_line
+                    and first_line <= self._possible_title_line + _TITLE_LINES_MAX
+                ):
+                    self._reject_title(
+                        self._pending_lines[first_line - start - 1 : reader.line_num]
+                    )
                 yield first_line, cells
         except _IncompleteRow:
             del self._pending_lines[: self.lines_count - start]
@@ -153,14 +166,31 @@ class CsvParser(LineParser):
                 f"line {self.lines_count + 1} is not valid CSV: {error}; {_QUOTE_ADVICE}"
             ) from None
 
+    def _reject_title(self, row_lines: Sequence[str]) -> None:
+        """Raise InputError if a blank line or two rows with one delimiter follow a single name."""
+        row = _QUOTED_REGEX.sub("_", "".join(row_lines)).strip()
+        if not row and self._has_valid_row:
+            return
+        delimiters = set(self._delimiter or _DELIMITERS).intersection(row)
+        if not row or delimiters & self._previous_delimiters:
+            raise InputError(
+                f"line {self._possible_title_line} looks like a title, not a header: "
+                f"{encoded(self._header)[:200]}; give the line of the column names with --header-line"
+            )
+        self._previous_delimiters = delimiters
+
     def _set_header(self, number: int, cells: list[str]) -> None:
         header = [cell.strip() for cell in cells]
         while header and not header[-1]:
             header.pop()
         shown = encoded(header)[:200]
         # Merged cells leave unnamed columns. An unnamed first column is usually a row index.
-        is_title = sum(map(bool, header)) < 2 or not all(header[1:])
+        is_title = sum(map(bool, header)) < min(2, len(cells)) or not all(header[1:])
         is_data = any(map(_NUMBER_OR_DATE_REGEX.fullmatch, header))
+        if self._header_line is None and len(cells) == 1:
+            self._possible_title_line = number
+            is_title |= cells[0].startswith(("#", "```"))
+            is_data |= bool(_ADDRESS_REGEX.fullmatch(shown))
         if self._header_line is None and (is_title or is_data):
             raise InputError(
                 f"line {number} looks like {'a title' if is_title else 'data'}, not a header: {shown}; "
@@ -185,6 +215,9 @@ class CsvParser(LineParser):
 
     def _parse_row(self, number: int, cells: list[str]) -> Outgoing | str:
         width = len(self._field_names)
+        if self._delimiter is None and self._has_valid_row:
+            # A single column, from a spreadsheet whose delimiter is not the comma.
+            cells = [",".join(cells)]
         if not self._has_valid_row:
             self._cells_count_max = max(self._cells_count_max, len(cells))
         if not width <= len(cells) <= self._cells_count_max or "".join(cells[width:]).strip():

@@ -17,6 +17,7 @@ from sprawl.cli.ctl.messages.line_parsers import KeyedEventParser, LineParser, M
 from sprawl.cli.ctl.messages.message_json import batch_advice
 from sprawl.cli.ctl.messages.pub_lines import LinePublisher
 from sprawl.cli.ctl.messages.receipts import ReceiptPrinter, receipt_row
+from sprawl.cli.ctl.messages.resumable_import import ResumableImport, is_named_file
 from sprawl.client import Client, Outgoing
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption
@@ -116,6 +117,12 @@ def _parse_encoding(name: str) -> str:
     metavar="NAME",
     help="Convert lines from this encoding, such as cp1252, to UTF-8.",
 )
+@click.option(
+    "--import-id", metavar="NAME", help="Name the import, so that piped input can resume."
+)
+@click.option(
+    "--no-resume", is_flag=True, help="Publish every line, even of a file already imported."
+)
 @click.option("--dry-run", is_flag=True, help="Parse the lines without publishing them.")
 @click.option(
     "-q", "--quiet", is_flag=True, help="Print no receipts. Line input shows progress and a total."
@@ -145,6 +152,8 @@ def pub(
     delimiter: str | None,
     header_line: int | None,
     encoding: str | None,
+    import_id: str | None,
+    no_resume: bool,
     dry_run: bool,
     quiet: bool,
     tombstone: bool,
@@ -166,6 +175,7 @@ def pub(
     lines = lines or ndjson or csv
     if (encoding or dry_run) and not lines:
         raise click.UsageError("--encoding and --dry-run need --lines, --ndjson or --csv")
+    _check_resume_options(import_id, no_resume=no_resume, has_lines=lines)
     form = None if quiet or dry_run else output
     fields = {field: os.fsencode(value) for field, value in unique_headers(headers).items()}
     raw_key = None if key is None else os.fsencode(key)
@@ -225,10 +235,31 @@ def pub(
             parser = KeyedEventParser(template, key_field)
         else:
             parser = MessageObjectParser(template) if ndjson else LineParser(template)
-        async with Client(nodes, encryption=encryption) as client:
+        async with Client(nodes, encryption=encryption) as client, Client(nodes) as reader:
+            options = (
+                line_flag,
+                key,
+                key_field,
+                headers,
+                content_type,
+                ttl,
+                delay,
+                at,
+                delimiter,
+                header_line,
+            )
+            resumes = not (dry_run or no_resume) and (
+                import_id or is_named_file(sys.stdin.fileno())
+            )
             producer = client.producer(durability=durability)
             publisher = LinePublisher(
-                producer, topic, parser, form, encoding=encoding, is_dry_run=dry_run
+                producer,
+                topic,
+                parser,
+                form,
+                encoding=encoding,
+                is_dry_run=dry_run,
+                resumable=ResumableImport(reader, topic, options, import_id) if resumes else None,
             )
             return await publisher.run(sys.stdin.fileno())
 
@@ -243,6 +274,13 @@ def pub(
                 f"warning: the input looks like several messages but is published as one; {advice}"
             )
         run(publish_one(data))
+
+
+def _check_resume_options(import_id: str | None, *, no_resume: bool, has_lines: bool) -> None:
+    if import_id is not None and (no_resume or not import_id):
+        raise click.UsageError("--import-id needs a name, and cannot be combined with --no-resume")
+    if (import_id or no_resume) and not has_lines:
+        raise click.UsageError("--import-id and --no-resume need --lines, --ndjson or --csv")
 
 
 def read_payload(argument: str | None, advice: str = "send a smaller payload") -> bytes:

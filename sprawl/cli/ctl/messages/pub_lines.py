@@ -17,6 +17,7 @@ from sprawl.cli.ctl.messages.line_parsers import InputError, InputRecord, LinePa
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
 from sprawl.cli.ctl.messages.pub_progress import Progress
 from sprawl.cli.ctl.messages.receipts import ReceiptPrinter
+from sprawl.cli.ctl.messages.resumable_import import ResumableImport
 from sprawl.client import Delivery, Outgoing, Producer, bounds
 from sprawl.client.codec import headers_of
 from sprawl.client.validation import check_payload, metadata_size, to_bytes
@@ -38,7 +39,9 @@ class LinePublisher:
         *,
         encoding: str | None,
         is_dry_run: bool,
+        resumable: ResumableImport | None,
     ) -> None:
+        self._resumable = resumable
         self._producer = producer
         self._topic = topic
         self._parser = parser
@@ -78,6 +81,8 @@ class LinePublisher:
                 loop.remove_signal_handler(number)
             await self._producer.close()
             self._printer.end()
+            if self._resumable is not None:
+                self._resumable.close()
         self._print_summary()
         return exits.INTERRUPTED if self._is_interrupted else self._exit_status
 
@@ -88,8 +93,12 @@ class LinePublisher:
                 summary = "nothing was published"
             else:
                 summary += f"; nothing after line {self._last_handled_line} was sent"
+                if self._resumable is not None:
+                    summary += "; run the same command again to continue"
             self._progress.print_line(f"sprawlctl: {reason} ({summary})")
-        elif self._is_quiet or self._progress.skipped_count:
+        elif self._progress.omitted_count and not self._last_handled_line:
+            self._progress.print_line(f"{summary}; use --no-resume to publish them again")
+        elif self._is_quiet or self._progress.skipped_count or self._progress.omitted_count:
             self._progress.print_line(summary)
 
     def _interrupt(self) -> None:
@@ -101,6 +110,10 @@ class LinePublisher:
         self._wakeup.set()
 
     async def _publish_input(self, descriptor: int) -> None:
+        if self._resumable is not None:
+            await self._resumable.open(descriptor, self._splitter)
+            if not self._resumable.can_resume:
+                self._resumable = None
         while await self._wait_readable(descriptor):
             # After an interrupt, read once more to empty the pipe.
             is_last = self._is_interrupted
@@ -112,6 +125,8 @@ class LinePublisher:
                 return
             if not chunk:
                 self._parser.finish()
+                if self._resumable is not None:
+                    self._resumable.finish()
                 return
             if self._is_quiet:
                 self._progress.update(descriptor)
@@ -131,6 +146,8 @@ class LinePublisher:
                 f"input after line {self._parser.lines_count} does not match its byte order mark "
                 f"or --encoding: {error}"
             ) from error
+        if self._resumable is not None:
+            self._resumable.add_lines(lines)
         return list(self._parser.parse(lines))
 
     async def _wait_readable(self, descriptor: int) -> bool:
@@ -151,6 +168,9 @@ class LinePublisher:
 
     async def _publish(self, records: list[InputRecord]) -> None:
         """Publish records and report their results."""
+        if self._resumable is not None:
+            records = await self._resumable.begin_chunk(records)
+            self._progress.omitted_count = self._resumable.omitted_count
         deliveries: dict[int, Delivery] = {}
         try:
             for number, last_line, result in records:
@@ -166,6 +186,8 @@ class LinePublisher:
             self._report_deliveries(deliveries)
             raise
         self._report_deliveries(deliveries)
+        if self._resumable is not None:
+            self._resumable.end_chunk(records, deliveries)
 
     async def _send(self, number: int, message: Outgoing) -> Delivery | None:
         """Pass a message to the producer. Return None if it is invalid, or in a dry run."""
@@ -199,6 +221,8 @@ class LinePublisher:
             error = delivery.exception()
             if error is None:
                 receipts.append(delivery.result())
+            elif self._resumable is not None and self._resumable.is_duplicate(number, error):
+                self._progress.duplicates_count += 1
             elif isinstance(error, TooLarge) and error.outcome == "none":
                 self._skip_line(number, error.detail)
             else:

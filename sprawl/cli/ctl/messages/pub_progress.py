@@ -21,6 +21,7 @@ class Progress:
         self.published_count = 0
         self.duplicates_count = 0
         self.skipped_count = 0
+        self.omitted_count = 0
         self._topic = topic
         self._verb = "would publish" if is_dry_run else "published"
         self._is_terminal = sys.stderr.isatty()
@@ -35,6 +36,8 @@ class Progress:
             text += f", deduplicated {self.duplicates_count:,}"
         if self.skipped_count:
             text += f", skipped {self.skipped_count:,}"
+        if self.omitted_count:
+            text += f", {self.omitted_count:,} already imported"
         return text
 
     def update(self, descriptor: int) -> None:
