@@ -3102,6 +3102,8 @@ def build_segments(
     start_offsets: Sequence[tuple[int, int, int]] = ...,
     classes: Sequence[tuple[int, int]] = ...,
     yield_point: Callable[[], None] | None = None,
+    *,
+    compresses_lightly: bool = False,
 ) -> tuple[list[_Cover], list[tuple[bytes, Slice]]]:
     """Convert a window to Parquet and return its coverage and (manifest, file) pairs.
 
@@ -3113,6 +3115,7 @@ def build_segments(
     ``aborted``, which comes from ``Engine.aborted_batches``, nor the records below
     ``start_offsets`` (topic id, partition, offset). ``classes`` has (topic id, retention class); a
     class with at least 1 MiB gets its own files. ``yield_point`` is called between chunks of work.
+    With ``compresses_lightly``, values that would shrink by less than 30% are not compressed.
 
     The output is deterministic, and keys depend on the leader ``epoch`` (0 if there was no earlier
     leader). Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt envelope, an unlisted

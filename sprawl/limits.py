@@ -1147,6 +1147,8 @@ CLOUD_MAINTENANCE_REQUESTS_MAX: Final = 16
 CLOUD_MERGE_INTERVAL_S: Final = 60
 # The wait for late uploads before the last merge of a day.
 CLOUD_MERGE_DELAY_S: Final = 7_200
+# A build with this much data per partition range gains little from a merge.
+CLOUD_MERGE_RANGE_BYTES_MAX: Final = 8 * MIB
 # Time that a replica keeps uploaded data for lagging peers.
 COVERED_KEPT_S: Final = 600
 # Interval between scans for unfinished uploads, and the age at which one is aborted. Their sum is

@@ -84,7 +84,7 @@ pub fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
 #[pyfunction]
 #[pyo3(signature = (
     parts, topics, covered = Vec::new(), epoch = 0, slots = None, aborted = Vec::new(),
-    start_offsets = Vec::new(), classes = Vec::new(), yield_point = None,
+    start_offsets = Vec::new(), classes = Vec::new(), yield_point = None, *, compresses_lightly = false,
 ))]
 #[allow(clippy::too_many_arguments, reason = "a single call from Python")]
 fn build_segments(
@@ -98,6 +98,7 @@ fn build_segments(
     start_offsets: Vec<(u64, u16, u64)>,
     mut classes: Vec<(u64, u8)>,
     yield_point: Option<Py<PyAny>>,
+    compresses_lightly: bool,
 ) -> PyResult<PySegments<'_>> {
     let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
     let total = slices.iter().map(|slice| slice.len()).sum();
@@ -115,6 +116,7 @@ fn build_segments(
         aborted: &aborted,
         start_offsets: &start_offsets,
         classes: &classes,
+        compresses_lightly,
     };
     let pause = || call_yield_point(yield_point.as_ref());
     let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default(), &pause);

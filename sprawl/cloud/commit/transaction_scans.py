@@ -1,6 +1,6 @@
 """Find in the local log what a restore from the bucket needs to keep transactions atomic."""
 
-from collections.abc import Callable, Collection, Container, Iterator
+from collections.abc import Callable, Collection, Container, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from operator import itemgetter
@@ -34,16 +34,18 @@ class TransactionScanner:
         # The slots of the last scan, and the LSN below which they have no batch to upload.
         self._scanned: tuple[Epochs, int] = {}, 0
 
-    async def entries_with_markers(self, window: Window, slots: Container[int]) -> bytes | None:
-        """Return a stable window's entries, and the later markers that end its batches in ``slots``.
+    async def entries_with_markers(
+        self, windows: Sequence[Window], slots: Container[int]
+    ) -> bytes | None:
+        """Return the entries of stable windows, and the markers that end their batches in ``slots``.
 
         Return None if a marker may be missing.
         """
-        entries = await self._query(self._read_with_markers, window, slots)
+        entries = await self._query(self._read_with_markers, windows, slots)
         if entries is None:
             with suppress(Unavailable):
                 await self._log.disk.seal_until_now()
-            entries = await self._query(self._read_with_markers, window, slots)
+            entries = await self._query(self._read_with_markers, windows, slots)
         return entries
 
     async def oldest_local_ns(self, slots: Epochs) -> int | None:
@@ -63,15 +65,17 @@ class TransactionScanner:
             return 0
         return min(times if sealed_ns is None else [*times, sealed_ns], default=None)
 
-    def _read_with_markers(self, window: Window, slots: Container[int]) -> bytes | None:
-        if not (entries := self._read_entries(window)):
+    def _read_with_markers(self, windows: Sequence[Window], slots: Container[int]) -> bytes | None:
+        if not (entries := b"".join(map(self._read_entries, windows))):
             return entries
         if any(
             kind == BATCH_KIND and slot in slots for *_, slot, kind in ENTRY.iter_unpack(entries)
         ):
             # Concurrent builds scan in any order.
-            self.last_built = max(window, self.last_built or window, key=lambda one: one.newest_ns)
-        if window.cleaned_bytes:
+            self.last_built = max(
+                *windows, self.last_built or windows[0], key=lambda one: one.newest_ns
+            )
+        if any(window.cleaned_bytes for window in windows):
             return None
         keys = map(_producer_key, ENTRY.iter_unpack(entries))
         last_entries = dict(zip(keys, ENTRY.iter_unpack(entries), strict=True))
@@ -82,7 +86,7 @@ class TransactionScanner:
             and slot in slots
             and self._is_live(topic_id, partition, base + count - 1)
         }
-        markers = list(self._find_markers(window.end_lsn, unended))
+        markers = list(self._find_markers(windows[-1].end_lsn, unended))
         return b"".join([entries, *markers]) if len(markers) == len(unended) else None
 
     def _find_markers(self, first_lsn: int, keys: Collection[object]) -> Iterator[bytes]:

@@ -11,7 +11,13 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.cloud.store.layout import build_name, first_part
-from sprawl.limits import GIB, MANIFEST_PART_BYTES, MIB, REVISION_SLOT_BYTES_MAX
+from sprawl.limits import (
+    CLOUD_MERGE_RANGE_BYTES_MAX,
+    GIB,
+    MANIFEST_PART_BYTES,
+    MIB,
+    REVISION_SLOT_BYTES_MAX,
+)
 from sprawl.log.catalogue.manifest_records import SequenceRange
 
 MERGE_BUILDS_MAX: Final = 512
@@ -21,8 +27,6 @@ MERGE_RANGES_MAX: Final = 250_000
 _SHARED_GROUP_BYTES_MAX: Final = 160 * MIB
 # A slot's replacement must fit in one log entry.
 _SLOT_BYTES_MAX: Final = REVISION_SLOT_BYTES_MAX * 3 // 4
-# A build with this much data per partition range gains little from a merge.
-_RANGE_BYTES_ENOUGH: Final = 8 * MIB
 # A larger output is final, so that its bytes are uploaded only twice.
 _REMERGE_BYTES_MAX: Final = 16 * MIB
 
@@ -71,7 +75,7 @@ def is_fragmented(name: str, size_bytes: int, ranges_count: int, *, is_final: bo
     """Return whether a build is worth merging. ``is_final`` is as in ``select_merges``."""
     if first_part(name) and not (is_final and size_bytes < _REMERGE_BYTES_MAX):
         return False
-    return size_bytes < _RANGE_BYTES_ENOUGH * max(1, ranges_count)
+    return size_bytes < CLOUD_MERGE_RANGE_BYTES_MAX * max(1, ranges_count)
 
 
 def exceeds_one_merge(builds_count: int, size_bytes: int, ranges_count: int) -> bool:

@@ -88,6 +88,10 @@ class DeferredSlots:
         lsns = (lsn for lsn, split in self._splits.items() if split.building or split.deferred)
         return min((lsn for lsn in lsns if lsn < below_lsn), default=None)
 
+    def has_deferred_slots(self, first_lsn: int) -> bool:
+        """Return whether a build of the window at ``first_lsn`` would have to leave slots out."""
+        return bool(self._excluded_slots(first_lsn))
+
     def has_recent_transaction(self, window: Window) -> bool:
         """Return whether a window has a transaction that is likely to end soon."""
         since_ns = self._log.now_ns() - TRANSACTION_BLOCKING_S_MAX * SECOND_NS

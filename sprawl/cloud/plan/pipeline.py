@@ -33,7 +33,8 @@ from sprawl.limits import (
 class LocalWindow(Struct, frozen=True):
     """A sealed window ``[first_lsn, end_lsn)`` of the local log, with its range of append times.
 
-    ``cleaned_bytes`` is the part of it that log cleaning has already freed.
+    ``cleaned_bytes`` is the part of it that log cleaning has already freed. In the steps of an
+    upload, it can be several consecutive windows that ``BuildSelector`` has combined.
     """
 
     first_lsn: int
@@ -41,6 +42,8 @@ class LocalWindow(Struct, frozen=True):
     oldest_ns: int
     newest_ns: int
     cleaned_bytes: int = 0
+    is_combined: bool = False
+    compresses_lightly: bool = False
 
     @property
     def used_bytes(self) -> int:
@@ -138,6 +141,8 @@ class UploadPipeline:
         self.builds_max = 1
         """How many windows may be built at once."""
         self._uploads: list[_Upload] = []
+        self.unblocked_builds_count = 0
+        """The builds of the current backlog since one had to wait for transfers."""
         self._is_group = False
         self._needs_permit = False
         # The start time and the uploads of each step in progress.
@@ -152,6 +157,12 @@ class UploadPipeline:
     def is_failing(self) -> bool:
         """Whether a step has failed and not succeeded since."""
         return any(upload.has_failed for upload in self._uploads)
+
+    @property
+    def is_cpu_bound(self) -> bool:
+        """Whether puts are fast, and recent builds have waited only for other builds."""
+        is_fast = self.concurrency == CLOUD_UPLOAD_WINDOWS_MAX
+        return is_fast and self.unblocked_builds_count >= self.builds_max
 
     @property
     def end_lsn(self) -> int:
@@ -289,6 +300,7 @@ class UploadPipeline:
         started = [one for one in self._uploads if one.is_built or one.window in building]
         upload = next((upload for upload in uploads if upload not in started), None)
         if upload is not None and self._may_build(upload.window, building):
+            self.unblocked_builds_count += 1
             return Build(upload.window, _windows(started)), [upload]
         return None
 
@@ -312,9 +324,12 @@ class UploadPipeline:
         sizes = [size for upload in self._uploads if (size := upload.buffered_bytes)]
         sizes += (one.used_bytes for one in building)
         buffer_bytes = CLOUD_UPLOAD_BUFFER_BYTES * max(2, self.builds_max) // 2
-        return not sizes or (
-            len(sizes) < self.concurrency and sum(sizes) + window.used_bytes <= buffer_bytes
-        )
+        if sizes and (
+            len(sizes) >= self.concurrency or sum(sizes) + window.used_bytes > buffer_bytes
+        ):
+            self.unblocked_builds_count = 0
+            return False
+        return True
 
 
 def expedited_builds_max(cpu_cores: float, memory_bytes: int) -> int:

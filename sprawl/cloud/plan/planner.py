@@ -18,12 +18,14 @@ from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.plan.build_selector import BuildSelector
 from sprawl.cloud.plan.pipeline import (
     Announce,
     Build,
@@ -88,11 +90,13 @@ Effect = UploadStep | Drop | _CleanupStep
 class Sealed(Struct, frozen=True):
     """A log window is sealed and durable. Also sent at startup for each one, oldest first.
 
-    ``is_covered`` means that the log already has the window's manifest records.
+    ``is_covered`` means that the log already has the window's manifest records. With
+    ``fixed_build``, the window may only be uploaded as that build.
     """
 
     window: LocalWindow
     is_covered: bool = False
+    fixed_build: LocalWindow | None = None
 
 
 class Requested(Struct, frozen=True):
@@ -255,6 +259,7 @@ class UploadPlanner:
         """When uploads became due, or None if all due windows are uploaded."""
         self._is_expedited = False
         self._pipeline: Final = UploadPipeline()
+        self._selector: Final = BuildSelector(self._age_ns)
         self._is_dropping = False
         self._has_drop_failed = False
         self._cleanup_step: _CleanupStep | None = None
@@ -339,6 +344,8 @@ class UploadPlanner:
         match event:
             case Sealed():
                 self._windows.append(event.window)
+                if event.fixed_build is not None:
+                    self._selector.fix_build(event.window, event.fixed_build)
                 if event.is_covered:
                     self._covered_lsn = max(self._covered_lsn, event.window.end_lsn)
             case Requested():
@@ -417,7 +424,9 @@ class UploadPlanner:
         self._uploaded_lsn = self._retry_at_ns = self._failure_count = 0
 
     def _forget_windows_below(self, end_lsn: int) -> None:
-        del self._windows[: self._count_below(end_lsn)]
+        count = self._count_below(end_lsn)
+        self._selector.forget(self._windows[:count])
+        del self._windows[:count]
         self._pipeline.abandon_below(end_lsn)
 
     def _count_below(self, end_lsn: int) -> int:
@@ -520,6 +529,7 @@ class UploadPlanner:
                 self._backlog_since_ns = self._now_ns
         else:
             self._backlog_since_ns, self._is_expedited = None, False
+            self._pipeline.unblocked_builds_count = 0
 
     def _plan_next(self, permit_windows_max: int | None) -> None:
         """Plan a cleanup step or further uploads, whichever is due."""
@@ -550,14 +560,23 @@ class UploadPlanner:
 
     def _add_uploads(self, waiting: list[LocalWindow], permit_windows_max: int | None) -> None:
         pipeline = self._pipeline
+        select = partial(
+            self._selector.select,
+            now_ns=self._now_ns,
+            is_cpu_bound=self._is_expedited and pipeline.is_cpu_bound,
+            is_replica=permit_windows_max is not None,
+        )
         if permit_windows_max is None:
             if pipeline.can_add:
-                pipeline.add(waiting[0])
+                pipeline.add(select(waiting))
         elif permit_windows_max and pipeline.is_idle:
             # A group longer than the concurrency spreads the cost of its permit and commit.
-            count_max = min(permit_windows_max, 2 * pipeline.concurrency - 1, len(waiting))
-            not_due = (at for at in range(1, count_max) if not self._is_due(waiting[at:]))
-            pipeline.add_group(waiting[: next(not_due, count_max)])
+            count_max = min(permit_windows_max, 2 * pipeline.concurrency - 1)
+            builds: list[LocalWindow] = []
+            while waiting and len(builds) < count_max and self._is_due(waiting):
+                builds.append(select(waiting))
+                waiting = self._windows[self._count_below(builds[-1].end_lsn) :]
+            pipeline.add_group(builds)
             self._permit_has_all_slots = True
 
     def _windows_to_upload(self) -> list[LocalWindow]:

@@ -1,7 +1,7 @@
 """Query the indexes of local windows for the slots and topics that need uploading."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final, ParamSpec, TypeVar
 
@@ -13,6 +13,7 @@ from sprawl.limits import (
 )
 from sprawl.log.catalogue.manifest_records import SlotSequence, window_ends
 from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.checkpoint.build_records import load_unfinished_combined
 from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.checkpoint.slot_ends import sequence_after_snapshot
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, newest_sequences
@@ -82,11 +83,12 @@ class WindowQueries:
         return windows[-1].end_lsn if absent and windows else max(ends.values(), default=0)
 
     def first_partly_uploaded(self) -> Window | None:
-        """Return the oldest window in which some slots are uploaded and others are not."""
+        """Return the oldest window whose build may be committed in only some of its slots."""
+        unfinished = load_unfinished_combined(self._log_store.state)
         for window in self._windows.all:
             newest = newest_sequences(self._log_store.index, window)
             are_covered = {self._catalogue.watermark(slot) >= at for slot, at in newest.items()}
-            if len(are_covered) > 1:
+            if len(are_covered) > 1 or any(one.includes(window) for one in unfinished):
                 return window
         return None
 
@@ -141,6 +143,15 @@ class WindowQueries:
             for slot in sorted({slot for _, slot in self.topics(window.first_lsn)})
             if slot in slots and self._catalogue.watermark(slot) < newest.get(slot, -1)
         }
+
+    def last_sequences_of_build(self, windows: Sequence[Window], slots: Epochs) -> dict[int, int]:
+        """Like ``last_sequences_to_upload``, for consecutive windows."""
+        lasts: dict[int, int] = {}
+        for window in windows:
+            newest = newest_sequences(self._log_store.index, window) if lasts else {}
+            earlier = {slot: max(last, newest.get(slot, -1)) for slot, last in lasts.items()}
+            lasts = self.last_sequences_to_upload(window, slots) | earlier
+        return lasts
 
     def topics(self, first_lsn: int) -> set[tuple[int, int]]:
         """Return (topic id, slot) for the user messages in the log window at ``first_lsn``."""

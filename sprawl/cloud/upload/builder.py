@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from operator import itemgetter
+from functools import partial
+from operator import attrgetter, itemgetter
 from typing import Final
 
 import msgspec
@@ -25,7 +27,12 @@ from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
 from sprawl.features import Feature
-from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, CLOUD_OBJECT_TIMEOUT_S
+from sprawl.limits import (
+    CLOUD_BUILD_TIMEOUT_S,
+    CLOUD_MERGE_RANGE_BYTES_MAX,
+    CLOUD_OBJECT_BYTES_PER_S,
+    CLOUD_OBJECT_TIMEOUT_S,
+)
 from sprawl.log.catalogue.manifest_records import Record, slot_records
 from sprawl.log.index.windows import Window
 from sprawl.log.recovery.scan import corrupt_ranges
@@ -47,7 +54,7 @@ class BuildLost(Unavailable):
 
 @dataclass(frozen=True, slots=True)
 class WindowBuild:
-    """A build: the Parquet segments and metadata objects created from one sealed log window.
+    """A build: the Parquet segments and metadata objects created from sealed log windows.
 
     ``epoch`` is the coordinator epoch when the build started.
     """
@@ -105,11 +112,12 @@ class SegmentBuilder:
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
-        if not slots or (stored := self._find_window(window)) is None:
+        if not slots:
             return {}
         await self._require_intact_index(window)
-        return await self._window_queries.query(
-            self._window_queries.last_sequences_to_upload, stored, slots
+        queries = self._window_queries
+        return await queries.query(
+            queries.last_sequences_of_build, self._find_windows(window), slots
         )
 
     async def build(
@@ -127,27 +135,42 @@ class SegmentBuilder:
         """
         epoch = self._recorder.epoch
         await self._require_intact_index(window)
-        topics = await asyncio.to_thread(self._window_queries.topics, window.first_lsn)
+        topics: set[tuple[int, int]] = set()
+        for stored in self._find_windows(window):
+            topics |= await asyncio.to_thread(self._window_queries.topics, stored.first_lsn)
         slots = ALL_SLOTS if permit is None else permit.assignment.slots
         if only_slots is not None:
             slots = {slot: slots[slot] for slot in sorted(only_slots)}
         ids = sorted({topic_id for topic_id, slot in topics if slot in slots})
         if not ids:
             return WindowBuild(epoch, window, [], ())
+        # Only a merge would compress the values later.
+        is_mergeable = window.used_bytes < CLOUD_MERGE_RANGE_BYTES_MAX * len(topics)
+        request = partial(
+            self._request_build,
+            epoch,
+            window,
+            ids,
+            permit=permit,
+            keep=keep,
+            slots=slots,
+            compresses_lightly=window.compresses_lightly and is_mergeable,
+        )
         try:
-            return await self._request_build(epoch, window, ids, (), permit, keep, slots)
+            return await request(())
         except LogDamaged:
-            corrupt = await asyncio.to_thread(
-                corrupt_ranges, self._log_store.payloads, window.first_lsn, window.end_lsn
-            )
-            if not corrupt:
-                raise
             # Omit the batches that no replica can read, and upload the rest.
+            find_corrupt = partial(corrupt_ranges, self._log_store.payloads)
             patches = [
-                (start, end, await self._fetch_from_peers(window, start, end))
-                for start, end in corrupt
+                (start, end, await self._fetch_from_peers(stored, start, end))
+                for stored in self._find_windows(window)
+                for start, end in await asyncio.to_thread(
+                    find_corrupt, stored.first_lsn, stored.end_lsn
+                )
             ]
-            return await self._request_build(epoch, window, ids, patches, permit, keep, slots)
+            if not patches:
+                raise
+            return await request(patches)
 
     def has_removed_rows(self, build: WindowBuild) -> bool:
         """Return whether a purge or retention has removed rows of a build since it was made. Blocks."""
@@ -180,22 +203,32 @@ class SegmentBuilder:
         except ObjectNotFound as error:
             raise BuildLost(error.detail, retry_after_s=1) from error
 
-    def _find_window(self, window: LocalWindow) -> Window | None:
-        return next((one for one in self._windows.all if one.first_lsn == window.first_lsn), None)
+    def _find_windows(self, window: LocalWindow | Window) -> Sequence[Window]:
+        """Return the sealed windows in the range of ``window`` that are still on disk."""
+        windows = self._windows.all
+        find = partial(bisect_left, windows, key=attrgetter("first_lsn"))
+        return windows[find(window.first_lsn) : find(window.end_lsn)]
+
+    def _require_windows(self, window: LocalWindow | Window) -> Sequence[Window]:
+        if not (windows := self._find_windows(window)):
+            raise BuildLost(f"window {window.first_lsn} has been deleted", retry_after_s=1)
+        return windows
 
     async def _require_intact_index(self, window: LocalWindow) -> None:
         # A build from an incomplete index would omit topics.
-        stored = self._find_window(window)
-        if stored is not None and not await self._disk.verify_index(stored):
-            raise LogDamaged(f"index of window {window.first_lsn} was corrupt and has been rebuilt")
+        for stored in self._find_windows(window):
+            if not await self._disk.verify_index(stored):
+                raise LogDamaged(
+                    f"index of window {stored.first_lsn} was corrupt and has been rebuilt"
+                )
 
-    async def _fetch_from_peers(self, window: LocalWindow, start: int, end: int) -> bytes:
+    async def _fetch_from_peers(self, stored: Window, start: int, end: int) -> bytes:
         """Fetch the batches of a corrupt LSN range from other replicas, in log order.
 
         Replicas drop their copies after the upload, so this raises Unavailable if a peer that may
         have a batch does not respond. It also does if a single node lacks a log file.
         """
-        peers, stored = self._peers(), self._find_window(window)
+        peers = self._peers()
         has_missing_file = self._log_store.files.has_missing_file
         if not self._disk.is_replica and await asyncio.to_thread(has_missing_file, start, end):
             paths = ", ".join(map(str, self._log_store.missing_files()))
@@ -204,7 +237,7 @@ class SegmentBuilder:
                 "names to accept the loss, and restart the node",
                 retry_after_s=1,
             )
-        if peers is None or stored is None:
+        if peers is None or not self._find_windows(stored):
             return b""
         entries = await asyncio.to_thread(
             lambda: sorted(self._windows.batches_at(stored, start, end), key=itemgetter(4))
@@ -230,9 +263,11 @@ class SegmentBuilder:
         window: LocalWindow,
         ids: list[int],
         patches: _Patches,
+        *,
         permit: HeldPermit | None,
         keep: Sequence[LocalWindow],
         slots: Epochs,
+        compresses_lightly: bool,
     ) -> WindowBuild:
         if permit is None:
             self._recorder.require_leading(epoch)
@@ -252,6 +287,7 @@ class SegmentBuilder:
             sections["transactions_bytes"] = transactions
         fields = {
             "window": window.first_lsn,
+            "compresses_lightly": compresses_lightly,
             **self._pacing.request_fields(window.used_bytes),
             **{name: len(value) for name, value in sections.items()},
             **scope,
@@ -265,12 +301,11 @@ class SegmentBuilder:
                 "segments.build", members, *body, timeout_s=CLOUD_BUILD_TIMEOUT_S
             )
 
-        response = None if patches else await self._build_from_files(window, slots, request)
+        sends_entries = patches or window.is_combined
+        response = None if sends_entries else await self._build_from_files(window, slots, request)
         if response is None:
             async with self._window_copies:
-                async with self._disk.with_pruned_batches(window.first_lsn, slots) as dead:
-                    patches = sorted([*patches, *((start, end, b"") for start, end in dead)])
-                    entries = await asyncio.to_thread(list, self._read_window(window, patches))
+                entries = await self._read_entries(window, slots, patches)
                 response = await request(*entries, has_file_ranges=False)
         return await asyncio.to_thread(
             _decode_build, epoch, window, response.members, response.body
@@ -278,12 +313,9 @@ class SegmentBuilder:
 
     async def _transaction_entries(self, window: LocalWindow, slots: Epochs) -> bytes | None:
         """Return the input of the build's transaction index, or None to omit the index."""
-        if (
-            not self._supports(Feature.TRANSACTIONS)
-            or (stored := self._find_window(window)) is None
-        ):
+        if not self._supports(Feature.TRANSACTIONS):
             return None
-        return await self._transactions.entries_with_markers(stored, slots)
+        return await self._transactions.entries_with_markers(self._require_windows(window), slots)
 
     async def _build_from_files(
         self, window: LocalWindow, slots: Epochs, request: Callable[..., Awaitable[Response]]
@@ -311,10 +343,8 @@ class SegmentBuilder:
 
     def _encode_aborted(self, window: LocalWindow, slots: Epochs) -> bytes:
         """Encode the ranges of a window's aborted batches. Raises BuildLost if ``slots`` have open ones."""
-        stored, aborted = self._find_window(window), []
-        if stored is None:
-            raise BuildLost(f"window {window.first_lsn} has been deleted", retry_after_s=1)
-        for value in self._windows.partition_values(stored):
+        windows, aborted = self._require_windows(window), []
+        for value in (value for one in windows for value in self._windows.partition_values(one)):
             # A snapshot can bring an open transaction after the window was found stable.
             if not self._is_stable(value, slots):
                 detail = f"window {window.first_lsn} has records of an open transaction"
@@ -357,7 +387,20 @@ class SegmentBuilder:
             "states_bytes": pack_states(states),
         }
 
-    def _read_window(self, window: LocalWindow, patches: _Patches) -> Iterator[Body]:
+    async def _read_entries(
+        self, window: LocalWindow, slots: Epochs, patches: _Patches
+    ) -> list[Body]:
+        """Read the entries of a build, except those of dropped slots."""
+        entries: list[Body] = []
+        for stored in self._require_windows(window):
+            async with self._disk.with_pruned_batches(stored.first_lsn, slots) as dead:
+                self._require_windows(stored)
+                own = [one for one in patches if stored.first_lsn <= one[0] < stored.end_lsn]
+                own += ((start, end, b"") for start, end in dead)
+                entries += await asyncio.to_thread(list, self._read_window(stored, sorted(own)))
+        return entries
+
+    def _read_window(self, window: Window, patches: _Patches) -> Iterator[Body]:
         """Yield a window's entries. An unreadable range without a patch raises LogDamaged."""
         at = window.first_lsn
         for start, end, replacement in (*patches, (window.end_lsn, window.end_lsn, b"")):

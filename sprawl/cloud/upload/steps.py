@@ -22,6 +22,7 @@ from sprawl.cloud.upload.coordinator_client import (
     leader_changed,
 )
 from sprawl.cloud.upload.earlier_attempt import delete_surplus_parts, discard_surplus_objects
+from sprawl.cloud.upload.started_builds import StartedBuilds
 from sprawl.errors import SprawlError, Unavailable
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -37,6 +38,7 @@ class UploadSteps:
         session: BucketSession,
         builder: SegmentBuilder,
         deferred: DeferredSlots,
+        started: StartedBuilds,
         coordinator: CoordinatorClient,
     ) -> None:
         self._local_log: Final = log
@@ -46,6 +48,7 @@ class UploadSteps:
         self._recorder: Final = session.recorder
         self._builder: Final = builder
         self._deferred: Final = deferred
+        self._started: Final = started
         self._coordinator: Final = coordinator
         self._builds: dict[LocalWindow, WindowBuild] = {}
         # The windows of ``_builds`` whose manifest records a standalone node has committed.
@@ -158,7 +161,10 @@ class UploadSteps:
         self._committed.intersection_update(builds)
         if self._coordinator.assignment is None:
             async with self._selection_lock:
+                if window.is_combined and self._deferred.has_deferred_slots(window.first_lsn):
+                    raise BuildLost("an earlier window has deferred slots", retry_after_s=1)
                 slots = await self._deferred.select_standalone(window)
+            await self._started.mark_started(window)
             build = await self._builder.build(window, None, self._needed_windows, slots)
         elif window not in self._window_permits:
             raise _prefix_changed()
@@ -254,6 +260,7 @@ class UploadSteps:
                 elif build.name:
                     await recorder.commit_builds({build.name: dict(build.records)}, build.epoch)
                 await self._deferred.mark_committed(build.window)
+                await self._started.mark_committed(build.window)
                 self._committed.add(build.window)
             if segments := [key for key in keys if key.startswith(DATA_PREFIX)]:
                 await recorder.register_committed_segments(segments)

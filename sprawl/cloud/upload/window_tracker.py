@@ -5,6 +5,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
@@ -12,8 +14,14 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import LocalWindow
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.uploaded_windows import UploadedWindows
+from sprawl.cloud.plan.window_queries import WindowQueries
+from sprawl.cloud.upload.started_builds import StartedBuilds
+from sprawl.errors import LogDamaged
 from sprawl.limits import COVERED_KEPT_S
 from sprawl.log.index.windows import Window
+
+# The retention classes with an age limit or TTL under 8 days.
+_SHORT_RETENTION_CLASSES: Final = frozenset({2, 3})
 
 
 class WindowTracker:
@@ -28,11 +36,15 @@ class WindowTracker:
         *,
         planner: UploadPlanner,
         deferred: DeferredSlots,
+        started: StartedBuilds,
+        window_queries: WindowQueries,
         leads_any_slot: Callable[[], bool],
         trusts_indexes: bool,
     ) -> None:
         self._planner: Final = planner
         self._deferred: Final = deferred
+        self._started: Final = started
+        self._window_queries: Final = window_queries
         self._engine: Final = log.engine
         self._disk: Final = log.disk
         self._windows: Final = log.windows
@@ -82,8 +94,40 @@ class WindowTracker:
             )
             if self._deferred.has_recent_transaction(window):
                 return
+            event = await self._sealed_event(window, is_covered=is_covered)
             self._reported_to_planner_lsn = window.end_lsn
-            self._planner.receive(plan.Sealed(local_window(window), is_covered=is_covered), now_ns)
+            self._planner.receive(event, now_ns)
+
+    async def _sealed_event(self, window: Window, *, is_covered: bool) -> plan.Sealed:
+        local = local_window(window)
+        if (record := self._started.find(window)) is not None:
+            build = replace(
+                local,
+                first_lsn=record.first_lsn,
+                end_lsn=record.end_lsn,
+                newest_ns=record.newest_ns,
+                is_combined=record.is_combined,
+                compresses_lightly=record.compresses_lightly,
+            )
+            # An interrupted commit can cover all slots of one window, but not those of the others.
+            return plan.Sealed(
+                local, record.is_committed if build.is_combined else is_covered, build
+            )
+        is_fixed = (
+            self._started.may_be_interrupted(window)
+            or self._deferred.has_deferred_slots(window.first_lsn)
+            # An age limit removes only whole ranges from the bucket, and no merge compresses them.
+            or await asyncio.to_thread(self._has_short_retention, window)
+        )
+        return plan.Sealed(local, is_covered, local if is_fixed else None)
+
+    def _has_short_retention(self, window: Window) -> bool:
+        try:
+            ids = {topic_id for topic_id, _ in self._window_queries.topics(window.first_lsn)}
+        except LogDamaged:
+            return True  # The build repairs the index.
+        retentions = filter(None, map(self._engine.segment_retention, ids))
+        return any(number in _SHORT_RETENTION_CLASSES for number, _ in retentions)
 
     async def report_covered(self) -> None:
         """On a replica, tell the upload planner which log windows are uploaded and droppable."""

@@ -76,6 +76,7 @@ class _BuildRequest(msgspec.Struct):
     covered: list[tuple[int, int]] = []
     epoch: int = 0
     slots: list[int] | None = None
+    compresses_lightly: bool = False
 
 
 class _TransferRequest(msgspec.Struct):
@@ -153,6 +154,7 @@ class SegmentBuildHandlers:
                 starts,
                 classes,
                 native_yield_point(),
+                compresses_lightly=request.compresses_lightly,
             )
         objects: dict[str, _BuiltObject] = {}
         for encoded, data in built:

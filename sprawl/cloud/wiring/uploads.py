@@ -8,6 +8,7 @@ from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.upload.builder import SegmentBuilder
 from sprawl.cloud.upload.early_uploader import EarlyUploader
 from sprawl.cloud.upload.pacing import UploadPacing
+from sprawl.cloud.upload.started_builds import StartedBuilds
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.uploader import Uploader
 from sprawl.cloud.upload.window_tracker import WindowTracker
@@ -20,9 +21,12 @@ class Uploads:
     def __init__(self, connection: Connection, janitor: Janitor) -> None:
         log, membership, remote = connection.log, connection.membership, connection.prefix.remote
         self.deferred_slots: Final = DeferredSlots(log, connection.window_queries)
+        started = StartedBuilds(log)
         self.window_tracker: Final = WindowTracker(
             log,
             deferred=self.deferred_slots,
+            started=started,
+            window_queries=connection.window_queries,
             planner=connection.planner,
             leads_any_slot=lambda: bool(log.engine.led_slots()),
             # Waiting for the other nodes can take arbitrarily long.
@@ -52,6 +56,7 @@ class Uploads:
             session=connection.session,
             builder=self.builder,
             deferred=self.deferred_slots,
+            started=started,
             coordinator=connection.coordinator,
         )
         connection.on_prefix_changed = self.steps.forget_builds

@@ -15,6 +15,7 @@ from msgspec import Struct
 from sprawl._native import Engine
 from sprawl.errors import LogDamaged
 from sprawl.limits import CLEAN_CHECKS_MAX, DELETED_WINDOWS_MAX, RETIRE_RANGES_MAX
+from sprawl.log.checkpoint.build_records import load_unfinished_combined
 from sprawl.log.checkpoint.records import cleaned_state
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import indexed_expiry
@@ -218,6 +219,10 @@ class ObsoleteWindowScan:
                     raise
                 break
             found.append(window)
+        for build in load_unfinished_combined(self._store.state) if found else ():
+            # Without its first windows, a retry would not overwrite the objects of this attempt.
+            if found and build.includes(found[-1]) and found[-1].end_lsn < build.end_lsn:
+                found = [one for one in found if one.first_lsn < build.first_lsn]
         return found
 
     def _check_window(self, window: Window) -> bool:

@@ -74,6 +74,10 @@ def window(number: int) -> LocalWindow:
     return LocalWindow(number * 100, number * 100 + 100, newest - SECOND, newest)
 
 
+def window_of(build: LocalWindow) -> LocalWindow:
+    return LocalWindow(build.first_lsn, build.end_lsn, build.oldest_ns, build.newest_ns)
+
+
 def built(of: LocalWindow) -> dict[str, bytes]:
     """Return a window's objects by key: two segments, their manifests and a topics object."""
     stem = hashlib.sha256(str(of.first_lsn).encode()).hexdigest()[:32]
@@ -179,14 +183,14 @@ class Node:
         world = self.world
         match effect:
             case Build():
-                assert effect.window in world.local
+                assert window_of(effect.window) in world.local
                 return build_result(effect.window)
             case Announce():
                 self.announced.update(effect.windows)
             case Put():
                 assert effect.window in self.announced
                 if "topics" in effect.built.key:
-                    for earlier in world.local[: world.local.index(effect.window)]:
+                    for earlier in world.local[: world.local.index(window_of(effect.window))]:
                         world.assert_intact(earlier)
                 data = built(effect.window)[effect.built.key]
                 world.bucket[effect.built.key] = data[:-1] if is_corrupt else data
@@ -196,7 +200,7 @@ class Node:
                 if is_corrupt or world.bucket.get(effect.built.key) != data:
                     return Mismatch()
             case Record():
-                for one in effect.windows:
+                for one in map(window_of, effect.windows):
                     world.assert_intact(one)
                     assert world.recorded.issuperset(world.local[: world.local.index(one)])
                     world.recorded.add(one)
@@ -619,3 +623,21 @@ def test_new_slots_restart_from_the_oldest_window_after_the_current_permit() -> 
     backlog.planner.receive(Assigned(), backlog.now_ns)
     backlog.succeed(record)
     assert backlog.run(lambda _: True) == [RequestPermit((window(0), window(1)))]
+
+
+@pytest.mark.parametrize("permit_windows_max", [None, 32])
+@pytest.mark.parametrize(
+    ("is_filling", "put_s", "is_light"), [(True, 0, True), (False, 0, False), (True, 5, False)]
+)
+def test_compression_is_light_only_while_the_cpu_limits_uploads(
+    permit_windows_max, is_filling, put_s, is_light
+):
+    backlog = Backlog(permit_windows_max=permit_windows_max)
+    if is_filling:
+        backlog.planner.receive(Expedited(), backlog.now_ns)
+    while held := backlog.run(lambda effect: bool(put_s) and isinstance(effect, Put)):
+        backlog.now_ns += put_s * SECOND
+        for effect in held:
+            backlog.succeed(effect)
+    first, *_, last = backlog.committed()
+    assert (first.compresses_lightly, last.compresses_lightly) == (False, is_light)

@@ -17,5 +17,5 @@ def test_the_newest_built_window_is_kept(times_ns, monkeypatch):
     entry = ENTRY.pack(1, 0, 1, 0, 1, 0, 0, SLOT, BATCH_KIND)
     monkeypatch.setattr(scanner, "_read_entries", lambda _: entry)
     for newest_ns in times_ns:
-        scanner._read_with_markers(SimpleNamespace(newest_ns=newest_ns, cleaned_bytes=1), {SLOT})
+        scanner._read_with_markers([SimpleNamespace(newest_ns=newest_ns, cleaned_bytes=1)], {SLOT})
     assert scanner.last_built.newest_ns == 3

@@ -53,7 +53,7 @@ def new_cloud_tier(
         RemoteStore(worker, place, timeout_s=30),
         Membership(peers=peers),
         cluster_id=tier.catalogue.cluster_id() or "0" * 32,
-        age_s=3_600,
+        age_s=int(storage.cloud_age_s or 3_600),
         local_bytes_max=1 << 30,
         run=tier.pool.run,
         locate=tier.reader.read_unverified,

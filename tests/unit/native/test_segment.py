@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from sprawl._native import SegmentMerge, build_segments
 from sprawl._native import Page, SegmentManifest, build_segments, encode_batch, encode_envelope
 from sprawl.errors import LogDamaged
 from sprawl.native_types import ReadRequest
@@ -330,3 +331,17 @@ def test_only_small_partitions_share_a_row_group():
             page = manifest.page(at, data[at : at + length], 7, partition, 0, 0, 0, 1 << 20)
             assert page[1:] == (count, count)
         assert list(by_group.values()) == [[0, 1], [2], [3], [4, 5, 6], [7], [8]]
+
+
+@pytest.mark.parametrize(("letters_count", "is_postponed"), [(94, True), (26, False)])
+def test_a_merge_compresses_what_light_compression_left(letters_count, is_postponed):
+    letters = bytes(byte % letters_count for byte in range(256))
+    records = [(None, random.randbytes(1_000).translate(letters), None, 0) for _ in range(300)]
+    fields = {"slot": 1, "epoch": 0, "partition": 3, "sequence": 0, "topic_id": ORDERS}
+    entry = encode_envelope(encode_batch(records), append_ns=APPEND_NS, records_count=300, **fields)
+    covers, [(encoded, data)] = build_segments([entry], segment.topics(), compresses_lightly=True)
+    light = SegmentManifest(encoded)
+    merge = SegmentMerge([light], segment.topics(), {}, "f" * 32, 1, covers, 1 << 26)
+    chunks = [bytes(data)[at : at + size] for _, at, size in merge.downloads(0)]
+    assert (light.size > 300_000) == is_postponed
+    assert SegmentManifest(merge.write(0, chunks)[0]).size < 260_000

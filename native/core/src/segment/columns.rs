@@ -84,6 +84,10 @@ pub(super) struct Rows {
 }
 
 impl Rows {
+    pub(super) fn new(compresses_lightly: bool) -> Self {
+        Self { values: ValueColumn::new(compresses_lightly), ..Self::default() }
+    }
+
     /// Returns the number of buffered rows.
     pub(super) fn len(&self) -> usize {
         self.offsets.len()

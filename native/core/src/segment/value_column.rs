@@ -32,6 +32,9 @@ const SAMPLE_RANGE_BYTES: usize = 16 * 1024;
 const SAMPLED_BYTES_MIN: usize = 4 * SAMPLE_RANGES * SAMPLE_RANGE_BYTES;
 /// Compression must shrink the sample by at least this percentage.
 const SAVING_PERCENT_MIN: usize = 10;
+/// The same with light compression. A smaller saving does not repay its CPU time in hashing and
+/// transfers. With the merge that compresses them, such values are uploaded at most 2.43 times.
+const LIGHT_SAVING_PERCENT_MIN: usize = 30;
 
 /// The values of one row group, buffered as the bodies of uncompressed pages.
 #[derive(Default)]
@@ -45,9 +48,14 @@ pub(super) struct ValueColumn {
     nulls: usize,
     bitmap: Vec<u8>,
     value_bytes: usize,
+    compresses_lightly: bool,
 }
 
 impl ValueColumn {
+    pub(super) fn new(compresses_lightly: bool) -> Self {
+        Self { compresses_lightly, ..Self::default() }
+    }
+
     /// Returns the total length of the buffered values.
     pub(super) fn bytes(&self) -> usize {
         self.value_bytes
@@ -149,7 +157,8 @@ impl ValueColumn {
         let values = &self.buffer[LEVELS_BYTES_MAX..];
         let ranges = values.chunks_exact(values.len() / SAMPLE_RANGES);
         let sample = ranges.map(|range| &range[..SAMPLE_RANGE_BYTES]).collect::<Vec<_>>().concat();
-        Ok(100 * compressor.compress(&sample)?.len() <= (100 - SAVING_PERCENT_MIN) * sample.len())
+        let percent = if self.compresses_lightly { LIGHT_SAVING_PERCENT_MIN } else { SAVING_PERCENT_MIN };
+        Ok(100 * compressor.compress(&sample)?.len() <= (100 - percent) * sample.len())
     }
 }
 

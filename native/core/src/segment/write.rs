@@ -77,6 +77,8 @@ pub struct UploadContext<'a> {
     pub start_offsets: &'a [(u64, u16, u64)],
     /// Sorted (topic id, retention class). Each class gets its own files. The default class is 0.
     pub classes: &'a [(u64, u8)],
+    /// Whether to save CPU time by compressing only the values that shrink well.
+    pub compresses_lightly: bool,
 }
 
 impl UploadContext<'_> {
@@ -209,7 +211,7 @@ pub fn build_replicated(
         open: None,
     };
     let mut scratch = Vec::new();
-    let mut rows = Rows::default();
+    let mut rows = Rows::new(under.compresses_lightly);
     let mut converted_bytes = 0;
     for batches in sources.chunk_by(|a, b| (a.file, a.topic, a.partition) == (b.file, b.topic, b.partition)) {
         files.start_partition(batches.iter().map(|source| source.length as u64).sum(), &mut rows)?;
