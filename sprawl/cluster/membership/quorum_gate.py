@@ -8,8 +8,8 @@ from typing import Final
 from sprawl._native import Engine
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Links
+from sprawl.cluster.membership.formation import Formation
 from sprawl.cluster.membership.interfaces import Log
-from sprawl.cluster.membership.joining.formation import Formation
 from sprawl.cluster.membership.quorum import is_isolated, missing_quorum, missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.router import Router

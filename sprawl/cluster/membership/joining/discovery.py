@@ -9,6 +9,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.links import Links
+from sprawl.cluster.membership.formation import Formation
 from sprawl.cluster.membership.interfaces import Log, Spawn
 from sprawl.cluster.membership.join_protocol import (
     JOIN_TIMEOUT_S,
@@ -18,7 +19,6 @@ from sprawl.cluster.membership.join_protocol import (
     send_request,
 )
 from sprawl.cluster.membership.joining.bootstrap import Abort, Bootstrap, Serve
-from sprawl.cluster.membership.joining.formation import Formation
 from sprawl.cluster.membership.joining.join_errors import JoinErrors, data_loss_message
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
