@@ -64,6 +64,7 @@ class Feature(IntEnum):
     TRANSACTION_WRITERS = 10  # A transaction's record names the credential that writes it.
 
     # Version 0.5.0.
+    COMMIT_PROBES = 11  # A leader asks its followers why a slot commits nothing.
     FILTER_RESULTS = 11  # Progress records count filtered messages.
     MIRRORS = 11  # The topic settings `mirror` and `time_basis`, and imported log entries.
     FOLLOWER_COMMITS = 11  # A follower confirms the commit of a write that it has requested.

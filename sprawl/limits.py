@@ -1232,6 +1232,11 @@ LINK_HEARTBEAT_S: Final = 0.4
 LINK_SILENT_HEARTBEATS_MAX: Final = 7
 # The same limit for a peer that is already suspected.
 LINK_SUSPECT_HEARTBEATS_MAX: Final = 2
+# Consecutive TCP retransmission timeouts that close a link. They take at least 1.4 s, and the next
+# one would come after the link has timed out.
+LINK_RETRANSMISSIONS_MAX: Final = 3
+# Bytes of the largest MTU probe, which fills a jumbo frame.
+LINK_MTU_PROBE_BYTES_MAX: Final = 9 * KIB
 # Unanswered heartbeats that indicate a one-way partition. This takes at most 1.6 s, within the 2 s
 # in which a node without a quorum must reject publishes.
 LINK_UNACKED_HEARTBEATS_MAX: Final = 3
@@ -1328,6 +1333,10 @@ REPLICA_ELECTION_WAIT_TICKS: Final = 50
 REPLICA_ELECTION_EAGER_TICKS: Final = 20
 # Interval at which a leader checks for slots that commit nothing, and isolates them.
 REPLICA_STALLED_TICKS: Final = 30
+# Interval at which a leader probes the followers of a slot that commits nothing.
+REPLICA_PROBE_TICKS: Final = 5
+# Ticks for which a leader that committed nothing leads no slots; doubled each time, up to an hour.
+REPLICA_COMMIT_BACKOFF_TICKS: Final = 600
 # Ticks after which a leadership transfer to a lagging replica is cancelled.
 REPLICA_TRANSFER_TICKS: Final = 5
 # Ticks that a new replica has to catch up.

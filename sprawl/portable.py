@@ -72,6 +72,16 @@ def evict_from_cache(path: Path) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def tcp_retransmissions(connection: socket.socket) -> int:
+    """Return a TCP socket's consecutive retransmission timeouts. Always 0 on macOS."""
+    if sys.platform == "darwin":
+        count = 0
+    else:
+        # The third byte of ``struct tcp_info`` is ``tcpi_retransmits``.
+        count = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[2]
+    return count
+
+
 @cache
 def boot_id() -> str:
     """Return an identifier that changes each time the machine boots."""

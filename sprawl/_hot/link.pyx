@@ -103,8 +103,7 @@ cdef class LinkProtocol:
         self.start += consumed
         self.make_room()
         if not self.is_up:
-            self.is_up = True
-            self._on_first_record()
+            self.is_up = self._on_probe_input(bool(frames))
         if flags & DISPATCHED:
             self.on_dispatched((flags & APPENDED) != 0, (flags & HAS_EVENTS) != 0)
         if frames:

@@ -47,6 +47,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "critical",
         "Restart the node. If it is permanently lost, run: sprawlctl cluster remove {node_id}",
     ),
+    "mtu_mismatch": (
+        "critical",
+        "Set the MTU of the node's interface to that of the network, and allow ICMP between nodes.",
+    ),
     "node_unresponsive": (
         "critical",
         "Check that the node is running, is not overloaded, and is reachable on its cluster port.",
@@ -74,6 +78,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "link_down": (
         "warning",
         "Check the network, firewall and peer certificates between these nodes (TCP cluster port).",
+    ),
+    "commits_stalled": (
+        "warning",
+        "Check the node's network and log. It leads again after a backoff, or after a restart.",
     ),
     "node_stalled": ("warning", "Check the node's log, disk and clock."),
     "under_replicated_slots": (
@@ -172,11 +180,14 @@ def diagnose(
     loads = {name: load for name, load in reports.loads.items() if name in available}
     lagging = available & {name for load in loads.values() for name in load.lagging_followers}
     stalled = {name for name, load in loads.items() if load.is_stuck}
-    unlinked = _missing_links(cluster, available)
+    # A node with stalled commits reports working links as missing.
+    backing_off = {name for name, load in loads.items() if load.has_stalled_commits}
+    unlinked = _missing_links(cluster, available - backing_off)
     slots = _count_slots(cluster, available, available - lagging - stalled, unlinked)
     problems = [
         *outages.values(),
         *_link_problems(unlinked),
+        *_mtu_problems(cluster, loads),
         # Older nodes do not gossip a changed digest.
         *(_auth_file_problems(loads) if cluster.supports(Feature.USERS) else ()),
         *_settings_problems(loads),
@@ -277,6 +288,21 @@ def _link_problems(unlinked: Mapping[str, set[str]]) -> Iterator[Problem]:
             yield _problem("link_down", f"the node has no link to {', '.join(later)}", name)
 
 
+def _mtu_problems(cluster: ClusterView, loads: Mapping[str, Load]) -> Iterator[Problem]:
+    """Report each path that drops large packets once, on the end that has more such paths."""
+    # A paused process also accepts connections without responding, but it does not gossip.
+    alive = {member.node_id for member in cluster.members if member.liveness == "alive"}
+    paths: dict[str, set[str]] = {}
+    for name, load in loads.items():
+        for peer in alive.intersection(load.mtu_failures):
+            paths.setdefault(peer, set()).add(name)
+            paths.setdefault(name, set()).add(peer)
+    for name in sorted(paths, key=lambda name: (-len(paths[name]), name in loads, name)):
+        if peers := ", ".join(sorted(paths.pop(name) & paths.keys())):
+            detail = f"small packets pass between the node and {peers}, but full-sized ones do not"
+            yield _problem("mtu_mismatch", detail, name)
+
+
 def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
     """Yield the problems that a node reports about itself, except for its limits."""
     # A full disk also stops a node from leading, and has its own problem code.
@@ -286,6 +312,11 @@ def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
             "or it is resynchronizing"
         )
         yield _problem("node_stalled", detail, node_id)
+    if load.has_stalled_commits:
+        detail = (
+            "the node gave up its slots: it committed nothing although its followers were healthy"
+        )
+        yield _problem("commits_stalled", detail, node_id)
     if load.blocked_slots:
         detail = (
             f"{load.blocked_slots} slots have no leader: the node's log is corrupt or incomplete, "

@@ -86,6 +86,8 @@ class Load(Struct, frozen=True, array_like=True):
         certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
         failing_jobs: The background jobs that have an internal or a persistent error.
         shared_settings: See ``sprawl.settings.shared``. None from version 0.4.0 and earlier.
+        mtu_failures: The peers that the node has no link to because only small packets pass.
+        has_stalled_commits: The node gave up its slots because it committed nothing.
     """
 
     uptime_s: Figure
@@ -125,6 +127,8 @@ class Load(Struct, frozen=True, array_like=True):
     certificate_expires_at_s: int | None = None
     failing_jobs: tuple[FailingJob, ...] = ()
     shared_settings: dict[str, str] | None = None
+    mtu_failures: tuple[str, ...] = ()
+    has_stalled_commits: bool = False
 
 
 class Reports(NamedTuple):

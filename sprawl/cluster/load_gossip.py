@@ -72,6 +72,7 @@ def health_of(load: Load) -> tuple[object, ...]:
         load.is_stuck,
         load.is_store_unreachable,
         load.lagging_followers,
+        load.mtu_failures,
         load.rules_digest,
         load.snapshot_total_bytes > 0,
         [warning.name for warning in load.limit_warnings],

@@ -16,7 +16,7 @@ from tests.faults.cluster import Cluster
 from tests.faults.harness import FORM, PROGRAM, Harness, per_form
 from tests.support.system.volume import Volume
 
-_ROWS = "K1 K2 K3 K4 P1 P2 P3 P4 P5 P6 D1 D2 D3 B1 B2 B3 N1 N2 N3 N4 N5 N6 N7 M1 M2 M3 M4 M5 M6 T1 T2 T3 X1"
+_ROWS = "K1 K2 K3 K4 P1 P2 P3 P4 P5 P6 D1 D2 D3 B1 B2 B3 N1 N2 N3 N4 N5 N6 N7 N8 M1 M2 M3 M4 M5 M6 T1 T2 T3 X1"
 # The ``test`` mode runs three kills, one power failure and the fast rows.
 _ROWS_OF_TEST = ("K1", "P1", "M3")
 

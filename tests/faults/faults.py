@@ -29,7 +29,7 @@ from tests.support.needs import monotone_clock
 from tests.support.nodes.process import NodeProcess
 from tests.support.system.command import run
 from tests.support.system.cpu_quota import new_quota
-from tests.support.system.namespaces import RESET, Space
+from tests.support.system.namespaces import DROP_LARGE, LIMIT_RATE, RESET, Space
 from tests.support.system.volume import Volume
 
 # While another node is offline, removal is rejected until its replicas are reassigned.
@@ -223,6 +223,48 @@ class Partition(Fault[Space]):
 
     def _end(self) -> None:
         self._healed.close()
+
+
+class WrongMtu(Fault[Space]):
+    """Drop packets above 1,400 bytes between a namespace and ``others``, without an ICMP error.
+
+    ``direction`` is ``in``, ``out``, ``both``, or ``local`` for a drop in the sender's own kernel.
+    """
+
+    is_armed = True
+
+    def __init__(self, history: History, direction: str, others: Sequence[Space]) -> None:
+        super().__init__(history)
+        self._direction = direction
+        self._others = others
+        self._healed: Final = contextlib.ExitStack()
+
+    def _begin(self, target: Space) -> None:
+        peers = ",".join(other.address for other in self._others)
+        if self._direction == "local":
+            self._drop(target, "OUTPUT", "-d", peers)
+        if self._direction in {"in", "both"}:
+            self._drop(target, "INPUT", "-s", peers)
+        for other in self._others if self._direction in {"out", "both"} else ():
+            self._drop(other, "INPUT", "-s", target.address)
+
+    def _drop(self, space: Space, *match: str) -> None:
+        run(*space.command, "iptables", "-A", *match, *DROP_LARGE)
+        self._healed.callback(run, *space.command, "iptables", "-D", *match, *DROP_LARGE)
+
+    def _end(self) -> None:
+        self._healed.close()
+
+
+class SlowNetwork(Fault[Space]):
+    """Limit the rate at which a namespace sends to 8 Mbit/s."""
+
+    def _begin(self, target: Space) -> None:
+        self._space = target
+        run("tc", "-n", target.name, "qdisc", "add", "dev", "eth0", *LIMIT_RATE)
+
+    def _end(self) -> None:
+        run("tc", "-n", self._space.name, "qdisc", "del", "dev", "eth0", "root")
 
 
 class ClockStep(Fault[Path]):

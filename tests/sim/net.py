@@ -68,6 +68,8 @@ class Net(Network):
         self.folder: Final = folder
         self.sides: dict[str, Side] = {}
         self.events_count = 0
+        self.intercept: Callable[[Link, str, bytes], bool] | None = None
+        """Receives each replication message with its sender, and returns True to drop it."""
         self._dialing: set[tuple[str, str]] = set()
         self._off: set[str] = set()
         """Machines without power."""
@@ -228,6 +230,8 @@ class Net(Network):
 
     def carry(self, link: Link, sender: str, receiver: str, channel: Channel, body: bytes) -> None:
         """Send a message with a random delay, preserving the order within its channel."""
+        if self.intercept and channel == Channel.REPLICATION and self.intercept(link, sender, body):
+            return
         way, (least_ms, most_ms) = (sender, channel), self.delay_ms
         due_ns = self.now_ns + int((least_ms + (most_ms - least_ms) * self.rng.random()) * MS)
         due_ns = link.last_ns[way] = max(due_ns, link.last_ns.get(way, 0))

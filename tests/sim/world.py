@@ -201,6 +201,8 @@ class World(Net):
         # The same duration as in production, given the longer simulated tick.
         limits.REPLICA_ELECTION_WAIT_TICKS = 7  # type: ignore[misc]
         transfers._PAUSE_TICKS_PER_PEER = 0.15  # type: ignore[misc,assignment]
+        limits.REPLICA_PROBE_TICKS = 1  # type: ignore[misc]
+        limits.REPLICA_COMMIT_BACKOFF_TICKS = 30  # type: ignore[misc]
         limits.REPLICA_STALLED_TICKS = 5  # type: ignore[misc]
         limits.REPLICA_BACKOFF_TICKS_MAX = 12  # type: ignore[misc]
         limits.REPLICA_ABSENT_TICKS = 10  # type: ignore[misc]

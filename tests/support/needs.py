@@ -420,6 +420,22 @@ def micromamba() -> str | None:
     return _working("micromamba")
 
 
+def packet_filter() -> str | None:
+    """Path of iptables, if a new network namespace can drop large packets and limit its rate."""
+    from tests.support.system.namespaces import DROP_LARGE, LIMIT_RATE
+
+    if shutil.which("unshare") is None:
+        return None
+    for command in (
+        ("iptables", "-A", "INPUT", *DROP_LARGE),
+        ("tc", "qdisc", "add", "dev", "lo", *LIMIT_RATE),
+    ):
+        isolated = ["unshare", "--net", *command]
+        if subprocess.run(isolated, capture_output=True, timeout=30, check=False).returncode:
+            return None
+    return shutil.which("iptables")
+
+
 def resets() -> str | None:
     """Path of ss, if it can reset another process's connections."""
     from tests.support.system.namespaces import RESET
@@ -606,6 +622,10 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         "no systemd in a container (root, cgroup v2, a world-readable checkout, apt install systemd python3-venv, PYTHON=/usr/bin/python3)",
     ),
     "micromamba": (micromamba, "no micromamba on PATH (https://mamba.readthedocs.io)"),
+    "packet-filter": (
+        packet_filter,
+        "cannot filter packets (root, apt install iptables iproute2); untested fault scenarios: N8",
+    ),
     "resets": (
         resets,
         "no connection can be reset from outside (root, a kernel with INET_DIAG_DESTROY); untested fault scenarios: N2",

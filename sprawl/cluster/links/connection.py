@@ -3,12 +3,16 @@
 Frames sent in one event loop iteration are written as one record. An unauthenticated peer can use
 only a few kilobytes for a few seconds. Every call ends with a response, an error or a timeout.
 Input after an error is ignored.
+
+A handshake fits in small packets, so it succeeds on a path with a wrong MTU. A connection is therefore
+up only once a full-sized packet has passed in each direction.
 """
 
 import asyncio
 import socket
 import struct
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import IntEnum
 from typing import Annotated, Any, Final, Protocol, cast
 
@@ -28,7 +32,7 @@ from sprawl.cluster.links.handshake import (
     rejection_error,
     take_greeting,
 )
-from sprawl.cluster.links.heartbeats import RECEIVED
+from sprawl.cluster.links.heartbeats import PONG, RECEIVED
 from sprawl.cluster.links.hello import Greeting, Hello, Identity, Rejection, encode_rejection
 from sprawl.errors import (
     REGISTRY,
@@ -45,12 +49,14 @@ from sprawl.errors import (
 from sprawl.limits import (
     KERNEL_UNSENT_BYTES_MAX,
     LINK_HANDSHAKE_S,
+    LINK_MTU_PROBE_BYTES_MAX,
     LINK_REQUESTS_MAX,
+    LINK_RETRANSMISSIONS_MAX,
     LINK_SILENT_HEARTBEATS_MAX,
     LINK_STALL_S,
     LINK_WRITE_BYTES_MAX,
 )
-from sprawl.portable import TCP_NOTSENT_LOWAT
+from sprawl.portable import TCP_NOTSENT_LOWAT, tcp_retransmissions
 
 _REJECTION_LINGER_S: Final = 1.0
 """How long a rejected peer has to read the reason before the socket is reset."""
@@ -62,7 +68,11 @@ _UNTRUSTED: Final = (
     "its ca.crt may lack the issuer of this node's certificate, or that certificate "
     "has expired or does not allow client authentication"
 )
+MTU_HINT: Final = "small packets arrive but full-sized ones do not: check the MTU of the network"
 _RESET_AT_CLOSE: Final = struct.pack("ii", 1, 0)
+_PING_BYTES: Final = 16
+# An MTU probe counts as lost if its connection closes after waiting this long.
+_PROBE_LOST_S: Final = 1.0
 
 # The frame kinds that ``Link.receive`` returns. The fourth is an error response.
 _FRAME_MESSAGE: Final = 1
@@ -75,7 +85,7 @@ class Stage(IntEnum):
 
     HANDSHAKE = 0
     AUTHENTICATED = 1
-    """The peer is authenticated but has not sent an encrypted record yet."""
+    """The peer is authenticated but has not responded to the MTU probe yet."""
     UP = 2
     CLOSED = 3
 
@@ -137,6 +147,8 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self.peer: Identity | None = None
         self.host = ""
         self.error: SprawlError | None = None
+        self.has_lost_probe = False
+        """Whether the connection closed after its handshake, but before the MTU probe returned."""
         self.up: Final[asyncio.Future[None]] = asyncio.get_running_loop().create_future()
         self._owner = owner
         self._loop = asyncio.get_running_loop()
@@ -147,6 +159,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._calls: dict[int, tuple[asyncio.Future[bytes], float]] = {}
         self._call_timer: asyncio.TimerHandle | None = None
         self._silent_heartbeats = 0
+        self._authenticated_s = 0.0
 
     # --- Transport events ---
 
@@ -252,9 +265,35 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._link.ping()
         self._flush_and_check()
 
-    def time_out(self) -> None:
-        """Close the connection because the peer is silent."""
-        self.close(ConnectionFailed("the peer does not respond to heartbeats", code=_LOST))
+    def probe_mtu(self) -> None:
+        """Send enough pings to fill a packet. The pongs fill one in the other direction."""
+        assert self._link is not None, "the handshake is complete"
+        size = LINK_MTU_PROBE_BYTES_MAX
+        with suppress(OSError):
+            size = min(size, self._socket().getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG))
+        for _ in range(size // _PING_BYTES):
+            self._link.ping()
+        self.ping()
+
+    def check_packet_loss(self) -> bool:
+        """Return whether TCP is retransmitting, and close the connection if that keeps failing.
+
+        The peer's kernel acknowledges packets however slow its process is, and the retransmission
+        timeout adapts to a slow network.
+        """
+        try:
+            count = tcp_retransmissions(self._socket())
+        except OSError:
+            return False
+        if count >= LINK_RETRANSMISSIONS_MAX:
+            self.time_out("the network drops packets to the peer")
+        return count > 0
+
+    def time_out(self, reason: str = "the peer does not respond to heartbeats") -> None:
+        """Reset the connection. A normal close would wait behind the data that is being lost."""
+        with suppress(OSError):
+            self._socket().setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_AT_CLOSE)
+        self.close(ConnectionFailed(reason, code=_LOST))
 
     def keep_alive(self) -> None:
         """Run one heartbeat of a connection that is not a link, such as that of a join request."""
@@ -264,6 +303,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._silent_heartbeats = 0 if has_received else self._silent_heartbeats + 1
         if self._silent_heartbeats < LINK_SILENT_HEARTBEATS_MAX:
             self.ping()
+            self.check_packet_loss()
         else:
             self.time_out()
 
@@ -286,7 +326,15 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
             self.close(error)
         return 0 if self._link is None or self.stage is Stage.CLOSED else len(self._received)
 
-    def _on_first_record(self) -> None:
+    def _on_probe_input(self, has_frames: bool) -> bool:
+        """Bring the connection up and return True once the peer has responded to the MTU probe.
+
+        The probe shares a record with the peer's first credit, so no message precedes the response.
+        """
+        assert self._link is not None, "the handshake is complete"
+        self._silent_heartbeats = 0
+        if not (self._link.take_activity() & PONG or has_frames):
+            return False
         self.stage = Stage.UP
         self._received.clear()
         if self._timer:
@@ -294,6 +342,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self._owner.on_authenticated(self)
         if not self.up.done():
             self.up.set_result(None)
+        return True
 
     def _on_frames(self, frames: list[tuple[int, int, int, bytes]]) -> None:
         calls, owner = self._calls, self._owner
@@ -320,6 +369,14 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self.close(ConnectionFailed("the peer is not reading", code=_LOST))
 
     # --- Internals ---
+
+    def _socket(self) -> socket.socket:
+        """Return the transport's socket. Raises OSError if it is closing."""
+        transport = self._transport
+        found = transport and not transport.is_closing() and transport.get_extra_info("socket")
+        if not found:
+            raise ConnectionError("the connection is closed")
+        return cast(socket.socket, found)
 
     def _reset_self_connection(self, transport: asyncio.BaseTransport) -> None:
         """Reset a TCP self-connection: the kernel chose the dialed, unused port as our source.
@@ -369,7 +426,8 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self.stage = Stage.AUTHENTICATED
         self._link = Link(keys.sealing, keys.opening, peer.channel_max)
         self._dialer = self._acceptor = None
-        self._flush_and_check()
+        self._authenticated_s = self._loop.time()
+        self.probe_mtu()
 
     def _set_call_timer(self, deadline: float) -> None:
         if self._call_timer:
@@ -415,6 +473,10 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
     def _end(self, error: SprawlError) -> None:
         if self.stage is Stage.CLOSED:
             return
+        if self.stage is Stage.AUTHENTICATED:
+            self.has_lost_probe = self._loop.time() - self._authenticated_s >= _PROBE_LOST_S
+        if self.has_lost_probe and isinstance(error, ConnectionFailed):
+            error = ConnectionFailed(f"{error.detail}; {MTU_HINT}", code=error.code)
         self.stage = Stage.CLOSED
         self._stop()
         self.error = error

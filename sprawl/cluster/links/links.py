@@ -20,7 +20,7 @@ from sprawl._native import Dispatcher
 from sprawl.clock import SECOND_NS, until_next_tick
 from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.links.channels import Channel
-from sprawl.cluster.links.connection import Connection, Stage
+from sprawl.cluster.links.connection import MTU_HINT, Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, rejection_error
 from sprawl.cluster.links.heartbeats import Heartbeats
 from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Rejection
@@ -54,6 +54,12 @@ _log: Final = logging.getLogger("sprawl.links")
 
 # We defer our own dial for this long to a peer that has sent a hello but not authenticated.
 _HELLO_S: Final = 1.0
+# Shorter than the timeout of the whole dial, which would not show that TCP had connected.
+_TLS_DIAL_S: Final = LINK_HANDSHAKE_S - 1
+# The shortest interval between MTU probes of the established links.
+_MTU_PROBE_INTERVAL_S: Final = 5.0
+# A single probe can also be lost to a crash or a partition.
+_LOST_PROBES_MIN: Final = 2
 
 MessageHandler = Callable[[str, bytes], None]
 RequestHandler = Callable[[str, bytes], bytes | Awaitable[bytes]]
@@ -135,6 +141,7 @@ class Links:
         self._incoming_handshakes: dict[str, Connection] = {}
         self._throttle = LogThrottle()
         self._heartbeat_task: asyncio.Task[None] | None = None
+        self._next_mtu_probe_s = 0.0
         self._is_stopped = False
 
     @property
@@ -162,6 +169,12 @@ class Links:
         """The error of each disconnected peer whose last handshake was rejected."""
         peers = (peer for peer in self._peers.values() if peer.node_id not in self._links)
         return {peer.node_id: peer.rejection for peer in peers if peer.rejection}
+
+    @property
+    def mtu_failures(self) -> tuple[str, ...]:
+        """Peers without a link because only small packets pass."""
+        peers = self._peers.values()
+        return tuple(sorted(peer.node_id for peer in peers if peer.lost_probes >= _LOST_PROBES_MIN))
 
     @property
     def unresponsive(self) -> frozenset[str]:
@@ -244,6 +257,9 @@ class Links:
             links[node_id].time_out()
         for node_id in actions.suspect:
             self._events.on_suspect(node_id)
+        lossy = [name for name in self.overdue if name in links and links[name].check_packet_loss()]
+        if lossy or actions.suspect:
+            self._probe_mtu()
         for connection in tuple(self._pending_connections):
             connection.keep_alive()
         self._report_overdue()
@@ -451,7 +467,7 @@ class Links:
         self._heartbeats.link_up(node_id)
         if wanted := self._peers.get(node_id):
             wanted.up_s, wanted.is_port_closed, wanted.conflict_s = self._loop.time(), False, None
-            wanted.hello_s, wanted.rejection = None, ""
+            wanted.hello_s, wanted.rejection, wanted.lost_probes = None, "", 0
         _log.info("Link to node %s is up", short_id(node_id), extra={"host": connection.host})
         self._events.on_up(connection.peer)
         self._report_overdue()
@@ -464,6 +480,8 @@ class Links:
         if is_link:
             del self._links[node_id]
             _log.info("Link to node %s is down: %s", short_id(node_id), error.detail)
+        elif connection.has_lost_probe and node_id in self._peers:
+            self._record_lost_probe(self._peers[node_id])
         elif connection.is_one_shot and error.members.get("reason") == "self":
             # This is expected: a node may be in its own seed list.
             pass
@@ -514,6 +532,22 @@ class Links:
 
     # --- Internals ---
 
+    def _probe_mtu(self) -> None:
+        """Probe the other links when one stalls, so that a wrong MTU fails them all at once."""
+        if self._loop.time() < self._next_mtu_probe_s:
+            return
+        self._next_mtu_probe_s = self._loop.time() + _MTU_PROBE_INTERVAL_S
+        for node_id, link in tuple(self._links.items()):
+            if node_id not in self.overdue:
+                link.probe_mtu()
+                self.probe(node_id)
+
+    def _record_lost_probe(self, peer: "_Peer") -> None:
+        if peer.node_id not in self._links:
+            peer.lost_probes += 1
+            if peer.lost_probes == _LOST_PROBES_MIN:
+                _log.warning("No link to node %s: %s", short_id(peer.node_id), MTU_HINT)
+
     def _report_overdue(self) -> None:
         if self.overdue != self._overdue:
             self._overdue = self.overdue
@@ -537,7 +571,7 @@ class Links:
                 lambda: connection,
                 *address,
                 ssl=known.dialing if known else None,
-                ssl_handshake_timeout=LINK_HANDSHAKE_S if known else None,
+                ssl_handshake_timeout=_TLS_DIAL_S if known else None,
             )
         # ValueError and OverflowError indicate an invalid host name or port.
         except (OSError, ValueError, OverflowError) as error:
@@ -588,10 +622,17 @@ class Links:
             late = ConnectionFailed("the connection attempt timed out")
             self._log_failure(format_address(*peer.address), late)
             peer.is_port_closed, peer.rejection = False, ""
+            if peer.dial is None:
+                peer.lost_probes = 0
         except SprawlError as error:
             self._log_failure(format_address(*peer.address), error)
             peer.rejection = error.detail if isinstance(error, LinkRefused) else ""
             peer.is_port_closed = isinstance(error.__cause__, ConnectionRefusedError)
+            if isinstance(error.__cause__, ConnectionAbortedError):
+                # The TLS handshake timed out. Its certificates fill a packet, like a probe.
+                self._record_lost_probe(peer)
+            elif peer.is_port_closed:
+                peer.lost_probes = 0
             if peer.is_port_closed and not was_port_closed:
                 self._events.on_not_listening(peer.node_id)
             if error.members.get("reason") == "id_in_use":
@@ -632,6 +673,7 @@ class _Peer:
         self.is_down = asyncio.Event()
         self.is_port_closed = False
         self.rejection = ""
+        self.lost_probes = 0
         self.up_s = 0.0
         # When it began rejecting us because another process uses our id.
         self.conflict_s: float | None = None

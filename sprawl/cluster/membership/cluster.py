@@ -484,6 +484,8 @@ class Cluster:
         return structs.replace(
             load,
             is_stuck=self._replication is not None and self._replication.is_stuck,
+            mtu_failures=self._links.mtu_failures,
+            has_stalled_commits=bool(self._replication and self._replication.has_stalled_commits),
             is_store_unreachable=self._log is not None and bool(self._log.bucket_failover_nodes),
         )
 

@@ -119,9 +119,8 @@ class Router:
         """Route requests for partitioned peers through storage nodes that can reach them."""
         state, before = self._raft.state, self._forwarding.relays
         # Proxy nodes know no topics, so they cannot relay.
-        candidates = (
-            state.storage_nodes.intersection(self._links.node_ids) if self._partitioned else ()
-        )
+        linked = self._links.node_ids if self._partitioned else ()
+        candidates = state.storage_nodes.intersection(linked) - self._partitioned
         found: Mapping[str, str] = {}
         # Two nodes in a minority each assume that the other still reaches the rest, so relayed
         # requests would only wait there for a link.

@@ -21,6 +21,7 @@ class FollowerLag:
         self._log = log
         self._dispatcher = dispatcher
         self._lagging_ticks: dict[str, int] = {}
+        self._last_ack_tick: dict[str, int] = {}
         self._backoffs: dict[str, _Backoff] = {}
 
     @property
@@ -58,6 +59,10 @@ class FollowerLag:
         """Return whether a node is a follower that did not keep up during the last tick."""
         return self._lagging_ticks.get(node_id, 0) > 0
 
+    def has_acked(self, node_id: str, since_tick: int) -> bool:
+        """Return whether a follower has acknowledged entries of any slot after a tick."""
+        return self._last_ack_tick.get(node_id, since_tick) > since_tick
+
     def entries_behind(self) -> dict[str, int]:
         """Return the number of entries that each connected follower has not synced."""
         peers, lag = self._context.connected.items(), self._log.follower_lag()
@@ -78,6 +83,8 @@ class FollowerLag:
         lag, acked = self._log.follower_lag(), self._dispatcher.take_acked()
         for name in context.assignments.storage_nodes - {context.me}:
             peer = context.connected.get(name)
+            if peer in acked:
+                self._last_ack_tick[name] = context.ticks
             behind = REPLICA_BEHIND_MAX + 1 if peer is None else lag.get(peer, 0)
             keeps_up = behind <= REPLICA_BEHIND_MAX and (not behind or peer in acked)
             lagging_ticks[name] = 0 if keeps_up else self._lagging_ticks.get(name, 0) + 1

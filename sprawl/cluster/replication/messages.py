@@ -15,7 +15,7 @@ ACK_HEADER: Final = b"\1\3\0\0"
 _POSITIONS_HEADER: Final = b"\1\4\0\0"
 _TRANSFER_HEADER: Final = b"\1\x0a\0\0"
 SNAPSHOT_NOTICE_HEADER: Final = b"\1\x10\0\0"
-_KNOWN_TYPES: Final = frozenset({1, 2, 3, 4, 5, 10, 12, 13, 14, 15, 16, 28, 29})
+_KNOWN_TYPES: Final = frozenset({1, 2, 3, 4, 5, 10, 12, 13, 14, 15, 16, 28, 29, 40, 41})
 
 _SNAPSHOT_NOTICE_ENTRY_LAYOUT: Final = struct.Struct("<H2xIQ")
 _LOG_POSITION_LAYOUT: Final = struct.Struct("<HHIIIQ")

@@ -6,7 +6,7 @@
 - The native ``Dispatcher`` handles appends, acks and commit positions. Peer links call it directly.
 - ``MetadataBroadcast`` exchanges the topics and subscriptions of slots that a node does not store.
 - ``ServedSlots`` decides when a leader accepts client requests, and ``SlotIsolation`` when it stops.
-- ``Elections`` replaces failed leaders.
+- ``Elections`` replaces failed leaders, and ``CommitWatchdog`` detects one that commits nothing.
 - ``SnapshotReceiver`` copies the slots whose entries cannot be shipped.
 - ``Leadership``, ``PreferredLeaders`` and ``ReplicaPlacement`` plan voluntary changes, which
   ``Transfers`` executes.
@@ -27,6 +27,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.isolation import SlotIsolation
 from sprawl.cluster.replication.lag import FollowerLag
+from sprawl.cluster.replication.leadership.commit_watchdog import CommitWatchdog, is_commit_probe
 from sprawl.cluster.replication.leadership.connectivity import AbsentNodes, LinkMonitor
 from sprawl.cluster.replication.leadership.elections import Elections
 from sprawl.cluster.replication.leadership.health import NodeHealth
@@ -86,6 +87,7 @@ class Replicator:
         self._served = ServedSlots(context, log, effects)
         self._isolation = SlotIsolation(context, log, self._served)
         self.lag: Final = FollowerLag(context, log, self.dispatcher)
+        self.watchdog: Final = CommitWatchdog(context, log, effects, health, self.lag)
         self._elections = Elections(context, log, effects, proposals, health)
         self._transfers = Transfers(context, log, proposals, self.roles, self._served, self.lag)
         self._placement = ReplicaPlacement(context, log, proposals, self.lag, self._transfers)
@@ -269,6 +271,7 @@ class Replicator:
         self.handle_events()
         self.streams.cancel_reads(node_id)
         self._elections.peer_disconnected(node_id)
+        self.watchdog.peer_disconnected(node_id)
         self.dispatcher.disconnect(self.context.peer_number(node_id))
         self._log.lose_metadata_peer(self.context.peer_number(node_id))
         peer = self.context.connected.pop(node_id, None)
@@ -281,6 +284,9 @@ class Replicator:
         context = self.context
         if is_barrier_message(body):
             self.barrier.receive(node_id, body)
+            return
+        if is_commit_probe(body):
+            self.watchdog.receive(node_id, body)
             return
         if is_metadata_message(body):
             self._metadata.receive(node_id, body)
@@ -305,6 +311,8 @@ class Replicator:
         """Act on the results of dispatched messages that cannot wait for the next ``flush``."""
         context = self.context
         refetch_peers, is_full, rejections = self.dispatcher.take_events()
+        if refetch_peers or is_full or rejections:
+            self.watchdog.record_rejected_append()
         if is_full:
             context.quiet_ticks = 0
         self._fail_abandoned_requests()
@@ -351,6 +359,8 @@ class Replicator:
         self._metadata.tick()
         self._absent.tick(self.storage_nodes - {context.me})
         context.dead |= self._absent.overdue
+        if context.is_participating:
+            self.watchdog.tick()
         self.leadership.check_connectivity()
         self.leadership.check_partition()
         self._elections.advance()

@@ -20,6 +20,12 @@ from tests.support.system.command import run
 RESET: Final = ("ss", "--kill", "--tcp")
 """Kills the connections that match the remaining arguments."""
 
+DROP_LARGE: Final = ("-m", "length", "--length", "1401:", "-j", "DROP")
+"""Ends an iptables rule that drops packets above 1,400 bytes."""
+
+LIMIT_RATE: Final = ("root", "tbf", "rate", "8mbit", "burst", "16k", "latency", "200ms")
+"""Ends a tc command that slows a device down."""
+
 _NOBODY: Final = "02:00:00:00:00:00"
 _BRIDGES_COUNT: Final = 250
 _CLONE_NEWNET: Final = 0x4000_0000

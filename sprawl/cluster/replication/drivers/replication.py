@@ -195,10 +195,11 @@ class Replication:
                 self._replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
         self._storage.replicas.takes_quorum = state.feature_level >= Feature.QUORUM
-        self._storage.replicas.common_feature_level = min(
+        self._storage.replicas.common_feature_level = common_level = min(
             (member.feature_level for member in state.members.values()),
             default=SUPPORTED_FEATURE_LEVEL,
         )
+        self._replicator.watchdog.is_enabled = common_level >= Feature.COMMIT_PROBES
         self.log_repair.rpc.older = {
             name for name, member in state.members.items() if not member.supports(Feature.REPAIR)
         }
@@ -249,6 +250,11 @@ class Replication:
     def is_stuck(self) -> bool:
         """Whether this node cannot lead, because its disk is stalled or full."""
         return self._storage.is_stuck or not self._state.is_writable
+
+    @property
+    def has_stalled_commits(self) -> bool:
+        """Whether this node leads no slots for now, because it committed nothing as their leader."""
+        return self._replicator.watchdog.is_backing_off
 
     @property
     def snapshot_progress(self) -> Progress:

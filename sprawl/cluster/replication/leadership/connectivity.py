@@ -100,6 +100,8 @@ class LinkMonitor:
     """Counts the ticks for which this node has had no connection to each live peer."""
 
     def __init__(self) -> None:
+        self.unusable: frozenset[str] = frozenset()
+        """Peers that count as unreachable even while connected, because replication fails."""
         self._offline_ticks: dict[str, int] = {}
         # Connected peers that gossip has reported alive since they connected.
         self._connected: frozenset[str] = frozenset()
@@ -119,8 +121,8 @@ class LinkMonitor:
 
     @property
     def unreachable(self) -> frozenset[str]:
-        """Peers that have been disconnected for longer than a reconnect takes."""
-        return self._offline_for(limits.REPLICA_PARTITIONED_TICKS)
+        """Peers that are unusable, or have been disconnected for longer than a reconnect takes."""
+        return self._offline_for(limits.REPLICA_PARTITIONED_TICKS) | self.unusable
 
     @property
     def lost(self) -> frozenset[str]:
