@@ -1596,7 +1596,13 @@ class Engine:
         """Take changed log start offsets to persist, as (topic id, partition, offset)."""
 
     def set_clock_lead(self, lead_ns: int) -> None:
-        """Set how far node time is ahead of the wall clock. Delayed messages wait for both."""
+        """Set how far node time is ahead of the wall clock, which delivery times follow.
+
+        The value is negative if node time is behind.
+        """
+
+    def has_ttls(self) -> bool:
+        """Return whether any stored message has yet to expire."""
 
     def take_forgotten(self) -> list[int]:
         """Return the ids of topics purged since the last call."""
@@ -2739,6 +2745,9 @@ class Subscription:
         Returns the response body or the acks to forward, whether anything was settled, and whether
         records were unblocked.
         """
+
+    def follow_clock(self) -> None:
+        """Update ``due_ns`` after ``Engine.set_clock_lead``."""
 
     def expire(self, now_ns: int) -> bool:
         """Expire overdue leases and retry delays. Returns True if records became deliverable."""

@@ -99,7 +99,7 @@ PULL_PARTITIONS_MAX: Final = 4_096
 REPLICAS_COUNT_MAX: Final = 7
 # Members of a cluster; an index of one fits 16 bits with room for "none".
 MEMBERS_COUNT_MAX: Final = 1_024
-# Clock skew between two nodes above which both log a warning.
+# Difference between two nodes' clocks, or node time and the wall clock, above which it is reported.
 CLOCK_DIFFERENCE_S_MAX: Final = 5.0
 # Bytes of a node id as given; the slot table has one byte for its length.
 NODE_ID_BYTES_MAX: Final = 128
@@ -957,6 +957,8 @@ CLOCK_STEP_S_MAX: Final = 300
 DOWNTIME_S_MAX: Final = 366 * 86_400
 # Time for which a suspect wall clock must be correct to be trusted again.
 CLOCK_TRUST_S: Final = 5
+# Largest forward step of the wall clock that a running node follows without an operator.
+CLOCK_FOLLOWED_STEP_S_MAX: Final = 7 * 86_400
 # Interval between time records in an idle log. A crash delays retention by up to this long.
 TIME_SAVE_INTERVAL_S: Final = 600
 

@@ -601,6 +601,11 @@ impl Subscription {
         Ok(ack_ids.iter().map(&mut acknowledge).collect())
     }
 
+    fn follow_clock(&self) {
+        let lag_ns = self.engine.get().lock().edge.log.storage.clock.lag_ns;
+        self.lock().subscription.set_clock_lag(lag_ns);
+    }
+
     fn expire(&self, now_ns: i64) -> bool {
         self.lock().subscription.expire(now_ns)
     }

@@ -169,7 +169,7 @@ class LocalBroker:
         self.schedules: Final = ScheduleAdmin(
             engine, view, router, self.delivery, self.wait_durable
         )
-        self._schedule_publisher: Final = SchedulePublisher(
+        self.schedule_publisher: Final = SchedulePublisher(
             self.delivery.schedules, view, router, authenticator, self.wait_durable, spawn
         )
         self.activity: Final = ActivityRecorder(engine, view, self.delivery.metrics)
@@ -245,7 +245,7 @@ class LocalBroker:
         self.delivery.scheduler.dead_letters = self.dead_letter_writer
         self.push.start()
         self.redrives.start()
-        self._schedule_publisher.start()
+        self.schedule_publisher.start()
         self.transactions.start(self._blocking_transactions)
         retention = AcknowledgedRetention(self.engine, self.delivery, self.disk_waits)
         group_expiry = GroupExpiry(
@@ -271,7 +271,7 @@ class LocalBroker:
         """Stop leases, redrives and schedules, as the first step of a shutdown."""
         self.delivery.table.drain()
         self.redrives.stop()
-        self._schedule_publisher.stop()
+        self.schedule_publisher.stop()
 
     async def wait_drained(self) -> None:
         """Wait until the push deliveries in progress have ended and their acks are durable."""

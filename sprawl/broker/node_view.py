@@ -15,12 +15,14 @@ NodeState = Literal["starting", "ready", "draining"]
 class ClockState(Struct, frozen=True, kw_only=True):
     """The node's own clock and the system wall clock, in ns since the epoch.
 
-    ``is_suspect`` is set if they differ too much.
+    ``is_suspect`` is set if they differ too much. Delivery times and schedules follow
+    ``node_ns - lead_ns``.
     """
 
     node_ns: int
     wall_ns: int
     is_suspect: bool
+    lead_ns: int = 0
 
 
 class NodeView(Protocol):

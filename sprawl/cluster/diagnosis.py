@@ -83,6 +83,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "warning",
         "Check the node's network and log. It leads again after a backoff, or after a restart.",
     ),
+    "clock_suspect": ("warning", "{remedy}"),
     "node_stalled": ("warning", "Check the node's log, disk and clock."),
     "under_replicated_slots": (
         "warning",
@@ -317,6 +318,9 @@ def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
             "the node gave up its slots: it committed nothing although its followers were healthy"
         )
         yield _problem("commits_stalled", detail, node_id)
+    if load.clock and load.clock.fault:
+        detail, remedy = load.clock.describe_fault()
+        yield _problem("clock_suspect", detail, node_id, remedy)
     if load.blocked_slots:
         detail = (
             f"{load.blocked_slots} slots have no leader: the node's log is corrupt or incomplete, "

@@ -9,6 +9,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
+from sprawl.cluster.clock_report import ClockReport
 from sprawl.errors import LinkBroken
 from sprawl.jobs.supervisor import FailingJob
 from sprawl.limits import BALANCE_MESSAGE_BYTES, BALANCE_NOMINAL_WORK, BALANCE_WORK_MIN, SLOTS_COUNT
@@ -88,6 +89,7 @@ class Load(Struct, frozen=True, array_like=True):
         shared_settings: See ``sprawl.settings.shared``. None from version 0.4.0 and earlier.
         mtu_failures: The peers that the node has no link to because only small packets pass.
         has_stalled_commits: The node gave up its slots because it committed nothing.
+        clock: None from version 0.4.0 and earlier.
     """
 
     uptime_s: Figure
@@ -129,6 +131,7 @@ class Load(Struct, frozen=True, array_like=True):
     shared_settings: dict[str, str] | None = None
     mtu_failures: tuple[str, ...] = ()
     has_stalled_commits: bool = False
+    clock: ClockReport | None = None
 
 
 class Reports(NamedTuple):

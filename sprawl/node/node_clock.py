@@ -1,4 +1,4 @@
-"""Drive ``Timekeeper`` from the system clocks and report a suspect wall clock.
+"""Drive ``Timekeeper`` from the system clocks, and follow or report a step of the wall clock.
 
 Node time jumps forward only after the skipped interval is durably recorded as downtime, so that
 retention never counts it, even after a crash.
@@ -11,11 +11,19 @@ from typing import Final, Protocol
 
 from sprawl.broker.node_view import ClockState
 from sprawl.clock import SECOND_NS, Clock, go_duration, rfc3339
-from sprawl.limits import DOWNTIME_S_MAX
+from sprawl.cluster.clock_report import ClockFault, ClockReport
+from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
+from sprawl.node.clock_steps import UNDECIDED, Decision, PeerClock, decide
 from sprawl.node.tasks import Tasks
 from sprawl.node.timekeeper import AdjustableClock, Timekeeper
 
 _log: Final = logging.getLogger("sprawl.node")
+
+# All nodes react to a step within this many ticks. Peers are polled less often after that.
+_ADJUSTMENT_TICKS: Final = 15
+_POLL_TICKS: Final = 5
+# A message with a TTL suggests that more will arrive, possibly while node time jumps.
+_RECENT_TTL_TICKS: Final = 600
 
 AddDowntime = Callable[[int, int], Awaitable[None]]
 """Durably records a downtime interval, which retention does not count."""
@@ -31,6 +39,16 @@ class RunningClock(AdjustableClock, Protocol):
         """Return the current node time."""
 
 
+class Peers(Protocol):
+    """The clocks of the cluster's other members."""
+
+    def has_fault(self) -> bool:
+        """Return whether the last report of any member has a clock fault."""
+
+    async def measure(self) -> Sequence[PeerClock | None]:
+        """Poll the clocks of the other members. None stands for one that does not respond."""
+
+
 class NodeClock:
     """Maintains node time, the clock for message timestamps, which never goes backwards.
 
@@ -39,6 +57,12 @@ class NodeClock:
 
     def __init__(self, time: RunningClock, clock: Clock, tasks: Tasks) -> None:
         self.now_ns: Final = time.now_ns
+        self.peers: Peers | None = None
+        self.has_ttls: Callable[[], bool] = lambda: False
+        self.save_lag: Callable[[int], Awaitable[object]] | None = None
+        """Persists the value for ``restore_lag``."""
+        self.on_step: list[Callable[[], None]] = []
+        """Called on each tick for a while after a step, to recompute deadlines."""
         self._clock = clock
         self._tasks = tasks
         self._keeper = Timekeeper(time)
@@ -49,7 +73,15 @@ class NodeClock:
         self._set_lead: Callable[[int], None] = lambda _: None
         # The end of the latest durable downtime interval.
         self._recorded_downtime_end_ns = 0
-        self._is_reported = False
+        self._decision = UNDECIDED
+        self._logged_fault = ""
+        self._saved_lag_ns = 0
+        # The wall clock minus the monotonic clock, which changes only at a step.
+        self._wall_origin_ns = clock.now_ns() - clock.monotonic_ns()
+        self._ticks = self._stable_ticks = self._unstable_ticks = 0
+        self._ttls_until_tick = self._jumped_until_tick = self._notify_until_tick = 0
+        # Node time and the reference time minus the monotonic clock, at the last tick.
+        self._origins_ns: tuple[int, int] | None = None
         self._slept_ns = clock.slept_ns()
         self._jump_lock = asyncio.Lock()
 
@@ -79,28 +111,43 @@ class NodeClock:
         set_lead(self.lead_ns())
 
     def lead_ns(self) -> int:
-        """Return how far node time is ahead of the wall clock, or 0 if that is negligible.
+        """Return how far node time is ahead of the time that deliveries follow, or 0 if negligible.
 
-        Node time stays ahead after a start with a wrong clock, because it cannot go back. A wall
-        clock that is behind by more than any outage is ignored.
+        It is negative only for a confirmed wall clock. One that is behind by more than any outage is
+        ignored.
         """
         lead_ns = self.now_ns() - self._clock.now_ns()
-        return lead_ns if SECOND_NS <= lead_ns <= DOWNTIME_S_MAX * SECOND_NS else 0
+        if self._decision.correction_s is None or self._has_wall_clock_stepped():
+            lead_ns = max(lead_ns, 0)
+        else:
+            lead_ns -= round(self._decision.correction_s * SECOND_NS)
+        return lead_ns if SECOND_NS <= abs(lead_ns) <= DOWNTIME_S_MAX * SECOND_NS else 0
+
+    def restore_lag(self, lag_ns: int) -> None:
+        """Make ``begin`` stay behind the wall clock, so that a restart does not accept a step."""
+        self._saved_lag_ns = lag_ns
 
     def begin(self, newest_ns: int) -> int:
         """Initialize and return node time, given the log's latest timestamp (0 if none)."""
-        self._slept_ns = self._clock.slept_ns()
-        return self._keeper.begin(newest_ns, self._clock.monotonic_ns(), self._clock.now_ns())
+        self._slept_ns, wall_ns = self._clock.slept_ns(), self._clock.now_ns()
+        # Otherwise the step was undone while the node was stopped.
+        if wall_ns - self._saved_lag_ns > newest_ns - CLOCK_DIFFERENCE_S_MAX * SECOND_NS:
+            wall_ns -= self._saved_lag_ns
+        return self._keeper.begin(newest_ns, self._clock.monotonic_ns(), wall_ns)
 
     async def tick(self) -> None:
-        """Adjust node time toward the wall clock, or warn if the wall clock is suspect."""
+        """Adjust node time toward the wall clock, or report why that is not safe."""
+        self._ticks += 1
+        if self.has_ttls():
+            self._ttls_until_tick = self._ticks + _RECENT_TTL_TICKS
         async with self._jump_lock:
             await self._skip_sleep()
             await self._follow_log()
             to_ns = self._keeper.tick(self._clock.monotonic_ns(), self._clock.now_ns())
             if to_ns is not None:
                 await self._jump(to_ns)
-        self._report_clock_status()
+            await self._follow_step()
+            await self._publish()
 
     async def accept(self) -> None:
         """Trust the wall clock: jump if it is ahead, or run at half speed until it catches up.
@@ -116,15 +163,62 @@ class NodeClock:
             to_ns = self._keeper.accept(self._clock.monotonic_ns(), self._clock.now_ns())
             if to_ns is not None:
                 await self._jump(to_ns)
-        self._report_clock_status()
+            self._decision, self._unstable_ticks = UNDECIDED, 0
+            await self._publish()
 
     def state(self) -> ClockState:
         """Return node time, wall time and whether the wall clock is suspect."""
         return ClockState(
             node_ns=self.now_ns(),
             wall_ns=self._clock.now_ns(),
-            is_suspect=self._keeper.is_suspect,
+            is_suspect=self._keeper.is_suspect or bool(self._fault()),
+            lead_ns=self.lead_ns(),
         )
+
+    def report(self) -> ClockReport:
+        """Return the state of the clocks for peers and for ``doctor``."""
+        return ClockReport(
+            wall_ahead_s=round((self._clock.now_ns() - self.now_ns()) / SECOND_NS, 3),
+            fault=self._fault(),
+            has_ttls=self._ticks < self._ttls_until_tick or self.has_ttls(),
+            has_jumped=self._ticks < self._jumped_until_tick,
+            is_behind=self.lead_ns() < -CLOCK_DIFFERENCE_S_MAX * SECOND_NS,
+        )
+
+    def _fault(self) -> str:
+        if self._unstable_ticks > 2 * CLOCK_TRUST_S:
+            return ClockFault.UNSTABLE.value
+        fault = self._decision.fault
+        is_accepted = fault is ClockFault.BEHIND and self._keeper.is_slowed
+        return "" if fault is None or is_accepted else fault.value
+
+    def _has_wall_clock_stepped(self) -> bool:
+        origin_ns = self._clock.now_ns() - self._clock.monotonic_ns()
+        return abs(origin_ns - self._wall_origin_ns) >= SECOND_NS
+
+    async def _follow_step(self) -> None:
+        """Decide on a wall clock that has been stable for a tick, and jump after a few more."""
+        self._stable_ticks = 0 if self._has_wall_clock_stepped() else self._stable_ticks + 1
+        self._wall_origin_ns = self._clock.now_ns() - self._clock.monotonic_ns()
+        is_trusted = self._stable_ticks >= CLOCK_TRUST_S
+        self._unstable_ticks = 0 if is_trusted else self._unstable_ticks + 1
+        differs = abs(self._clock.now_ns() - self.now_ns()) >= SECOND_NS
+        if not self._stable_ticks or not (differs or (self.peers and self.peers.has_fault())):
+            self._decision = UNDECIDED
+            return
+        is_recent = self._stable_ticks <= _ADJUSTMENT_TICKS or self._ticks < self._notify_until_tick
+        if is_recent or not self._ticks % _POLL_TICKS:
+            self._decision = correction_s, _, may_jump = await self._decide()
+            if may_jump and is_trusted and not self._has_wall_clock_stepped():
+                await self._jump(self._clock.now_ns() + round((correction_s or 0) * SECOND_NS))
+
+    async def _decide(self) -> Decision:
+        peers = await self.peers.measure() if self.peers else ()
+        decision = decide(self.report(), peers)
+        if decision.fault is ClockFault.UNCONFIRMED and None in peers:
+            # A poll that times out does not revoke an earlier confirmation.
+            return decision._replace(correction_s=self._decision.correction_s)
+        return decision
 
     async def _skip_sleep(self) -> None:
         """Advance node time over a system suspend, during which it did not run."""
@@ -133,7 +227,7 @@ class NodeClock:
             return
         to_ns = self.now_ns() + slept_ns
         await self._record_downtime(to_ns)
-        self._keeper.skip(self._clock.monotonic_ns(), to_ns)
+        self._skip(to_ns)
         self._slept_ns += slept_ns
         _log.info("the machine slept for %s", go_duration(slept_ns))
 
@@ -144,7 +238,7 @@ class NodeClock:
         """
         await self._follow_downtimes()
         if (newest_ns := self._newest_ns()) > self.now_ns():
-            self._keeper.skip(self._clock.monotonic_ns(), newest_ns)
+            self._skip(newest_ns)
 
     async def _follow_downtimes(self) -> None:
         until_ns, from_ns = self._downtime_end(), self.now_ns()
@@ -152,7 +246,7 @@ class NodeClock:
             return
         await self._record_downtime(max(until_ns, from_ns))
         if until_ns > from_ns:
-            self._keeper.skip(self._clock.monotonic_ns(), until_ns)
+            self._skip(until_ns)
             _log.warning(
                 "node time jumped from %s to %s to match another node: compare the clocks "
                 "of all nodes",
@@ -169,9 +263,21 @@ class NodeClock:
     def _downtime_end(self) -> int:
         return max((end_ns for _, end_ns in self._downtimes()), default=0)
 
+    def _skip(self, to_ns: int) -> None:
+        """Advance node time, and update the lead before any delivery can use the old one."""
+        was_behind = self.report().is_behind
+        self._keeper.skip(self._clock.monotonic_ns(), to_ns)
+        lead_ns = self.lead_ns()
+        self._set_lead(lead_ns)
+        if was_behind and abs(lead_ns) <= CLOCK_DIFFERENCE_S_MAX * SECOND_NS:
+            self._jumped_until_tick = self._ticks + _ADJUSTMENT_TICKS
+
     async def _jump(self, to_ns: int) -> None:
         from_ns = self.now_ns()
         await self._record_downtime(to_ns)
+        # The wall clock kept running during the fsync.
+        to_ns += self.now_ns() - from_ns
+        self._skip(to_ns)
         self._keeper.jump(self._clock.monotonic_ns(), to_ns)
         _log.warning(
             "node time went from %s to the wall clock's %s", rfc3339(from_ns), rfc3339(to_ns)
@@ -183,19 +289,27 @@ class NodeClock:
         await self._add_downtime(self.now_ns(), to_ns)
         self._recorded_downtime_end_ns = max(self._recorded_downtime_end_ns, to_ns)
 
-    def _report_clock_status(self) -> None:
-        self._set_lead(self.lead_ns())
-        is_suspect = self._keeper.is_suspect
-        if is_suspect == self._is_reported:
-            return
-        self._is_reported = is_suspect
-        if is_suspect:
-            state = self.state()
-            _log.warning(
-                "the wall clock says %s, node time is %s: ignoring the wall clock; "
-                "correct it, or accept it with: sprawlctl node clock --accept",
-                rfc3339(state.wall_ns),
-                rfc3339(state.node_ns),
-            )
-        else:
-            _log.warning("the wall clock is trusted again")
+    async def _publish(self) -> None:
+        """Pass the state of the clocks to deliveries, the node's log and the disk."""
+        lead_ns, origin_ns = self.lead_ns(), self.now_ns() - self._clock.monotonic_ns()
+        self._set_lead(lead_ns)
+        origins_ns = origin_ns, origin_ns - lead_ns
+        pairs = zip(origins_ns, self._origins_ns or origins_ns, strict=True)
+        self._origins_ns = origins_ns
+        if any(after_ns - before_ns >= SECOND_NS for after_ns, before_ns in pairs):
+            self._notify_until_tick = self._ticks + _ADJUSTMENT_TICKS
+        if self._ticks < self._notify_until_tick:
+            for notify in self.on_step:
+                notify()
+        report = self.report()
+        if report.fault != self._logged_fault:
+            self._logged_fault = report.fault
+            if report.fault:
+                _log.warning("%s. %s", *report.describe_fault())
+            elif abs(report.wall_ahead_s) <= CLOCK_DIFFERENCE_S_MAX:
+                _log.warning("the wall clock is trusted again")
+        is_ahead = CLOCK_DIFFERENCE_S_MAX < report.wall_ahead_s <= DOWNTIME_S_MAX
+        lag_ns = round(report.wall_ahead_s * SECOND_NS) if is_ahead else 0
+        if self.save_lag and abs(lag_ns - self._saved_lag_ns) >= SECOND_NS:
+            await self.save_lag(lag_ns)
+            self._saved_lag_ns = lag_ns

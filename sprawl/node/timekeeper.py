@@ -45,6 +45,11 @@ class Timekeeper:
         self._behind_ns = 0
         self._trusted_from_ns = 0
 
+    @property
+    def is_slowed(self) -> bool:
+        """Whether node time runs at half speed towards an accepted wall clock."""
+        return self._is_slowed
+
     def begin(self, newest_ns: int, monotonic_ns: int, wall_ns: int) -> int:
         """Initialize and return node time. ``newest_ns`` is the log's latest timestamp, or 0."""
         self._has_trusted_wall_clock = (

@@ -119,7 +119,12 @@ impl Engine {
     }
 
     fn set_clock_lead(&self, lead_ns: i64) {
-        self.lock().edge.log.storage.clock.lead_ns = lead_ns;
+        let clock = &mut self.lock().edge.log.storage.clock;
+        (clock.lead_ns, clock.lag_ns) = (lead_ns.max(0), lead_ns.saturating_neg().max(0));
+    }
+
+    fn has_ttls(&self) -> bool {
+        self.lock().edge.log.partitions().has_ttls()
     }
 
     fn add_downtime(&self, start_ns: i64, end_ns: i64) {

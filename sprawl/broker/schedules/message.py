@@ -14,9 +14,9 @@ TIME_HEADER: Final = "schedule-time"
 
 
 def schedule_clock_s(view: NodeView) -> float:
-    """Return the earlier of node time and the wall clock, so that no occurrence is early."""
+    """Return the time that schedules follow, which is the wall clock once it is confirmed."""
     clock = view.clock_state()
-    return min(clock.node_ns, clock.wall_ns) / SECOND_NS
+    return (clock.node_ns - clock.lead_ns) / SECOND_NS
 
 
 def format_occurrence(time_s: int) -> str:

@@ -51,6 +51,8 @@ class SchedulePublisher:
         self._wait_durable: Final = wait_durable
         self._spawn: Final = spawn
         self._tasks: Final[dict[str, asyncio.Task[None]]] = {}
+        # The next occurrence of each schedule that is waiting for it.
+        self._sleeping: Final[dict[str, int]] = {}
         self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
 
     def start(self) -> None:
@@ -62,10 +64,18 @@ class SchedulePublisher:
     def stop(self) -> None:
         """Stop publishing. The next leader of each slot continues."""
         self._table.on_change = lambda _: None
+        self._sleeping.clear()
         for task in self._tasks.values():
             task.cancel()
 
+    def follow_clock(self) -> None:
+        """Wake the schedules that could sleep past their next occurrence after a clock step."""
+        soon_s = schedule_clock_s(self._node_view) + _SLEEP_S_MAX
+        for name in [name for name, next_s in self._sleeping.items() if next_s < soon_s]:
+            self._restart_task(name)
+
     def _restart_task(self, name: str) -> None:
+        self._sleeping.pop(name, None)
         if (task := self._tasks.pop(name, None)) is not None:
             task.cancel()
         if (schedule := self._table.by_name.get(name)) is not None:
@@ -94,7 +104,10 @@ class SchedulePublisher:
                         _log.warning("schedule %s cannot publish: %s", name, error.detail)
                     schedule.error = error.detail
                     pause_s = _RETRY_S if error.retryable else _REJECTED_RETRY_S
+            else:
+                self._sleeping[schedule.definition.name] = next_s
             await asyncio.sleep(max(0, pause_s))
+            self._sleeping.pop(schedule.definition.name, None)
 
     async def _handle_due(self, schedule: Schedule, due_s: int, now_s: int) -> None:
         """Skip some missed occurrences, or else publish the one at ``due_s``."""

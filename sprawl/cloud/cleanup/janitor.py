@@ -61,13 +61,13 @@ class Janitor:
         schedule_repairs: ScheduleRepairs,
         supports: Callable[[Feature], bool],
     ) -> None:
-        self.trash: Final = Trash(recorder, log.now_ns)
+        self.trash: Final = Trash(recorder, log)
         self._schedule_repairs: Final = schedule_repairs
         self._supports: Final = supports
         self._recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
-        self._log_store: Final = log.store
+        self._local_log: Final = log
         self._disk: Final = log.disk
         self._now_ns: Final = log.now_ns
         self._on_stray_revisions: Final = on_stray_revisions
@@ -143,7 +143,7 @@ class Janitor:
 
         ``named`` has the object names still in use. Objects of unknown origin are only logged.
         """
-        disposable, now_ns = self._ownership.disposable, self._now_ns()
+        disposable, log = self._ownership.disposable, self._local_log
         unreferenced = {object_name(info.key) for info in objects} - named - {""}
         unknown = unreferenced - disposable.keys()
         # Compaction cleans up the other revisions of a referenced segment itself.
@@ -165,8 +165,8 @@ class Janitor:
         self._foreign_objects_count = max(self._foreign_objects_count, len(foreign))
         # An intent outlives its objects, because a deposed leader's upload can arrive late.
         gone = disposable.keys() - unreferenced - named
-        expired = {name for name in gone if grace_periods.has_expired(disposable[name], now_ns)}
-        receipts = grace_periods.expired_receipts(objects, now_ns)
+        expired = {name for name in gone if grace_periods.has_expired(log, disposable[name])}
+        receipts = grace_periods.expired_receipts(log, objects)
         if self._ownership.is_owner and (expired or receipts):
             await self._ownership.acquire(unmark=expired)
             await self._delete_objects([[key] for key in receipts])
@@ -176,9 +176,7 @@ class Janitor:
     async def _delete_expired(self, epoch: int | None) -> None:
         """Delete the segments that have had no readable record for the whole grace period."""
         released = await self._find_unreadable(epoch)
-        due = await grace_periods.segments_due_for_deletion(
-            self._log_store, self._disk, released, self._now_ns()
-        )
+        due = await grace_periods.segments_due_for_deletion(self._local_log, released)
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if self._ownership.is_owner:
             needed = await self._schedule_repairs(due, epoch)

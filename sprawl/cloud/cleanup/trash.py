@@ -1,12 +1,13 @@
 """Delete the objects whose time in the trash has ended."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from sprawl import jobs
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.commit.recorder import Recorder
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import TRASH_PREFIX, object_day
 from sprawl.cloud.store.objects import ObjectInfo
@@ -18,10 +19,10 @@ _INLINE_OBJECTS_MAX: Final = 256
 class Trash:
     """Empties the trash on the coordinator. Merging an old bucket fills it with the whole history."""
 
-    def __init__(self, recorder: Recorder, now_ns: Callable[[], int]) -> None:
+    def __init__(self, recorder: Recorder, log: LocalLog) -> None:
         self._recorder: Final = recorder
         self._prefix: Final = recorder.prefix
-        self._now_ns: Final = now_ns
+        self._local_log: Final = log
         self._has_more: Final = asyncio.Event()
 
     async def run(self) -> None:
@@ -49,6 +50,6 @@ class Trash:
             after = page[-1].key
 
     async def _delete_expired_among(self, objects: Sequence[ObjectInfo]) -> None:
-        if self._may_delete and (keys := grace_periods.expired_trash(objects, self._now_ns())):
+        if self._may_delete and (keys := grace_periods.expired_trash(self._local_log, objects)):
             await self._recorder.ownership.acquire()
             await map_concurrently(self._prefix.delete, keys)

@@ -1,7 +1,8 @@
 """Grace periods before objects are deleted (docs/design/cloud.md, Deletion).
 
 A released segment stays in place, where a copy of this cluster can still read it. An aborted upload
-moves to the trash instead, because queries would see its messages twice after the retry.
+moves to the trash instead, because queries would see its messages twice after the retry. No period
+counts downtime, so a clock jump deletes nothing.
 """
 
 import asyncio
@@ -9,12 +10,11 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan.interfaces import Disk
+from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import TRASH_PREFIX, receipts_expiry_ns, trash_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.limits import STATES_PUT_MAX
-from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter, encode_counter
 
 RELEASED_GRACE_S: Final = 86_400
@@ -24,14 +24,13 @@ ABORTED_GRACE_S: Final = 86_400
 _RELEASED_STATE: Final = b"released:"
 
 
-async def segments_due_for_deletion(
-    store: LogStore, disk: Disk, released: Collection[str], now_ns: int
-) -> list[str]:
+async def segments_due_for_deletion(log: LocalLog, released: Collection[str]) -> list[str]:
     """Return the keys of the segments whose grace period before deletion has ended.
 
     ``released`` has the keys of all segments without readable records. A segment's period starts
     when it first appears there, and survives restarts.
     """
+    store, disk, now_ns = log.store, log.disk, log.now_ns()
 
     def load() -> dict[bytes, int]:
         return {
@@ -47,8 +46,10 @@ async def segments_due_for_deletion(
             {name: encode_counter(now_ns) for name in names if name in keys},
             [name for name in names if name not in keys],
         )
-    limit_ns = now_ns - RELEASED_GRACE_S * SECOND_NS
-    return [key for name, key in keys.items() if since_ns.get(name, now_ns) <= limit_ns]
+    grace_ns = RELEASED_GRACE_S * SECOND_NS
+    return [
+        key for name, key in keys.items() if _has_passed(log, since_ns.get(name, now_ns), grace_ns)
+    ]
 
 
 async def move_to_trash(prefix: Prefix, key: str) -> None:
@@ -57,20 +58,29 @@ async def move_to_trash(prefix: Prefix, key: str) -> None:
         await prefix.delete(key)
 
 
-def has_expired(aborted_ns: int, now_ns: int) -> bool:
+def has_expired(log: LocalLog, aborted_ns: int) -> bool:
     """Return whether the grace period of an aborted upload has ended."""
-    return now_ns - aborted_ns >= ABORTED_GRACE_S * SECOND_NS
+    return _has_passed(log, aborted_ns, ABORTED_GRACE_S * SECOND_NS)
 
 
-def expired_trash(objects: Iterable[ObjectInfo], now_ns: int) -> list[str]:
+def expired_trash(log: LocalLog, objects: Iterable[ObjectInfo]) -> list[str]:
     """Return the keys in the trash whose grace period has ended."""
     return [
         info.key
         for info in objects
-        if info.key.startswith(TRASH_PREFIX) and has_expired(info.modified_ns, now_ns)
+        if info.key.startswith(TRASH_PREFIX) and has_expired(log, info.modified_ns)
     ]
 
 
-def expired_receipts(objects: Iterable[ObjectInfo], now_ns: int) -> list[str]:
+def expired_receipts(log: LocalLog, objects: Iterable[ObjectInfo]) -> list[str]:
     """Return the keys of the objects whose claims and receipts have all expired."""
-    return [info.key for info in objects if 0 < receipts_expiry_ns(info.key) < now_ns]
+    return [
+        info.key
+        for info in objects
+        if (expiry_ns := receipts_expiry_ns(info.key)) > 0
+        and _has_passed(log, info.modified_ns, expiry_ns - info.modified_ns)
+    ]
+
+
+def _has_passed(log: LocalLog, since_ns: int, duration_ns: int) -> bool:
+    return log.engine.kept_until(since_ns, since_ns + duration_ns) <= log.now_ns()

@@ -161,6 +161,7 @@ class Cluster:
             rng=self._rng,
             on_update=self._on_loads,
         )
+        self.has_clock_fault: Final = self._monitor.has_clock_fault
         self._tiering: Final = TieringRpc(
             node.node_id,
             links,

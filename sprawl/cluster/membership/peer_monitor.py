@@ -114,7 +114,9 @@ class PeerMonitor:
     def local_load(self) -> Load:
         """Measure this node's load, and update its report so that gossip is never behind a poll."""
         load = self._load()
-        if self._clocks.is_local_clock_wrong:
+        # Nodes follow a common step one after another, which must not cause failovers.
+        is_adjusting = load.clock is not None and (load.clock.has_jumped or load.clock.is_behind)
+        if self._clocks.is_local_clock_wrong and not is_adjusting:
             # A leader with a wrong clock would impose its time on every replica.
             load = structs.replace(load, is_stuck=True)
         self._reports.publish(load, self._shared_rates)
@@ -175,6 +177,10 @@ class PeerMonitor:
         """Return this node's current load and the latest reports of its connected peers."""
         self.local_load()
         return Reports(dict(self._loads), frozenset((self._me, *self._links.node_ids)))
+
+    def has_clock_fault(self) -> bool:
+        """Return whether the last report of any member has a clock fault."""
+        return any(load.clock and load.clock.fault for load in self._loads.values())
 
     def eligible_rates(self) -> dict[str, Rates]:
         """Return the message rates of the nodes that may be given slots, including this one.

@@ -50,6 +50,8 @@ class Scheduler:
         self._scheduled_deadlines: Final[set[tuple[int, int]]] = set()
         # When to discard restored progress for topics that are still unknown.
         self._unknown_topics_deadline_ns = NEVER_NS
+        # The subscriptions whose deadlines predate a clock step, by id.
+        self._outdated: Final[set[int]] = set()
 
     def activate(self, live: LiveSubscription) -> None:
         """Start maintaining a newly loaded subscription if it already has pending work."""
@@ -80,6 +82,10 @@ class Scheduler:
         """Keep restored progress for unknown topics until they have had time to replicate."""
         self._unknown_topics_deadline_ns = self._now_ns() + UNKNOWN_TOPIC_GRACE_S * SECOND_NS
 
+    def follow_clock(self) -> None:
+        """Recompute all deadlines in the next ticks, because the wall clock has stepped."""
+        self._outdated.update(number for _, number in self._deadline_heap)
+
     def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
         """Expire leases and advance retention holds.
 
@@ -89,6 +95,7 @@ class Scheduler:
         """
         now_ns = self._now_ns()
         self._mark_next_overdue_busy(find, now_ns)
+        self._recompute_deadlines(find)
         used = tuple(self.busy)
         self.busy.clear()
         for live in used:
@@ -111,8 +118,17 @@ class Scheduler:
                 self.store_dead_letters(live)
                 self._collect_metrics_and_deactivate_idle(live, now_ns)
         return len(visited) == _SUBSCRIPTIONS_PER_STEP or bool(
-            self._deadline_heap and self._deadline_heap[0][0] <= now_ns
+            self._outdated or (self._deadline_heap and self._deadline_heap[0][0] <= now_ns)
         )
+
+    def _recompute_deadlines(self, find: Callable[[int], LiveSubscription | None]) -> None:
+        for _ in range(min(len(self._outdated), _SUBSCRIPTIONS_PER_STEP)):
+            if (live := find(self._outdated.pop())) is not None:
+                live.native.follow_clock()
+                if live.shards is not None:
+                    # The deadlines that the shards have reported are outdated too.
+                    live.shards.expire_leases(NEVER_NS)
+                self.busy.add(live)
 
     def _mark_next_overdue_busy(
         self, find: Callable[[int], LiveSubscription | None], now_ns: int

@@ -16,7 +16,7 @@ from sprawl.limits import (
 )
 from sprawl.log.checkpoint.dedup_expiry import DedupExpiry
 from sprawl.log.checkpoint.key_sources import KeySources
-from sprawl.log.checkpoint.node_time import time_state
+from sprawl.log.checkpoint.node_time import lag_state, time_state
 from sprawl.log.checkpoint.publisher_ids import excess_publisher_id_keys, publisher_id_states
 from sprawl.log.checkpoint.records import (
     dedup_states,
@@ -75,6 +75,10 @@ class Checkpointer:
         """
         self._engine.add_downtime(start_ns, end_ns)
         await self._committer.put_states(time_state(end_ns, self._engine.downtime()))
+
+    async def save_clock_lag(self, lag_ns: int) -> None:
+        """Persist how far node time is behind the wall clock."""
+        await self._committer.put_states(lag_state(lag_ns))
 
     # --- Log start offsets and purged topics ---
 

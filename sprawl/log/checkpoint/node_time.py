@@ -10,10 +10,13 @@ from typing import Final
 
 from sprawl.errors import LogDamaged
 from sprawl.log.index.windows import Window
-from sprawl.log.store.state_store import StateStore
+from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
 
 TIME_STATE: Final = b"time"
 """State key: the latest saved node time, followed by the downtime intervals."""
+
+# How far node time stays behind a wall clock that has stepped forward.
+_LAG_STATE: Final = b"clock-lag"
 
 Downtime = tuple[int, int]
 """A downtime interval ``[start, end)`` that retention ignores, in Unix nanoseconds."""
@@ -50,3 +53,14 @@ def load_time(store: StateStore, windows: Sequence[Window]) -> tuple[int, list[D
     )
     # If the node crashed after recording a clock jump but before applying it, apply it now.
     return max(newest_ns, saved_ns, *(end_ns for _, end_ns in downtime)), downtime
+
+
+def lag_state(lag_ns: int) -> dict[bytes, bytes]:
+    """Encode how far node time is behind the wall clock as a state record."""
+    return {_LAG_STATE: encode_counter(lag_ns)}
+
+
+def load_lag(store: StateStore) -> int:
+    """Return the stored lag of node time, or 0."""
+    value = store.get(_LAG_STATE)
+    return 0 if value is None else decode_counter(_LAG_STATE, value)

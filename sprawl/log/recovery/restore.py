@@ -28,7 +28,7 @@ from sprawl.log.catalogue.manifest_records import (
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
-from sprawl.log.checkpoint.node_time import load_time, time_state
+from sprawl.log.checkpoint.node_time import load_lag, load_time, time_state
 from sprawl.log.checkpoint.records import (
     cleaned_state,
     dedup_state_names,
@@ -82,12 +82,14 @@ class RecoveryHooks(Struct, frozen=True, kw_only=True):
 
     Attributes:
         new_engine: Creates an engine that appends at the given position.
+        restore_clock_lag: Receives how far node time was behind the wall clock.
         begin_time: Maps the latest node time in the log (0 if none) to the starting node time.
         replay: Loads a replica's unsealed tail. It receives the engine, the tail, the starting
             time, and whether the log is known to be complete.
     """
 
     new_engine: Callable[[int], Engine]
+    restore_clock_lag: Callable[[int], None] = lambda _: None
     begin_time: Callable[[int], int]
     replay: Callable[[Engine, bytes, int, bool], None]
 
@@ -167,6 +169,7 @@ def _load_log(
     engine = hooks.new_engine(found.end_lsn)
     subscriptions = _restore_windows(engine, store, found, catalogue)
 
+    hooks.restore_clock_lag(load_lag(store.state))
     began_ns = hooks.begin_time(newest_ns)
     if newest_ns:
         downtime.append((newest_ns, began_ns))

@@ -82,6 +82,7 @@ def _wire_components(
     from sprawl.edge.server import EdgeServer
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
+    from sprawl.node.wiring.clock import ClusterClocks
     from sprawl.node.wiring.limit_usage import register_limits, register_read_limits
     from sprawl.upgrade.http_operations import HttpOperations
     from sprawl.upgrade.single_records import publish_singly
@@ -188,6 +189,8 @@ def _wire_components(
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
     cluster.capacity = None if predictor is None else predictor.capacity
+    cluster.clock_report, clock.peers = clock.report, ClusterClocks(view, cluster)
+    clock.on_step += delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock
     cluster.serve_compaction = broker.compactions.serve
     edge = EdgeServer(
         broker,

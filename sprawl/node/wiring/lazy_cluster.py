@@ -14,6 +14,7 @@ from sprawl.broker.topics.lookup import listed_topics
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
+from sprawl.cluster.clock_report import ClockReport
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
@@ -72,6 +73,7 @@ class LazyCluster:
         from sprawl.broker.storage.usage import describe_user_data
 
         settings, view, directory = context.settings, context.view, context.directory
+        self.clock_report: Callable[[], ClockReport] = ClockReport
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self.capacity: CapacityMonitor | None = None
@@ -284,6 +286,10 @@ class LazyCluster:
             )
         return self._cluster.reports()
 
+    def has_clock_fault(self) -> bool:
+        """Return whether the last report of any member has a clock fault."""
+        return self._cluster is not None and self._cluster.has_clock_fault()
+
     def caught_up_followers(self) -> Mapping[str, int]:
         """Return the native peer number of each follower that keeps up with this node."""
         return {} if self._cluster is None else self._cluster.caught_up_followers()
@@ -312,6 +318,7 @@ class LazyCluster:
             messages_received=counter(stats, "messages_received"),
             messages_delivered=counter(stats, "messages_delivered"),
             requests_forwarded=counter(stats, "forwarded_requests"),
+            clock=self.clock_report(),
             node_time_ns=self._view.now_ns(),
             appended_per_s=rates.appended_per_s,
             appended_bytes_per_s=rates.appended_bytes_per_s,

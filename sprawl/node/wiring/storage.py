@@ -64,6 +64,7 @@ def open_storage(
     storage.engine.set_topic_defaults(
         math.ceil(settings.default_retention_age_s), settings.default_retention_bytes
     )
+    clock.has_ttls = storage.engine.has_ttls
     clock.report_lead_to(storage.engine.set_clock_lead)
     return storage
 
@@ -130,7 +131,12 @@ def _open_log(
             disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_bytes_bound,
             cloud_age_s=settings.disk_to_cloud_age if settings.has_cloud else None,
         ),
-        RecoveryHooks(new_engine=new_disk_engine, begin_time=clock.begin, replay=replay),
+        RecoveryHooks(
+            new_engine=new_disk_engine,
+            restore_clock_lag=clock.restore_lag,
+            begin_time=clock.begin,
+            replay=replay,
+        ),
         clock=view.clock,
         now_ns=time.now_ns,
         on_failed=context.tasks.fail,
@@ -147,6 +153,7 @@ def _open_log(
         engine.newest_ns,
         lambda: disk.copied_downtime_end_ns,
     )
+    clock.save_lag = disk.checkpointer.save_clock_lag
     return Storage(engine, disk, location.boots.was_clean)
 
 

@@ -51,9 +51,9 @@ def node(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
 def clock(accept: bool, nodes: tuple[str, ...], output: str) -> None:
     """Show each node's time, wall clock and clock status.
 
-    A node ignores a wall clock that differs from node time by more than five minutes, until it is
-    corrected or accepted. Accepting a clock that is ahead takes effect at once and may expire
-    messages. After accepting one that is behind, node time runs at half speed until the two match.
+    A node follows a step of the wall clock if that is safe; otherwise doctor says why not.
+    Accepting a clock that is ahead takes effect at once and may expire messages. After accepting
+    one that is behind, node time runs at half speed until the two match.
     """
 
     async def work() -> int:

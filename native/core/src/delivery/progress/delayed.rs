@@ -7,6 +7,9 @@ use crate::delivery::due_index::Due;
 use std::ops::Range;
 
 impl Progress {
+    /// The longest wait before the clocks are compared again for a postponed record.
+    pub(crate) const RECHECK_NS_MAX: i64 = 30_000_000_000;
+
     /// Like [`Progress::offer`], for a record that must not be delivered before `due_ns`.
     pub(crate) fn offer_delayed(
         &mut self,
@@ -27,15 +30,16 @@ impl Progress {
                 now_ns,
             ) {
                 self.skip(offset, 0);
-                self.release_ns = self.release_ns.min(due_ns);
+                self.release_ns = self.release_ns.min(due_ns.saturating_sub(policy.clock_lag_ns));
                 return Offer::Blocked;
             }
         }
         let origin = Origin::delayed(if policy.is_fair { key } else { 0 }, due_ns);
         let offer = self.admit(policy, offset, origin, now_ns);
-        if offer == Offer::Ready && due_ns > now_ns {
+        if offer == Offer::Ready && due_ns > policy.release_until_ns(now_ns) {
             // This also happens if the previous leader's clock was ahead.
-            self.postpone(offset, due_ns);
+            let recheck_ns = if policy.drops_oldest { i64::MAX } else { now_ns + Self::RECHECK_NS_MAX };
+            self.postpone(offset, recheck_ns.min(due_ns - policy.clock_lag_ns));
             return Offer::Blocked;
         }
         offer
@@ -58,6 +62,11 @@ impl Progress {
         self.schedule.is_some()
     }
 
+    /// Makes the next expiry check recompute when delayed records are released.
+    pub(crate) fn reset_release_time(&mut self) {
+        self.release_ns = 0;
+    }
+
     /// Returns the number of pending delayed records.
     pub(crate) fn delayed_count(&self) -> u64 {
         self.schedule.as_deref().map_or(0, Schedule::count)
@@ -72,13 +81,13 @@ impl Progress {
     }
 
     /// Returns `true` if a pending record may be due.
-    pub(crate) fn has_overdue(&self, now_ns: i64) -> bool {
-        self.schedule.as_ref().is_some_and(|schedule| schedule.due_ns() <= now_ns)
+    pub(crate) fn has_overdue(&self, policy: &Policy, now_ns: i64) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.due_ns() <= policy.release_until_ns(now_ns))
     }
 
     /// Returns `true` if a pull should read the log for pending records.
-    pub(crate) fn needs_reload(&self, now_ns: i64) -> bool {
-        self.schedule.as_ref().is_some_and(|schedule| schedule.reload_ns() <= now_ns)
+    pub(crate) fn needs_reload(&self, policy: &Policy, now_ns: i64) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.reload_ns() <= policy.release_until_ns(now_ns))
     }
 
     /// Opens the parked, delayed and held records that are due, up to the in-flight limit. Returns
@@ -92,6 +101,7 @@ impl Progress {
         }
         // Overdue work waits for a pull or an acknowledgement, so it needs no timer.
         let delayed = self.schedule.iter().flat_map(|schedule| [schedule.due_ns(), schedule.reload_ns()]);
+        let delayed = delayed.filter(|ns| *ns != i64::MAX).map(|ns| ns.saturating_sub(policy.clock_lag_ns));
         let deadlines = delayed.chain(self.parked.earliest().map(|due| due.ns));
         self.release_ns = deadlines.filter(|ns| *ns > now_ns).min().unwrap_or(i64::MAX);
         has_work
@@ -101,7 +111,7 @@ impl Progress {
         let Some(mut schedule) = self.schedule.take() else { return false };
         let before = self.open.len();
         while if policy.is_fair { self.open.can_queue() } else { !self.is_full(policy) } {
-            let Some(offset) = schedule.pop(now_ns) else { break };
+            let Some(offset) = schedule.pop(policy.release_until_ns(now_ns)) else { break };
             let origin = Origin::delayed(0, schedule.released_ns());
             self.open.insert(offset, Open::with_origin(origin, Attempts::default(), Status::Ready));
         }

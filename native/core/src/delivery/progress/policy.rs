@@ -30,6 +30,8 @@ pub struct Policy {
     /// Retries that the progress record lists before they are parked, and changes that it carries
     /// before they become a page.
     pub listed_retries_max: usize,
+    /// How far node time is behind the wall clock. Delayed records are released this much earlier.
+    pub clock_lag_ns: i64,
 }
 
 impl Default for Policy {
@@ -47,11 +49,17 @@ impl Default for Policy {
             allows_filter_results: true,
             allows_held_ranges: true,
             listed_retries_max: 128,
+            clock_lag_ns: 0,
         }
     }
 }
 
 impl Policy {
+    /// Returns the due time up to which delayed records are released. A pull postpones early ones.
+    pub(super) fn release_until_ns(&self, now_ns: i64) -> i64 {
+        now_ns.saturating_add(self.clock_lag_ns)
+    }
+
     /// Returns how many cancellations the progress record lists before they move to pages.
     pub(super) fn listed_cancellations_max(&self) -> usize {
         if self.allows_pages {

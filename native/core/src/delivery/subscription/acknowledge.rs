@@ -197,6 +197,19 @@ impl Subscription {
         std::mem::take(&mut self.has_freed)
     }
 
+    /// Sets how far node time is behind the wall clock, and advances the deadlines of delayed records.
+    pub fn set_clock_lag(&mut self, lag_ns: i64) {
+        const JITTER_NS: i64 = 100_000_000;
+        if lag_ns - std::mem::replace(&mut self.policy.clock_lag_ns, lag_ns) > JITTER_NS {
+            for at in (0_u32..).take(self.sources.len()) {
+                if self.sources[at as usize].progress.has_delayed() {
+                    self.sources[at as usize].progress.reset_release_time();
+                    self.changed(at, Unwritten::Nothing);
+                }
+            }
+        }
+    }
+
     /// Expires overdue leases and delays. Returns `true` if records became deliverable.
     pub fn expire(&mut self, now_ns: i64) -> bool {
         let mut is_ready = false;
@@ -214,7 +227,7 @@ impl Subscription {
             self.counts.expired += over as u64;
             timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
             is_ready |= source.progress.release_due(&self.policy, now_ns);
-            is_ready |= has_unblocked(&source.progress) || source.progress.needs_reload(now_ns);
+            is_ready |= has_unblocked(&source.progress) || source.progress.needs_reload(&self.policy, now_ns);
             self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });
         }
         if !timeouts.is_empty() {

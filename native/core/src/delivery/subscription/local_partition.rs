@@ -203,7 +203,8 @@ impl Source {
         let bytes = u128::from(partition.bytes) * u128::from(backlog) / u128::from(readable.max(1));
         let dead = progress.dead_count();
         let (inherited, ahead) = progress.inherited_counts();
-        let postponed = if log.storage.clock.lead_ns == 0 { 0 } else { progress.open.postponed_count() };
+        let postponed =
+            if log.storage.clock.differs_from_wall_clock() { progress.open.postponed_count() } else { 0 };
         let mut stats = PartitionStats {
             topic: self.topic,
             partition: self.number,

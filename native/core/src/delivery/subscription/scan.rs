@@ -320,13 +320,15 @@ impl Scan<'_> {
             self.lose(offset);
             return false;
         };
+        // The wall clock may have stepped back since the record was released.
+        let due_ns = self.log.storage.clock.delivery_ns(record.headers, batch.append_ns);
         if !self.matches_filter(record) {
             // The filter has changed since the record was scanned.
             self.source.progress.settle(offset);
             self.count_filtered(1);
             self.unwritten = Unwritten::Settled;
             false
-        } else if self.postpone_if_early(offset, self.wall_due_ns(batch, record)) {
+        } else if self.postpone_if_early(offset, due_ns) {
             self.note_expiry(batch, record, offset);
             true
         } else if self.is_dry_run {

@@ -3,7 +3,6 @@
 pub(super) mod downtime;
 
 use crate::delay::{self, is_delay_header, AT_PREFIX};
-use crate::limits::CLOCK_STEP_S_MAX;
 use downtime::Downtime;
 
 pub(super) const SECOND_NS: i64 = 1_000_000_000;
@@ -29,6 +28,8 @@ pub struct LogClock {
     now_ns: i64,
     /// How far node time is ahead of the wall clock, or 0. See [`LogClock::due_ns`].
     pub lead_ns: i64,
+    /// How far node time is behind a confirmed wall clock, or 0. See [`LogClock::delivery_ns`].
+    pub lag_ns: i64,
     /// Downtime intervals, which do not count toward data removal.
     pub downtime: Downtime,
     /// When this node last learned that an operator accepted a loss of messages, or 0.
@@ -50,11 +51,11 @@ impl LogClock {
     }
 
     /// Returns the start of the part of a clock skew that is not yet recorded as downtime, or
-    /// `None` if that part is below `CLOCK_STEP_S_MAX`.
-    pub(super) fn unrecorded_skew(&self, start_ns: i64, end_ns: i64) -> Option<i64> {
+    /// `None` if that part is below `skew_s_min`.
+    pub(super) fn unrecorded_skew(&self, start_ns: i64, end_ns: i64, skew_s_min: u64) -> Option<i64> {
         let noted_ns = self.downtime.spans().last().map_or(start_ns, |(_, end_ns)| start_ns.max(*end_ns));
         // Skew often grows with every batch, and recording it visits every idempotency key.
-        (end_ns.saturating_sub(noted_ns) >= seconds(CLOCK_STEP_S_MAX)).then_some(noted_ns)
+        (end_ns.saturating_sub(noted_ns) >= seconds(skew_s_min)).then_some(noted_ns)
     }
 
     /// Like [`delay::due_ns`], but later by as much as node time has run ahead of the wall clock.
@@ -69,7 +70,29 @@ impl LogClock {
         self.parse_due(value, append_ns).filter(|due_ns| *due_ns > append_ns)
     }
 
-    pub(super) fn parse_due(&self, value: &[u8], append_ns: i64) -> Option<i64> {
+    /// Like [`LogClock::due_ns`], but a delivery time is earlier by as much as node time lags.
+    pub fn delivery_ns<'a>(
+        &self,
+        mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        append_ns: i64,
+    ) -> Option<i64> {
+        let (_, value) = headers.find(|(name, value)| is_delay_header(name, value))?;
+        self.parse_delivery(value, append_ns).filter(|due_ns| *due_ns > append_ns)
+    }
+
+    /// Returns `true` if node time is ahead of the wall clock or behind it.
+    #[inline]
+    #[must_use]
+    pub fn differs_from_wall_clock(&self) -> bool {
+        self.lead_ns != 0 || self.lag_ns != 0
+    }
+
+    pub(super) fn parse_delivery(&self, value: &[u8], append_ns: i64) -> Option<i64> {
+        let lag_ns = if value.starts_with(AT_PREFIX.as_bytes()) { self.lag_ns } else { 0 };
+        Some(self.parse_due(value, append_ns)?.saturating_sub(lag_ns))
+    }
+
+    fn parse_due(&self, value: &[u8], append_ns: i64) -> Option<i64> {
         let due_ns = delay::parse(value, append_ns)?;
         let mut lead_ns = self.lead_ns;
         if lead_ns != 0 && !value.starts_with(AT_PREFIX.as_bytes()) {

@@ -131,6 +131,12 @@ impl Partitions {
         pending.map(|(_, handle, _)| *handle).chain(self.expiry.deferred.due(i64::MAX)).collect()
     }
 
+    /// Returns whether any record in any tier has yet to expire.
+    #[must_use]
+    pub fn has_ttls(&self) -> bool {
+        !self.expiry.due.is_empty() || !self.expiry.evicted_schedule.is_empty()
+    }
+
     /// Schedules a batch's next expiry, unless `expiry_ns` is 0.
     pub(crate) fn schedule_expiry(&mut self, handle: u32, base: u64, expiry_ns: i64) {
         if expiry_ns != 0 {

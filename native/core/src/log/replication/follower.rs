@@ -6,6 +6,7 @@ use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
 use super::Replication;
 use crate::batch::Header;
 use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TRUNCATION};
+use crate::limits::CLOCK_STEP_S_MAX;
 use crate::log::partitions::visibility::VisibilityUpdate;
 use crate::log::verified_entries::base_offset;
 use crate::log::Log;
@@ -333,9 +334,11 @@ impl Log {
             self.storage.disk.fits_replica(length, &self.storage.memory)?;
             if is_new {
                 // If the leader's clock is behind, its new records would look old here.
-                if let Some(noted_ns) =
-                    self.storage.clock.unrecorded_skew(envelope.append_ns, self.storage.clock.now_ns())
-                {
+                if let Some(noted_ns) = self.storage.clock.unrecorded_skew(
+                    envelope.append_ns,
+                    self.storage.clock.now_ns(),
+                    CLOCK_STEP_S_MAX,
+                ) {
                     // The local clock did not jump, so idempotency keys are not extended.
                     self.storage.clock.downtime.add(noted_ns, self.storage.clock.now_ns());
                 }

@@ -298,7 +298,7 @@ impl Storage {
             return Err(Problem::new(code, "a message can have one delay or one delivery time, not several"));
         }
         let due_ns =
-            self.clock.parse_due(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
+            self.clock.parse_delivery(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
         let delay_ns = due_ns.saturating_sub(now_ns);
         let reject = |why: String| {
             let delay_s = delay_ns.unsigned_abs().div_ceil(1_000_000_000);

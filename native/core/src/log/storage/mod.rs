@@ -184,10 +184,11 @@ impl Storage {
         }
     }
 
-    /// Advances the clock to a replicated envelope's append time. A large jump counts as downtime,
+    /// Advances the clock to a replicated envelope's append time. A jump counts as downtime,
     /// so one node's wrong clock cannot make another delete data.
     pub(super) fn sync_clock(&mut self, append_ns: i64) {
-        if let Some(noted_ns) = self.clock.unrecorded_skew(self.clock.now_ns(), append_ns) {
+        const JUMP_S_MIN: u64 = 5;
+        if let Some(noted_ns) = self.clock.unrecorded_skew(self.clock.now_ns(), append_ns, JUMP_S_MIN) {
             self.add_downtime(noted_ns, append_ns);
         }
         self.clock.advance(append_ns);

@@ -2,6 +2,7 @@
 
 use super::{Scan, Tier, Unwritten};
 use crate::batch::RecordRef;
+use crate::delivery::progress::Progress;
 use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
@@ -11,17 +12,15 @@ use crate::{batch, delay};
 use std::ops::Range;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// The longest wait before the clocks are compared again for a postponed record.
-const RECHECK_NS_MAX: i64 = 30 * SECOND_NS;
 
 impl Scan<'_> {
-    /// Returns when a delayed record is due by the wall clock, if node time is ahead of that clock.
+    /// Returns when a delayed record is due by the wall clock, if node time differs from that clock.
     #[inline(always)]
     pub(super) fn wall_due_ns(&self, batch: &BatchInfo, record: &RecordRef<'_>) -> Option<i64> {
-        if self.log.storage.clock.lead_ns == 0 {
+        if !self.log.storage.clock.differs_from_wall_clock() {
             return None;
         }
-        self.log.storage.clock.due_ns(record.headers, batch.append_ns)
+        self.log.storage.clock.delivery_ns(record.headers, batch.append_ns)
     }
 
     /// Postpones a ready record and returns `true` if `due_ns` is in the future.
@@ -34,7 +33,12 @@ impl Scan<'_> {
         if self.source.progress.is_promoted(offset) {
             return false;
         }
-        let wait_ns = (left_ns / 2).clamp(left_ns.min(SECOND_NS), RECHECK_NS_MAX);
+        let wait_ns = if self.log.storage.clock.lag_ns > 0 {
+            // A relative delay is released early, but does not depend on the wall clock.
+            left_ns
+        } else {
+            (left_ns / 2).clamp(left_ns.min(SECOND_NS), Progress::RECHECK_NS_MAX)
+        };
         self.source.progress.postpone(offset, self.now_ns + wait_ns);
         true
     }
@@ -42,7 +46,7 @@ impl Scan<'_> {
     /// Like [`Scan::deliver_available`], for a partition with delayed or parked records.
     pub(super) fn deliver_with_delayed(&mut self) -> bool {
         // The reload takes priority over other disk reads only once it is holding up a message.
-        if self.source.progress.has_overdue(self.now_ns) {
+        if self.source.progress.has_overdue(self.policy, self.now_ns) {
             self.reload();
         }
         self.source.progress.release_due(self.policy, self.now_ns);
@@ -52,7 +56,7 @@ impl Scan<'_> {
     }
 
     pub(super) fn reload(&mut self) -> bool {
-        if !self.source.progress.needs_reload(self.now_ns) && !self.is_dry_run {
+        if !self.source.progress.needs_reload(self.policy, self.now_ns) && !self.is_dry_run {
             return true;
         }
         while let Some(range) = self.source.progress.reload_range() {
