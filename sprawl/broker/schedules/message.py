@@ -16,7 +16,9 @@ TIME_HEADER: Final = "schedule-time"
 def schedule_clock_s(view: NodeView) -> float:
     """Return the time that schedules follow, which is the wall clock once it is confirmed."""
     clock = view.clock_state()
-    return (clock.node_ns - clock.lead_ns) / SECOND_NS
+    now_ns = clock.node_ns - clock.lead_ns
+    # ``lead_ns`` ignores less than a second, but no occurrence may be early.
+    return (clock.wall_ns if 0 < now_ns - clock.wall_ns < SECOND_NS else now_ns) / SECOND_NS
 
 
 def format_occurrence(time_s: int) -> str:

@@ -78,7 +78,7 @@ def expired_receipts(log: LocalLog, objects: Iterable[ObjectInfo]) -> list[str]:
         info.key
         for info in objects
         if (expiry_ns := receipts_expiry_ns(info.key)) > 0
-        and _has_passed(log, info.modified_ns, expiry_ns - info.modified_ns)
+        and _has_passed(log, info.modified_ns, expiry_ns + 1 - info.modified_ns)
     ]
 
 

@@ -392,8 +392,9 @@ class Links:
         if not self._is_open_to_all and not self._local_addresses.has(connection.host, now_ns):
             raise rejection_error(Rejection.NO_SECRET)
         peer = self._peers.get(connection.expected)
-        is_coming = connection.expected in self._incoming_handshakes and not (
-            peer and self._is_hello_overdue(peer)
+        incoming = self._incoming_handshakes.get(connection.expected)
+        is_coming = incoming is not None and (
+            incoming.stage is Stage.AUTHENTICATED or not (peer and self._is_hello_overdue(peer))
         )
         if is_coming or connection.expected in self._links:
             raise rejection_error(Rejection.DUPLICATE)

@@ -190,7 +190,7 @@ def _wire_components(
     cluster.limit_warnings = broker.limits.warnings
     cluster.capacity = None if predictor is None else predictor.capacity
     cluster.clock_report, clock.peers = clock.report, ClusterClocks(view, cluster)
-    clock.on_step += delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock
+    clock.on_step += broker.delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock
     cluster.serve_compaction = broker.compactions.serve
     edge = EdgeServer(
         broker,

@@ -62,6 +62,24 @@ async def test_released_segment_stays_for_the_grace_period(storage, cloud, place
     assert cloud.recorder.ownership.disposable == {}
 
 
+async def test_a_clock_jump_ends_no_grace_period(storage, cloud, place, top):
+    aborted = f"data/day=2020-01-01/{'a' * 32}-0000.parquet"
+    await cloud.recorder.begin_upload([aborted])
+    await cloud.recorder.prefix.put(aborted, b"rows")
+    await cloud.recorder.discard([aborted], ())
+    (trashed,) = top.glob("_sprawl/trash/data/*/*")
+    storage.now_ns += 120 * SECOND
+    os.utime(trashed, ns=(0, storage.now_ns))
+    storage.engine.sweep(storage.now_ns)
+    await cloud.janitor.clean_up()
+    days_ns = 2 * grace_periods.RELEASED_GRACE_S * SECOND
+    storage.engine.add_downtime(storage.now_ns, storage.now_ns + days_ns)
+    for expected in ((1, True), (0, False)):
+        storage.now_ns += days_ns
+        await cloud.janitor.clean_up()
+        assert (len(segments(place)), trashed.exists()) == expected
+
+
 @pytest.mark.parametrize("fails", [False, True])
 async def test_segments_are_deleted_concurrently(storage, cloud, place, monkeypatch, fails):
     monkeypatch.setattr(janitor, "JANITOR_DELETES_MAX", 3)

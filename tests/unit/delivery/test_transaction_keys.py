@@ -219,8 +219,13 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
     merged = merge_receipts(newest_first, lambda *_: True)
     assert dict(record for records in merged for record in records.items()) == log.records
     listed = [ObjectInfo(key, 0, "", 0) for key in (*objects.stored, "_sprawl/metadata")]
-    assert expired_receipts(listed, WINDOW_S * SECOND_NS) == []
-    assert expired_receipts(listed, 2 * WINDOW_S * SECOND_NS) == [*objects.stored]
+
+    def expired(now_s, downtime_s=0):
+        engine = Mock(kept_until=lambda _, until_ns: until_ns + downtime_s * SECOND_NS)
+        return expired_receipts(Mock(engine=engine, now_ns=lambda: now_s * SECOND_NS), listed)
+
+    assert expired(WINDOW_S) == expired(2 * WINDOW_S, downtime_s=2 * WINDOW_S) == []
+    assert expired(2 * WINDOW_S) == [*objects.stored]
 
 
 async def test_a_slow_receipt_upload_delays_only_one_flush(monkeypatch):

@@ -161,3 +161,55 @@ async def test_node_time_catches_up_with_a_peer_that_is_slightly_ahead() -> None
     await clock.tick()
     assert newest_ns <= clock.now_ns() < newest_ns + 30 * SECOND_NS
     assert not clock.state().is_suspect
+
+
+_STEP_NS = 8 * 3_600 * SECOND_NS
+
+
+class SteppedNode:
+    """A node clock with a log in memory."""
+
+    def __init__(self, *, has_ttls: bool = False) -> None:
+        self.wall, self.downtimes, self.lags_ns = Wall(), [], []
+        self.clock = NodeClock(NodeTime(), self.wall, Tasks(_fail))
+        self.clock.use_log(self._add_downtime, lambda: self.downtimes, lambda: 0)
+        self.clock.has_ttls, self.clock.save_lag = lambda: has_ttls, self._save_lag
+
+    async def _add_downtime(self, *interval: int) -> None:
+        self.downtimes.append(interval)
+
+    async def _save_lag(self, lag_ns: int) -> None:
+        self.lags_ns.append(lag_ns)
+
+    async def run(self, off_ns: int, ticks: int) -> None:
+        self.wall.off_ns = off_ns
+        for _ in range(ticks):
+            await self.clock.tick()
+
+
+async def test_deliveries_follow_a_step_before_node_time_does() -> None:
+    node = SteppedNode()
+    await node.run(_STEP_NS, 2)
+    assert (node.clock.lead_ns(), node.downtimes) == (pytest.approx(-_STEP_NS, rel=1e-4), [])
+    await node.run(_STEP_NS, 4)
+    ((start_ns, end_ns),) = node.downtimes
+    assert end_ns - start_ns == pytest.approx(_STEP_NS, rel=1e-4)
+    assert (node.clock.lead_ns(), node.lags_ns[-1], node.clock.state().is_suspect) == (0, 0, False)
+
+
+async def test_a_clock_that_keeps_jumping_is_reported_and_not_followed() -> None:
+    node = SteppedNode()
+    for off_ns in (0, _STEP_NS) * 4:
+        await node.run(off_ns, 3)
+    assert (node.clock.report().fault, node.downtimes) == ("unstable", [])
+
+
+@pytest.mark.parametrize("off_ns", [_STEP_NS, 0])
+async def test_a_restart_does_not_accept_a_step_that_would_end_ttls(off_ns: int) -> None:
+    before, after = SteppedNode(has_ttls=True), SteppedNode()
+    await before.run(_STEP_NS, 30)
+    assert (before.clock.report().fault, before.downtimes) == ("ttls", [])
+    (lag_ns,) = before.lags_ns
+    after.wall.off_ns, newest_ns = off_ns, before.clock.now_ns()
+    after.clock.restore_lag(lag_ns)
+    assert newest_ns <= after.clock.begin(newest_ns) < newest_ns + 60 * SECOND_NS

@@ -82,6 +82,8 @@ class CommitWatchdog:
     def peer_disconnected(self, node_id: str) -> None:
         """Record that a follower's link closed, which also loses its pending probe."""
         if follower := self._followers.get(node_id):
+            # The first loss may be a partition, which causes a failover without a backoff.
+            follower.failed_probes += follower.has_lost_link
             follower.has_lost_link, follower.probed_tick = True, None
 
     def receive(self, node_id: str, body: bytes) -> None:
@@ -141,9 +143,7 @@ class CommitWatchdog:
         """Return a slot's followers if they could continue without this node."""
         context = self._context
         names = [n for n in context.assignments.index.entries[slot].replicas if n != context.me]
-        # A lasting loss of a link causes a failover by itself, which needs no backoff.
-        is_linked = self._health.links.unreachable.isdisjoint(names)
-        return names if len(names) > 1 and is_linked and all(map(self._is_healthy, names)) else []
+        return names if len(names) > 1 and all(map(self._is_healthy, names)) else []
 
     def _choose_slot(self) -> None:
         """Keep watching the same slot until it commits, or choose another stalled one."""
@@ -163,7 +163,7 @@ class CommitWatchdog:
     def _probe_followers(self, slot: int, epoch: int) -> None:
         effects, probe = self._effects, _MESSAGE_LAYOUT.pack(_PROBE_HEADER, slot, False, epoch)
         for name, follower in self._followers.items():
-            follower.failed_probes += follower.has_lost_link
+            follower.failed_probes += follower.has_lost_link and name in self._context.connected
             if follower.probed_tick is None and effects.credit(name, Channel.REPLICATION) > 0:
                 follower.probed_tick = self._context.ticks
                 effects.send(name, Channel.REPLICATION, probe)
