@@ -131,7 +131,7 @@ def test_node_time_follows_forward_steps_and_reports_a_backward_one(deployment):
     deployment.wait_for_suspects(deployment.nodes)
     deployment.check_on_time()
     for node in deployment.nodes:
-        post(node, "/v1/node/clock:accept", {}).raise_for_status()
+        httpx.post(f"{node.url}/v1/node/clock:accept", timeout=WAIT_S).raise_for_status()
     deployment.wait_for_suspects([])
     deployment.check_kept()
 

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from sprawl import limits
 from sprawl.clock import SECOND_NS
 from tests.sim.runner import begin, run_scenario
 from tests.sim.topology import labels
@@ -68,6 +69,8 @@ def lost_appends(cluster, seed, *, resets_link=False):
 
 
 def reset_links(cluster, seed):
+    # With the simulation's single tick, any reconnect could count as a partition.
+    limits.REPLICA_PARTITIONED_TICKS = 3
     lost_appends(cluster, seed, resets_link=True)
 
 

@@ -160,7 +160,7 @@ async def test_node_time_catches_up_with_a_peer_that_is_slightly_ahead() -> None
     clock.use_log(add_downtime, list, lambda: newest_ns)
     await clock.tick()
     assert newest_ns <= clock.now_ns() < newest_ns + 30 * SECOND_NS
-    assert not clock.state().is_suspect
+    assert clock.report().fault == "behind"
 
 
 _STEP_NS = 8 * 3_600 * SECOND_NS

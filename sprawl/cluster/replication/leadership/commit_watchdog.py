@@ -81,10 +81,15 @@ class CommitWatchdog:
 
     def peer_disconnected(self, node_id: str) -> None:
         """Record that a follower's link closed, which also loses its pending probe."""
+        context = self._context
+        if self.is_enabled and context.is_active and not self.is_backing_off:
+            # Links can be reset several times between two checks.
+            self._choose_slot(is_urgent=True)
         if follower := self._followers.get(node_id):
             # The first loss may be a partition, which causes a failover without a backoff.
             follower.failed_probes += follower.has_lost_link
             follower.has_lost_link, follower.probed_tick = True, None
+            self._back_off_if_failed()
 
     def receive(self, node_id: str, body: bytes) -> None:
         """Handle a probe or a response. Raise ValueError if it is malformed."""
@@ -145,8 +150,11 @@ class CommitWatchdog:
         names = [n for n in context.assignments.index.entries[slot].replicas if n != context.me]
         return names if len(names) > 1 and all(map(self._is_healthy, names)) else []
 
-    def _choose_slot(self) -> None:
-        """Keep watching the same slot until it commits, or choose another stalled one."""
+    def _choose_slot(self, *, is_urgent: bool = False) -> None:
+        """Keep watching the same slot until it commits, or choose another stalled one.
+
+        With ``is_urgent``, any slot that awaits a commit counts as stalled.
+        """
         before, led = self._waiting, self._context.assignments.led
         waiting = self._log.slots_awaiting_commit()
         self._waiting = {(slot, led[slot], end) for slot, end in waiting if slot in led}
@@ -154,7 +162,8 @@ class CommitWatchdog:
             return
         self._watched, self._followers = None, {}
         entries = self._context.assignments.index.entries
-        by_replicas = {entries[one[0]].replicas: one for one in sorted(before & self._waiting)}
+        candidates = self._waiting if is_urgent else before & self._waiting
+        by_replicas = {entries[one[0]].replicas: one for one in sorted(candidates)}
         for stalled in by_replicas.values():
             if names := self._successors(stalled[0]):
                 self._watched, self._followers = stalled, {name: _Follower() for name in names}
@@ -167,8 +176,12 @@ class CommitWatchdog:
             if follower.probed_tick is None and effects.credit(name, Channel.REPLICATION) > 0:
                 follower.probed_tick = self._context.ticks
                 effects.send(name, Channel.REPLICATION, probe)
-        if all(one.failed_probes >= _FAILED_PROBES_MAX for one in self._followers.values()):
-            self._back_off(slot)
+        self._back_off_if_failed()
+
+    def _back_off_if_failed(self) -> None:
+        followers = self._followers.values()
+        if self._watched and all(one.failed_probes >= _FAILED_PROBES_MAX for one in followers):
+            self._back_off(self._watched[0])
 
     def _back_off(self, slot: int) -> None:
         """Give up all slots, for twice as long as before if the last attempt to lead failed too."""
