@@ -127,6 +127,7 @@ def test_node_time_follows_forward_steps_and_reports_a_backward_one(deployment):
         deployment.check_on_time(step_s)
         deployment.wait_until_followed()
         deployment.check_kept()
+    assert not any("start losing" in node.log.read_text() for node in deployment.nodes)
     deployment.step(-120)
     deployment.wait_for_suspects(deployment.nodes)
     deployment.check_on_time()

@@ -164,7 +164,8 @@ class LossMonitor:
         if since_ns is None or now_ns - since_ns < LOSS_LAG_S * SECOND_NS:
             return
         if one.until_ns is not None:
-            yield lost_by_age(since_ns, one.until_ns, now_ns)
+            downtime_ns = self._engine.kept_until(since_ns, now_ns) - now_ns
+            yield lost_by_age(min(since_ns + downtime_ns, now_ns), one.until_ns, now_ns)
         # The engine knows a message's own TTL only in the memory tier.
         times = self.stored_expiries.get(live.name, one) if self._has_disk else None
         if times is not None and times.expiry_ns:

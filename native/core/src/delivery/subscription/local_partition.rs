@@ -245,9 +245,11 @@ impl Source {
         let config = log.topics().get(self.topic).config.as_deref();
         let limits = config.filter(|config| config.cleanup_policy != CleanupPolicy::Compact);
         let age_s = limits.map_or(0, |config| config.retention_age_s);
-        let ends = [ttl_s, if is_held { 0 } else { age_s }].into_iter().filter(|bound_s| *bound_s > 0);
-        let ends = ends.map(|bound_s| stats.oldest_ns.saturating_add(seconds(bound_s)));
-        stats.until_ns = ends.chain(Some(expiry_ns).filter(|ns| *ns > 0)).min().unwrap_or(0);
+        let end_ns = |limit_s: u64| (limit_s > 0).then(|| stats.oldest_ns.saturating_add(seconds(limit_s)));
+        let retained_ns = end_ns(if is_held { 0 } else { age_s })
+            .map(|until_ns| log.storage.clock.downtime.kept_until(stats.oldest_ns, until_ns));
+        let ends = [end_ns(ttl_s), retained_ns, (expiry_ns > 0).then_some(expiry_ns)];
+        stats.until_ns = ends.into_iter().flatten().min().unwrap_or(0);
         stats
     }
 }
