@@ -70,7 +70,7 @@ def lost_appends(cluster, seed, *, resets_link=False):
 
 def reset_links(cluster, seed):
     # With the simulation's single tick, any reconnect could count as a partition.
-    limits.REPLICA_PARTITIONED_TICKS = 3
+    limits.REPLICA_PARTITIONED_TICKS, limits.REPLICA_FAILOVER_TICKS = 3, 9
     lost_appends(cluster, seed, resets_link=True)
 
 

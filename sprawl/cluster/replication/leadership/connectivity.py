@@ -127,7 +127,8 @@ class LinkMonitor:
     @property
     def lost(self) -> frozenset[str]:
         """Peers that have been disconnected for long enough to fail over their slots."""
-        return self._offline_for(limits.REPLICA_FAILOVER_TICKS)
+        # An unusable link is this node's fault, and no reason to depose the peer.
+        return self._offline_for(limits.REPLICA_FAILOVER_TICKS) - self.unusable
 
     def better_connected(
         self,
