@@ -69,6 +69,7 @@ class CommitWatchdog:
         self._busy_until_tick = 0
         self._backoff_until_tick = 0
         self._backoff_ticks = 0
+        self._was_leading = False
 
     @property
     def is_backing_off(self) -> bool:
@@ -112,11 +113,16 @@ class CommitWatchdog:
     def tick(self) -> None:
         """Probe the followers of a stalled slot, and start or end the backoff."""
         context, links = self._context, self._health.links
+        was_leading, self._was_leading = self._was_leading, bool(context.assignments.led)
+        is_deposed = was_leading and not self._was_leading and context.me not in context.draining
         if links.unusable:
             # After another failure, elections need this node.
             is_needed = not all(map(self._is_healthy, links.unusable))
             if is_needed or context.ticks >= self._backoff_until_tick:
                 links.unusable = frozenset()
+        elif is_deposed and 0 <= context.ticks - self._backoff_until_tick < self._backoff_ticks:
+            # Failing links can cause the next failover before any slot awaits a commit.
+            self._back_off("This node lost its slots again after stalled commits")
         elif self.is_enabled and not context.ticks % limits.REPLICA_PROBE_TICKS:
             self._choose_slot()
             if self._watched is not None:
@@ -181,9 +187,10 @@ class CommitWatchdog:
     def _back_off_if_failed(self) -> None:
         followers = self._followers.values()
         if self._watched and all(one.failed_probes >= _FAILED_PROBES_MAX for one in followers):
-            self._back_off(self._watched[0])
+            slot, names = self._watched[0], " and ".join(map(short_id, self._followers))
+            self._back_off(f"Slot {slot} commits nothing although followers {names} are healthy")
 
-    def _back_off(self, slot: int) -> None:
+    def _back_off(self, reason: str) -> None:
         """Give up all slots, for twice as long as before if the last attempt to lead failed too."""
         context, ticks_min = self._context, limits.REPLICA_COMMIT_BACKOFF_TICKS
         ticks_max = ticks_min << _DOUBLINGS_MAX
@@ -192,10 +199,8 @@ class CommitWatchdog:
         self._backoff_ticks = min(max(2 * self._backoff_ticks, ticks_min), ticks_max)
         self._backoff_until_tick = context.ticks + self._backoff_ticks
         _log.warning(
-            "Slot %d commits nothing although its followers %s are healthy: giving up leadership "
-            "for %.0f s; check this node's network",
-            slot,
-            " and ".join(map(short_id, self._followers)),
+            "%s: giving up leadership for %.0f s; check this node's network",
+            reason,
             self._backoff_ticks * limits.REPLICA_TICK_S,
         )
         peers = context.assignments.storage_nodes - {context.me}
