@@ -30,7 +30,8 @@ OPERATIONS = 2000
 SECONDS_MAX = 3_600
 HEADER = """\
 # Instructions per operation of the programs in native/core/examples/instr_*.rs, counted by callgrind.
-# `python perf/instructions.py` compares, `--update` rewrites this file. See docs/benchmarks.md.
+# `python perf/instructions.py` compares, `--update` rewrites this file.
+# See docs/contributing/benchmarks.md.
 """
 
 

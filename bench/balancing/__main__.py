@@ -1,8 +1,8 @@
 """``python -m bench.balancing [name …]``: measure what load balancing and forecasts gain and cost.
 
 All rows but ``balancing-irregular`` run three nodes under CPU quotas, which need write access to
-cgroups. Keys with ``base`` describe the variant without the feature. See docs/benchmarks.md for the
-method.
+cgroups. Keys with ``base`` describe the variant without the feature.
+See docs/contributing/benchmarks.md for the method.
 """
 
 import sys

@@ -3,7 +3,8 @@
 The ``scaling-*`` rows give every process the same CPU quota, which needs write access to cgroups.
 The ``baseline-*`` rows compare this build with the ``sprawl`` program in ``SPRAWL_BASELINE_BIN``.
 A throughput row's value is the lower of its ratios for single and batched publishes. Keys with
-``base`` describe the smaller cluster or the baseline. See docs/benchmarks.md for the method.
+``base`` describe the smaller cluster or the baseline.
+See docs/contributing/benchmarks.md for the method.
 """
 
 import os

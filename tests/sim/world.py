@@ -2,7 +2,7 @@
 
 ``oracle`` checks the invariants after each step. After healing, replicas must have the same log,
 every acknowledged message must be stored once at its acknowledged offset, and every pending publish
-must complete. The same seed always gives the same trace hash. See docs/testing.md.
+must complete. The same seed always gives the same trace hash. See docs/contributing/testing.md.
 """
 
 import heapq

@@ -22,7 +22,7 @@ SHARED_NAMES = {
 FIELD_NAMES = {name for name, row in TABLE.items() if name != row.key} - SHARED_NAMES
 # The client's worker has its own ``drain_timeout_s``.
 CLIENT_FILES = {"sprawl/client/worker.py", "docs/reference/python-client.md"}
-CONTRIBUTOR_PAGES = ("docs/design/", "docs/testing.md", "docs/benchmarks.md")
+CONTRIBUTOR_PAGES = ("docs/design/", "docs/contributing/")
 
 
 def _python_strings(source):
