@@ -18,6 +18,8 @@ use std::sync::{Arc, Mutex};
 const COALESCED_ENTRY_BYTES: usize = 4096;
 /// The most entries in one such read, which keeps its buffer in the CPU cache.
 const COALESCED_ENTRIES_MAX: usize = 64;
+/// A direct read takes whole blocks for each entry, which could multiply the memory of small ones.
+const DIRECT_PADDING_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The position and length of a log entry.
 type EntryRange = (u64, usize);
@@ -155,13 +157,17 @@ impl PageLoader {
         Ok(is_present?.then_some((buffer, ranges)))
     }
 
-    /// Reads the entries from the device. Returns `None` if the page cache has them, or on failure.
+    /// Reads the entries from the device. Returns `None` if the page cache has them, if they need too
+    /// much padding, or on failure.
     fn read_direct(&self, reader: &ExtentReader, entries: &[EntryRange]) -> Option<Loaded> {
         let parts = reader.locate(adjacent_runs(entries).map(|(lsn, length)| lsn..lsn + length as u64))?;
+        let size: usize = parts.iter().map(FileRange::aligned_length).sum();
+        if size - parts.iter().map(|part| part.length).sum::<usize>() > DIRECT_PADDING_BYTES_MAX {
+            return None;
+        }
         let probed = parts.last().filter(|last| last.is_uncached())?;
         let idle = locked(&self.direct_readers).pop();
         let (mut direct, mut ranges) = (idle.or_else(DirectReader::new)?, None);
-        let size = parts.iter().map(FileRange::aligned_length).sum();
         let buffer = self.fill_buffer(size, aligned_buffer, |out| {
             ranges = direct.read(&parts, out).and_then(|()| join_split_entries(&parts, entries, out));
         });
