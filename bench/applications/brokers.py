@@ -57,7 +57,7 @@ class Brokers:
         start_s = time.monotonic()
         count = work()
         seconds = time.monotonic() - start_s
-        compiler_s = max(0, compiler_seconds(self.servers) - compiler_s)
+        compiler_s = compiler_seconds(self.servers) - compiler_s
         cpu_s = cpu_seconds(self.servers) - cpu_s - compiler_s
         return {
             "value": count / seconds,

@@ -17,7 +17,10 @@ WARM_SHARE = 0.05
 
 
 def compiler_seconds(servers: Sequence[Server]) -> float:
-    """Return the CPU time of the servers' compiler threads."""
+    """Return the CPU time of the servers' compiler threads.
+
+    A thread that exits is no longer counted, so this needs -XX:-UseDynamicNumberOfCompilerThreads.
+    """
     ticks = 0
     for server in servers:
         for path in Path(f"/proc/{server.process.pid}/task").glob("*/stat"):

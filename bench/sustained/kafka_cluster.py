@@ -28,8 +28,11 @@ CREATE_TOPICS, CREATE_ACLS = 19, 30
 ACL_TOPIC, ACL_GROUP = 2, 3
 ACL_READ, ACL_WRITE = 3, 4
 ACL_LITERAL = ACL_ALLOW = 3
-# The options of Kafka's start script.
-BROKER_JVM = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
+# The options of Kafka's start script, and one that `jvm.compiler_seconds` needs.
+BROKER_JVM = (
+    *("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"),
+    "-XX:-UseDynamicNumberOfCompilerThreads",
+)
 # By default, Kafka would delete nothing for the first five minutes.
 PROMPT_RETENTION = {
     "log.retention.check.interval.ms": 1000,
