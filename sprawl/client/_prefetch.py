@@ -4,6 +4,7 @@
 """
 
 from collections import deque
+from collections.abc import Iterable
 from typing import Final
 
 from sprawl.client.subscriptions import SubscriptionConfig
@@ -13,6 +14,7 @@ _HORIZON_S_MAX: Final = 0.5
 _HOLD_S_MIN: Final = 0.25
 _PULL_SAMPLES: Final = 8
 _JOB_SAMPLES: Final = 16
+_PAUSE_PULLS: Final = 8
 _DEFAULT_MAX_IN_FLIGHT: Final = 1_000
 
 
@@ -23,6 +25,8 @@ class PrefetchWindow:
         self._size_max = size_max if _allows_prefetch(config) else 0
         self._concurrency = concurrency
         self._lease_s = config.lease_s
+        self._max_attempts = config.max_attempts
+        self._paused_pulls = 0
         self._pulls_s: deque[float] = deque(maxlen=_PULL_SAMPLES)
         self._horizon_s = 0.0
         self._job_s = 0.0
@@ -33,7 +37,7 @@ class PrefetchWindow:
     def size(self) -> int:
         """The number of messages to keep buffered or requested."""
         wanted = int(self._concurrency * self._horizon_s / max(self._job_s, 1e-6))
-        return max(min(wanted, self._limit), 0)
+        return 0 if self._paused_pulls else max(min(wanted, self._limit), 0)
 
     def hold_s(self, pull_s: float) -> float:
         """Return how long the messages of a pull that took ``pull_s`` may wait for a handler."""
@@ -53,6 +57,15 @@ class PrefetchWindow:
         if received_count < requested_count:
             self._limit = min(self._limit, received_count // 2)
 
+    def check_attempts(self, attempts: Iterable[int]) -> bool:
+        """Return whether a pull's messages may be prefetched, and pause prefetching if not.
+
+        A message may not after half of its attempts, because each crash of a worker uses another.
+        """
+        is_allowed = not 0 < self._max_attempts < 2 * max(attempts, default=0)
+        self._paused_pulls = max(self._paused_pulls - 1, 0) if is_allowed else _PAUSE_PULLS
+        return is_allowed
+
     def reset(self) -> None:
         """Stop prefetching until enough jobs have finished for a new estimate."""
         self._limit = -_JOB_SAMPLES
@@ -60,8 +73,10 @@ class PrefetchWindow:
 
 def _allows_prefetch(config: SubscriptionConfig) -> bool:
     # A buffered message counts against these limits, and a crash would use its only attempt.
+    # Fair delivery divides leases between keys, so each lease must be a running handler.
     return not (
         config.max_rate
+        or config.fair
         or config.max_in_flight_per_key
         or config.max_in_flight < _DEFAULT_MAX_IN_FLIGHT
         or config.max_attempts == 1

@@ -87,8 +87,11 @@ class Source:
             self._ack_late(expired, {message.id for message in messages})
             self.release_buffered()  # A seek may have revoked their leases too.
         self.buffer(messages, self.window.hold_s(pull_s) if hold_s is None else hold_s)
+        may_prefetch = self.window.check_attempts([message.attempt for message in messages])
         if hold_s is None:
             self._prefetch_revocations, self.can_refill = revocations, len(messages) == count
+            if not may_prefetch:
+                self.release_buffered()
         return len(messages)
 
     def buffer(self, messages: list[LeasedMessage], hold_s: float) -> None:

@@ -96,6 +96,7 @@ def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, re
         ({"max_in_flight": 100}, {}),
         ({"max_rate": 10_000}, {}),
         ({"fair": True, "order": "none", "max_in_flight_per_key": 2}, {}),
+        ({"fair": True, "order": "none"}, {}),
         ({}, {"max_prefetch": 0}),
     ],
 )
@@ -104,6 +105,23 @@ def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
     client.start_worker(name, {"concurrency": 8} | options)
     wait_for(lambda: len(started(client)) >= 64, "64 jobs")
     assert max(relay.pull_sizes) == 8
+
+
+def test_jobs_past_half_of_their_attempts_are_not_prefetched(client, admin, relay):
+    name = create_queue(admin, ["retried"] * 60, max_attempts=3)
+    path = f"/v1/subscriptions/{name}"
+    leased = admin.post(f"{path}:pull", {"max": 60})["messages"]
+    admin.publish_batch(name, ["sleep 0.005"] * 5_000)
+    client.start_worker(name, {"concurrency": 4})
+    wait_for(lambda: max(relay.pull_sizes, default=0) > 4, "a prefetch")
+    admin.post(f"{path}:nack", {"ack_ids": [one["ack_id"] for one in leased], "delay_s": 0})
+    wait_for(lambda: started(client).count("retried") == 60, "the retries")
+
+    def has_resumed():
+        kinds = "".join("P" if size > 4 else "-" for size in relay.pull_sizes)
+        return "-" * (60 // 4) + "P" in kinds.lstrip("-")
+
+    wait_for(has_resumed, "a pull for every four retries, and then a prefetch")
 
 
 def test_prefetched_jobs_keep_their_key_order_through_retries(client, admin, relay):

@@ -115,7 +115,8 @@ export class Consumer {
     for (const wire of page.messages) this.#accept(wire, topic, holdMs);
     this.#hasPrefetched = isPrefetch;
     this.canRefill = isPrefetch && page.messages.length === body.max;
-    if (this.#isStopping) this.releaseBuffer();
+    const mayPrefetch = this.window.checkAttempts(page.messages);
+    if (this.#isStopping || (isPrefetch && !mayPrefetch)) this.releaseBuffer();
   }
 
   /** Waits for messages. Acks are sent separately meanwhile. */

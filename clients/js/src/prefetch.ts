@@ -10,6 +10,7 @@ const HORIZON_MS_MAX = 500;
 const HOLD_MS_MIN = 250;
 const PULL_SAMPLES = 8;
 const JOB_SAMPLES = 16;
+const PAUSE_PULLS = 8;
 const DEFAULT_MAX_IN_FLIGHT = 1_000;
 
 /** Estimates the jobs of one subscription that a worker finishes in three round trips. */
@@ -18,6 +19,8 @@ export class PrefetchWindow {
   readonly #concurrency: number;
   readonly #leaseMs: number;
   readonly #pullsMs: number[] = [];
+  readonly #maxAttempts: number;
+  #pausedPulls = 0;
   #horizonMs = 0;
   #jobMs = 0;
   /** Grows by one with each finished job, as in TCP slow start. */
@@ -27,12 +30,13 @@ export class PrefetchWindow {
     this.#sizeMax = allowsPrefetch(config) ? sizeMax : 0;
     this.#concurrency = concurrency;
     this.#leaseMs = config.lease_s * 1000;
+    this.#maxAttempts = config.max_attempts || Infinity;
   }
 
   /** The number of messages to keep buffered or requested. */
   get size(): number {
     const wanted = Math.floor((this.#concurrency * this.#horizonMs) / Math.max(this.#jobMs, 0.001));
-    return Math.max(Math.min(wanted, this.#limit), 0);
+    return this.#pausedPulls ? 0 : Math.max(Math.min(wanted, this.#limit), 0);
   }
 
   /** Returns how long the messages of a pull that took `pullMs` may wait for a handler. */
@@ -54,6 +58,16 @@ export class PrefetchWindow {
     if (receivedCount < requestedCount) this.#limit = Math.min(this.#limit, Math.floor(receivedCount / 2));
   }
 
+  /**
+   * Returns whether a pull's messages may be prefetched, and pauses prefetching if not.
+   * A message may not after half of its attempts, because each crash of a worker uses another.
+   */
+  checkAttempts(messages: { attempt: number }[]): boolean {
+    const isAllowed = messages.every(({ attempt }) => 2 * attempt <= this.#maxAttempts);
+    this.#pausedPulls = isAllowed ? Math.max(this.#pausedPulls - 1, 0) : PAUSE_PULLS;
+    return isAllowed;
+  }
+
   /** Stops prefetching until enough jobs have finished for a new estimate. */
   reset(): void {
     this.#limit = -JOB_SAMPLES;
@@ -61,6 +75,8 @@ export class PrefetchWindow {
 }
 
 function allowsPrefetch(config: SubscriptionConfig): boolean {
+  // Fair delivery divides leases between keys, so each lease must be a running handler.
+  if (config.fair) return false;
   const { max_rate, max_in_flight_per_key, max_in_flight = DEFAULT_MAX_IN_FLIGHT, max_attempts } = config;
   // A buffered message counts against these limits, and a crash would use its only attempt.
   return !(max_rate || max_in_flight_per_key || max_in_flight < DEFAULT_MAX_IN_FLIGHT || max_attempts === 1);
