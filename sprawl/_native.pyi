@@ -1602,7 +1602,7 @@ class Engine:
         """
 
     def has_ttls(self) -> bool:
-        """Return whether any stored message has yet to expire."""
+        """Return whether a stored message, or a deleted topic of a cluster, has yet to expire."""
 
     def take_forgotten(self) -> list[int]:
         """Return the ids of topics purged since the last call."""

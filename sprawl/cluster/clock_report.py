@@ -30,7 +30,7 @@ _TEXTS: Final[dict[str, tuple[str, str]]] = {
     ClockFault.BEHIND: ("is {offset}, which cannot go back", _CORRECT_OR_ACCEPT),
     ClockFault.TOO_FAR_AHEAD: ("is {offset}, which is too far to follow", _CORRECT_OR_ACCEPT),
     ClockFault.TTLS: (
-        "is {offset}; timestamps do not follow it, because messages with a TTL would expire early",
+        "is {offset}; a jump is unsafe: deleted topics or messages with a TTL would expire early",
         f"Correct the system clock or, if it is right, let consumers catch up and run: {_ACCEPT}",
     ),
     ClockFault.MEMBERS: (
@@ -46,7 +46,7 @@ class ClockReport(Struct, frozen=True, array_like=True):
     Attributes:
         wall_ahead_s: How far the wall clock is ahead of node time.
         fault: A ``ClockFault``, or empty.
-        has_ttls: The node stores messages with a TTL, or did so recently.
+        has_ttls: The node stores messages with a TTL or deleted topics, or did so recently.
         has_jumped: Node time has just jumped to the wall clock of a majority.
         is_behind: Node time is behind the wall clock of a majority.
     """

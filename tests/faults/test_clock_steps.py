@@ -178,6 +178,17 @@ def test_a_step_on_one_node_is_reported_and_ignored(deployment):
     deployment.wait_until_followed()
 
 
+@pytest.mark.parametrize("deployment", [4], indirect=True)
+def test_a_deleted_topic_can_be_undeleted_after_a_step(deployment):
+    deployment.put("topics/deleted")
+    url = f"{deployment.node.url}/v1/topics/deleted"
+    httpx.delete(url, timeout=WAIT_S).raise_for_status()
+    deployment.step(48 * _HOUR_S)
+    deployment.wait_for_suspects(deployment.nodes)
+    deployment.check_on_time()
+    httpx.post(f"{url}:undelete", timeout=WAIT_S).raise_for_status()
+
+
 def test_celery_countdowns_follow_forward_steps(deployment):
     with (
         Celery(broker=broker_url(deployment.nodes), set_as_current=False) as app,

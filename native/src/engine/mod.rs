@@ -124,7 +124,7 @@ impl Engine {
     }
 
     fn has_ttls(&self) -> bool {
-        self.lock().edge.log.partitions().has_ttls()
+        self.lock().edge.log.has_ttls()
     }
 
     fn add_downtime(&self, start_ns: i64, end_ns: i64) {

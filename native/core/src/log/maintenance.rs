@@ -65,6 +65,15 @@ impl Log {
         false
     }
 
+    /// Returns whether a clock jump would shorten the TTL of a message, or the time in which a
+    /// replicated topic can be undeleted. Both count downtime.
+    #[must_use]
+    pub fn has_ttls(&self) -> bool {
+        let since_ns = self.storage.clock.now_ns() - seconds(self.storage.setup.delete_grace_s);
+        self.storage.partitions.has_ttls()
+            || (self.replication.has_replicas() && self.storage.topics.has_deleted_since(since_ns))
+    }
+
     /// Purges the deleted topics whose grace period has ended.
     fn purge_expired_topics(&mut self, now_ns: i64) {
         let late_s = if self.replication.has_replicas() { FORGET_LATE_S } else { 0 };

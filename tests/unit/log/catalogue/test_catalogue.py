@@ -172,6 +172,16 @@ def test_distant_expiries_are_loaded_when_they_are_due(
         assert expire_until(found, catalogue, now_ns) == expire_until(expected, catalogue, now_ns)
 
 
+def test_deferred_expiries_prevent_a_clock_jump():
+    world = World()
+    world.publish("t", 3, f',"ttl_s":{5 * DAY_S}')
+    world.engine.sweep(world.now_ns)
+    world.seal()
+    world.move()
+    assert world.engine.due_expiries(6 * DAY_S * SECOND, 1)
+    assert world.engine.has_ttls()
+
+
 def test_uploads_defer_their_distant_expiries(store):
     world = World()
     world.engine.topic_put("t", {"partitions": 1})

@@ -134,7 +134,9 @@ impl Partitions {
     /// Returns whether any record in any tier has yet to expire.
     #[must_use]
     pub fn has_ttls(&self) -> bool {
-        !self.expiry.due.is_empty() || !self.expiry.evicted_schedule.is_empty()
+        !self.expiry.due.is_empty()
+            || !self.expiry.evicted_schedule.is_empty()
+            || self.expiry.deferred.due(i64::MAX).next().is_some()
     }
 
     /// Schedules a batch's next expiry, unless `expiry_ns` is 0.

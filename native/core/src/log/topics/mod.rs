@@ -336,6 +336,12 @@ impl Topics {
         self.deleted.range(..(end_ns, 0)).map(|(_, index)| *index)
     }
 
+    /// Returns whether a topic that is not yet purged was deleted at or after `start_ns`.
+    #[must_use]
+    pub fn has_deleted_since(&self, start_ns: i64) -> bool {
+        self.deleted.last().is_some_and(|&(deleted_ns, _)| deleted_ns >= start_ns)
+    }
+
     /// Returns whether the topic created at `created_ns` was undeleted in place of a younger one.
     #[must_use]
     pub fn replaces_younger(&self, name: &[u8], created_ns: i64) -> bool {
