@@ -20,6 +20,9 @@ from sprawl.settings.table import IGNORED, TABLE
 ROOT = Path(__file__).resolve().parent.parent
 FOLDER = ROOT / "docs"
 
+# The flags of a command-line option, and its help text.
+Option = tuple[str, str]
+
 
 def table(heads: Iterable[str], rows: Iterable[Iterable[object]]) -> str:
     """A Markdown table."""
@@ -64,15 +67,26 @@ def settings() -> str:
 
 
 def registry() -> str:
-    rows = (
-        (code(r.code), r.status or "", r.title, "yes" if r.retryable else "no", r.outcome)
-        for r in errors.REGISTRY.values()
-    )
-    heads = ("Code", "HTTP status", "Title", "Retryable", "Outcome")
-    return (
-        "# Errors\n\nEvery error response (RFC 9457) has one of these codes. The outcome is `none` if nothing was\n"
-        f"stored, and `unknown` if it may have been. A code without a status is never sent over HTTP.\n\n{table(heads, rows)}\n"
-    )
+    sections = {
+        (False, "none"): "Not retryable, nothing stored",
+        (False, "unknown"): "Not retryable, outcome unknown",
+        (True, "none"): "Retryable, nothing stored",
+        (True, "unknown"): "Retryable, outcome unknown",
+    }
+    rows: dict[str, list[tuple[object, ...]]] = {section: [] for section in sections.values()}
+    for row in errors.REGISTRY.values():
+        section = sections[row.retryable, row.outcome]
+        rows[section].append((code(row.code), row.status or "", row.title))
+    parts = [
+        "# Errors",
+        (
+            "Every error response (RFC 9457) has one of these codes. Its `outcome` is `none` if nothing was\n"
+            "stored, and `unknown` if it may have been. A code without a status is never sent over HTTP."
+        ),
+    ]
+    for section, listed in rows.items():
+        parts += [f"## {section}", table(("Code", "HTTP status", "Title"), listed)]
+    return "\n\n".join(parts) + "\n"
 
 
 # The limits that a user can reach, by section. The others in ``sprawl/limits.py`` are internal.
@@ -96,7 +110,7 @@ PUBLIC_LIMITS = {
         ttl_history_max dedup_window_s_max dedup_memory_percent dedup_disk_percent""",
     "Subscriptions": """
         subscriptions_max subscription_topics_max subscription_in_flight_max subscription_retries_max
-        subscription_fair_keys_max subscription_open_max
+        subscription_fair_keys_max
         subscription_delayed_max subscription_cancelled_max subscription_rate_max pull_messages_max
         lease_s_max retry_steps_max attempts_max reason_length_max redrive_ids_max
         push_subscriptions_max push_concurrency_max push_shared_connections_max
@@ -131,7 +145,10 @@ def bounds() -> str:
     comments = limit_comments()
     parts = [
         "# Limits",
-        "Only the two limits on the number of connections can be [configured](settings.md).",
+        (
+            "Only the numbers of topics and connections can be [configured](settings.md). Their defaults"
+            " [shrink on a small node](platforms.md#containers-and-cgroups)."
+        ),
         "[Limit usage](monitoring.md#limit-usage) shows how close a node is to those that fill up.",
     ]
     for section, names in PUBLIC_LIMITS.items():
@@ -140,18 +157,25 @@ def bounds() -> str:
     return "\n\n".join(parts) + "\n"
 
 
+# Errors that so many endpoints return that the page names them once.
+GENERAL_ERRORS = """
+    bad_json invalid_member missing_member invalid_parameter invalid_topic topic_not_found
+    subscription_not_found forbidden not_available unavailable"""
+
+
 def endpoints() -> str:
-    rows = (
-        (
-            code(f"{e.method} {e.path}"),
+    general = GENERAL_ERRORS.split()
+    routes: dict[tuple[str, ...], list[str]] = {}
+    for e in ENDPOINTS:
+        description = (
             e.summary,
             e.permission or "",
             ", ".join(code(p.name) for p in e.parameters),
-            ", ".join(code(name) for name in e.errors),
+            ", ".join(code(name) for name in e.errors if name not in general),
             e.since,
         )
-        for e in ENDPOINTS
-    )
+        routes.setdefault(description, []).append(code(f"{e.method} {e.path}"))
+    rows = ((", ".join(aliases), *description) for description, aliases in routes.items())
     heads = (
         "Endpoint",
         "Purpose",
@@ -161,7 +185,9 @@ def endpoints() -> str:
         "Since",
     )
     return (
-        "# Endpoints\n\n`GET /openapi.json` returns these endpoints with their schemas."
+        "# Endpoints\n\n`GET /openapi.json` returns these endpoints with their schemas and"
+        " [errors](errors.md). The table omits the errors that many endpoints share: "
+        f"{', '.join(map(code, general))}."
         f"\n\n{table(heads, rows)}\n"
     )
 
@@ -178,32 +204,61 @@ def commands(group: click.Group, parent: click.Context) -> Iterator[click.Contex
             yield from commands(command, context)
 
 
-def options(context: click.Context) -> list[tuple[str, str]]:
+def options(context: click.Context) -> list[Option]:
     records = (parameter.get_help_record(context) for parameter in context.command.params)
     return [(code(record[0]), record[1]) for record in records if record and record[1]]
+
+
+def flag(option: Option) -> str:
+    return code(re.findall(r"--[\w-]+", option[0])[0])
+
+
+def flags(listed: Iterable[Option]) -> str:
+    return ", ".join(map(flag, listed))
 
 
 def cli() -> str:
     contexts = list(commands(root, click.Context(root, info_name="sprawlctl")))
     counts = Counter(option for context in contexts for option in options(context))
     common = [option for option, count in counts.items() if count > len(contexts) / 2]
+
+    # A command refers to an earlier one with mostly the same options, and lists only the rest.
+    accepted: dict[str, list[Option]] = {}
+    own: dict[str, list[Option]] = {}
+    references: dict[str, str] = {}
+    for context in contexts:
+        path = context.command_path
+        own[path] = current = [option for option in options(context) if option not in common]
+        overlap = {name: len(set(earlier) & set(current)) for name, earlier in accepted.items()}
+        if max(overlap.values(), default=0) >= 6:
+            base = max(overlap, key=overlap.__getitem__)
+            own[path] = [option for option in current if option not in accepted[base]]
+            omitted = flags(o for o in accepted[base] if flag(o) not in map(flag, current))
+            exception = f", except {omitted}" if omitted else ""
+            references[path] = f"Takes the options of `{base}`{exception}."
+        accepted[path] = current
+
+    # A flag can have several meanings, of which only the most frequent is shared.
+    by_flag: dict[str, Option] = {}
+    for option, count in Counter(o for listed in own.values() for o in listed).most_common():
+        if count >= 3:
+            by_flag.setdefault(flag(option), option)
+    shared = sorted(by_flag.values(), key=flag)
+
     heads = ("Option", "Meaning")
     parts = ["# sprawlctl", "Most commands accept these options:", table(heads, common)]
-    listed: dict[str, list[tuple[str, str]]] = {}
+    parts += ["Each command names the **shared options** that it accepts:", table(heads, shared)]
     for context in contexts:
-        usage = " ".join([context.command_path, *context.command.collect_usage_pieces(context)])
+        path = context.command_path
+        usage = " ".join([path, *context.command.collect_usage_pieces(context)])
         parts.append(f"## `{usage.replace(' [OPTIONS]', '')}`")
         parts.append(inspect.cleandoc(context.command.help or "").replace("\b\n", ""))
-        own = [option for option in options(context) if option not in common]
-        # Name a long run of options that an earlier command has, instead of repeating its rows.
-        for command, earlier in listed.items():
-            if len(shared := [option for option in own if option in earlier]) >= 6:
-                names = ", ".join(code(re.findall(r"--[\w-]+", flags)[0]) for flags, _ in shared)
-                parts.append(f"As in `{command}`: {names}.")
-                own = [option for option in own if option not in shared]
-        listed[context.command_path] = own
-        if own:
-            parts.append(table(heads, own))
+        if path in references:
+            parts.append(references[path])
+        if names := flags(option for option in own[path] if option in shared):
+            parts.append(f"Shared options: {names}.")
+        if rows := [option for option in own[path] if option not in shared]:
+            parts.append(table(heads, rows))
     return "\n\n".join(parts) + "\n"
 
 
