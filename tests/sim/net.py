@@ -230,7 +230,8 @@ class Net(Network):
 
     def carry(self, link: Link, sender: str, receiver: str, channel: Channel, body: bytes) -> None:
         """Send a message with a random delay, preserving the order within its channel."""
-        if self.intercept and channel == Channel.REPLICATION and self.intercept(link, sender, body):
+        is_replication = channel in (Channel.REPLICATION, Channel.ACKS)
+        if self.intercept and is_replication and self.intercept(link, sender, body):
             return
         way, (least_ms, most_ms) = (sender, channel), self.delay_ms
         due_ns = self.now_ns + int((least_ms + (most_ms - least_ms) * self.rng.random()) * MS)

@@ -8,6 +8,7 @@ import pytest
 
 from sprawl import limits
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.replication.messages import is_position_report
 from tests.sim.runner import begin, run_scenario
 from tests.sim.topology import labels
 
@@ -84,6 +85,16 @@ def crash_during_backoff(cluster, seed):
     assert _publishes(cluster), cluster._open()
 
 
+def blocked_election(cluster, seed):
+    bad = _break_leader(cluster, seed, resets_link=False)
+    watchdog = cluster.hosts[bad].replicator.watchdog
+    cluster.intercept = lambda _link, sender, body: (
+        body.startswith(_APPEND_HEADER) if sender == bad else is_position_report(body)
+    )
+    assert cluster.play_until(lambda: watchdog.is_backing_off, _FAILOVER_S)
+    assert cluster.play_until(lambda: not watchdog.is_backing_off, _FAILOVER_S)
+
+
 def _assert_no_backoff(cluster):
     watchdogs = [host.replicator.watchdog for host in cluster.hosts.values()]
     for _ in range(4):
@@ -141,7 +152,9 @@ def pool():
         yield pool
 
 
-@pytest.mark.parametrize("fault", [lost_appends, reset_links, crash_during_backoff])
+@pytest.mark.parametrize(
+    "fault", [lost_appends, reset_links, crash_during_backoff, blocked_election]
+)
 def test_a_leader_that_commits_nothing_fails_over(pool, fault):
     list(pool.map(partial(_run, fault), _SEEDS))
 

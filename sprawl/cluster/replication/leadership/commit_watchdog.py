@@ -69,6 +69,7 @@ class CommitWatchdog:
         self._busy_until_tick = 0
         self._backoff_until_tick = 0
         self._backoff_ticks = 0
+        self._election_ticks = 0
         self._was_leading = False
 
     @property
@@ -116,9 +117,10 @@ class CommitWatchdog:
         was_leading, self._was_leading = self._was_leading, bool(context.assignments.led)
         is_deposed = was_leading and not self._was_leading and context.me not in context.draining
         if links.unusable:
-            # After another failure, elections need this node.
-            is_needed = not all(map(self._is_healthy, links.unusable))
-            if is_needed or context.ticks >= self._backoff_until_tick:
+            vacancies = context.assignments.vacancies.values()
+            is_electing = any(context.me in vacancy.replicas for vacancy in vacancies)
+            self._election_ticks = self._election_ticks + 1 if is_electing else 0
+            if self._is_needed() or context.ticks >= self._backoff_until_tick:
                 links.unusable = frozenset()
         elif is_deposed and 0 <= context.ticks - self._backoff_until_tick < self._backoff_ticks:
             # Failing links can cause the next failover before any slot awaits a commit.
@@ -127,6 +129,12 @@ class CommitWatchdog:
             self._choose_slot()
             if self._watched is not None:
                 self._probe_followers(*self._watched[:2])
+
+    def _is_needed(self) -> bool:
+        """Return whether elections need this node's log positions, which a backoff excludes."""
+        # Another replica may lack entries. Report before an unclean election stops waiting.
+        is_blocked = 2 * self._election_ticks > limits.REPLICA_ELECTION_WAIT_TICKS
+        return is_blocked or not all(map(self._is_healthy, self._health.links.unusable))
 
     def _is_idle(self, slot: int, epoch: int) -> bool:
         """Return whether this node follows a slot, accepts its entries and has synced them all."""
@@ -198,6 +206,7 @@ class CommitWatchdog:
             self._backoff_ticks = 0
         self._backoff_ticks = min(max(2 * self._backoff_ticks, ticks_min), ticks_max)
         self._backoff_until_tick = context.ticks + self._backoff_ticks
+        self._election_ticks = 0
         _log.warning(
             "%s: giving up leadership for %.0f s; check this node's network",
             reason,
