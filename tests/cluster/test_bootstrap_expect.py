@@ -88,6 +88,15 @@ def test_a_formed_cluster_may_shrink_restart_and_grow(nodes):
     assert len(ask(added, "/v1/cluster")["members"]) == 2
 
 
+def test_memory_nodes_form_a_cluster(nodes):
+    made = make_cluster(nodes, 3, seeds_count=3)
+    for node in made:
+        node.settings["SPRAWL_STORAGE_TYPE"] = "memory"
+        node.start("/status")
+    first = until(lambda: (sent := publish(made[0], "t", "first")).is_success and sent)
+    assert first.headers["Sprawl-Durability"] == "quorum"
+
+
 def test_expecting_peers_requires_seeds(nodes):
     node = nodes.make("alone", SPRAWL_BOOTSTRAP_EXPECT="3")
     node.spawn()

@@ -8,7 +8,7 @@ import httpx
 import psutil
 import pytest
 
-from tests.support.api.calls import ask, payloads, store
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.sharded import SETTLE_S, slot_rows
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
@@ -125,6 +125,20 @@ def test_each_host_stores_one_copy_and_three_survive_the_loss_of_one(hosts):
         assert sorted(name[-1] for name in row["replicas"]) == ["a", "b", "c"]
     first.kill()
     assert_stored(hosts[1], "1", "2", "3")
+
+
+@pytest.mark.long
+def test_bootstrap_expect_counts_hosts_and_not_processes(hosts):
+    first, second, _ = hosts
+    flags = "-bootstrapExpect=2", f"-seeds={first.seed}"
+    first.start(2, *flags)
+    first.settle(2, copies=1)
+    until(lambda: "1 of 2 storage nodes" in httpx.get(f"{first.url}/ready", timeout=60).text)
+    assert publish(first, "t", "early").status_code == 503
+    second.start(2, *flags)
+    second.settle(4, copies=2)
+    fill(first, "formed")
+    assert_stored(second, "formed")
 
 
 @pytest.mark.parametrize(

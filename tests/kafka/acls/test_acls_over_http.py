@@ -136,6 +136,7 @@ def test_explain_shows_the_topics_retention_only_with_describe_configs(secured):
     assert user.request("GET", path).json()["expires_by"] == "retention"
 
 
+@pytest.mark.long
 def test_dead_letters_wait_while_the_creator_lacks_write(secured):
     user = secured.user("allow all topic @*", "allow read group @")
     path, topic, count = f"/v1/subscriptions/{user.name}", f"/v1/topics/{user.name}", 8
