@@ -235,13 +235,18 @@ class Context:
         )
         return delivery
 
-    def settle(self, subscription: Subscription, delivery: Delivery, verb: Verb) -> None:
-        """Ack, nack or term a leased message. That must succeed while the lease is valid."""
+    def settle(
+        self, subscription: Subscription, delivery: Delivery, verb: Verb, **options: object
+    ) -> None:
+        """Ack, nack or term a leased message. That must succeed while the lease is valid.
+
+        ``options`` are further fields of a nack.
+        """
         lease = delivery.lease
         assert lease is not None
         if self.model.may_reappear(delivery.message):
             verb = "ack"
-        body = {"ack_ids": [lease.ack_id]}
+        body = {"ack_ids": [lease.ack_id], **(options if verb == "nack" else {})}
         (result,) = self.deployment.call("POST", f"{subscription.path}:{verb}", body)["results"]
         was_retried = self.deployment.was_retried
         self.log(f"{subscription.name}: {verb} {delivery.message.payload} is {result}")

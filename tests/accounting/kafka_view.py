@@ -38,6 +38,12 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
         ]
         if found is None or not all(offset in found for offset in offsets):
             yield f"port {port} has {found} of {topic.name}/{partition}, expected {offsets}"
+    for topic in model.live_topics:
+        if topic.group_offsets:
+            rows = deployment.request("GET", topic.group_path).json().get("partitions", [])
+            committed = {(row["partition"], row["committed_offset"]) for row in rows}
+            if not committed >= topic.group_offsets.items():
+                yield f"the group of {topic.name} has {committed}, expected {topic.group_offsets}"
 
 
 def _log_in(deployment: Deployment, wire: Wire) -> None:

@@ -15,6 +15,7 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
         name, pages = subscription.name, list(_pages(deployment, subscription))
         rows = [row for page in pages for row in page["messages"]]
         states = {row["id"]: row["state"] for row in rows}
+        previews = {row["id"]: row["preview"] for row in rows}
         if len(states) != len(rows):
             yield f"{name} lists a message twice: {rows}"
         is_complete = all(page["complete"] for page in pages)
@@ -27,6 +28,8 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
                 expected |= pending_states(model, subscription, one, time.time())
             if state not in expected:
                 yield f"{name} lists {message} as {state}, expected one of {expected}"
+            if state and previews[message.id] != message.payload:
+                yield f"{name} lists {message} with the payload {previews[message.id]}"
 
 
 def _pages(deployment: Deployment, subscription: Subscription) -> Iterator[Json]:

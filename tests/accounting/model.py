@@ -28,6 +28,12 @@ class Topic:
     messages: list["Message"] = field(default_factory=list, repr=False)
     imported_ends: list[int] | None = None
     """The end offsets of a mirror, until its promotion."""
+    group_offsets: dict[int, int] = field(default_factory=dict)
+    """The offsets of its consumer group that were set since its last deletion, by partition."""
+
+    @property
+    def group_path(self) -> str:
+        return f"/v1/consumer-groups/readers-{self.id}"
 
     @property
     def readable(self) -> list["Message"]:

@@ -248,6 +248,33 @@ def promote(context: Context) -> None:
     delivery.is_promoted = True
 
 
+@operation(1.5)
+def retry_all(context: Context) -> None:
+    """End an hour's backoff of some messages. Those published with a delay must stay delayed."""
+    subscription = context.choose([one for one in context.model.subscriptions if one.active])
+    for one in context.pull(subscription, context.random.randint(1, 8)):
+        context.settle(subscription, one, "nack", delay_s=3_600)
+    if context.random.random() < 0.3:
+        restart(context)
+    context.log(str(context.deployment.call("POST", f"{subscription.path}:retry", {})))
+
+
+@operation(1.5)
+def reset_group(context: Context) -> None:
+    """Move a consumer group to a message. A preview of another reset must change nothing."""
+    deployment, topic = context.deployment, context.choose(context.model.live_topics)
+    target = context.choose([one for one in topic.readable if not one.removable_by])
+    path = f"{topic.group_path}/offsets:reset"
+    body = {"topic": topic.name, "partitions": [target.partition]}
+    deployment.call("POST", path, body | {"to": f"offset:{target.offset}"})
+    context.log(str(target))
+    topic.group_offsets[target.partition] = target.offset
+    body["to"] = "time:2000-01-01"
+    (found,) = deployment.call("POST", f"{path}?dry_run=true", body)["offsets"]
+    if not found["offset"] <= found["previous_offset"] == target.offset < found["end_offset"]:
+        raise Violation(f"after a reset to {target}, the preview of {body} is {found}")
+
+
 @operation(1)
 def drain(context: Context) -> None:
     context.drain(context.choose(context.model.subscriptions))
@@ -504,6 +531,7 @@ def _delete(context: Context, topic: Topic) -> None:
     context.deployment.call("DELETE", f"/v1/topics/{topic.name}", if_repeated=(404,))
     context.log(f"{topic.name} ({topic.id})")
     topic.is_deleted = True
+    topic.group_offsets.clear()
     for subscription in context.model.subscriptions:
         subscription.lost.deferred = 0
 

@@ -69,6 +69,17 @@ def test_merges(nodes, tmp_path, count):
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_bulk_retries_and_group_resets(nodes, count):
+    steps = [
+        *(op.publish_delayed, op.retry_all, op.reset_group, op.commit_transaction, op.fail_over),
+        *(op.retry_all, op.reset_group, op.retry_all, op.restart),
+    ]
+    run(nodes, count, None, 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_mirrors(nodes, tmp_path, count):
     steps = [
         *(op.create_mirror, op.create_mirror, op.settle, op.import_records, op.cancel),
