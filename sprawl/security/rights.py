@@ -148,6 +148,11 @@ def may_describe(principal: Principal | None, topic: str) -> bool:
     return may_use_topic(principal, topic, Operation.DESCRIBE)
 
 
+def may_describe_configs(principal: Principal | None, topics: Iterable[str]) -> bool:
+    """Return True if the caller may see the settings of all ``topics``."""
+    return all(may_use_topic(principal, topic, Operation.DESCRIBE_CONFIGS) for topic in topics)
+
+
 def visible_topics(principal: Principal | None, topics: Iterable[str]) -> list[str]:
     """Return the topic names that the caller may see."""
     return [topic for topic in topics if may_describe(principal, topic)]

@@ -47,12 +47,19 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class GroupObservation(Struct, frozen=True):
-    """The state of a group. ``uncommitted_s`` is how long it has had members and records, but no offset."""
+    """The state of a group.
+
+    - ``uncommitted_s``: how long it has had members and records, but no offset.
+    - ``has_new_records``: whether some of those records were appended after the last rebalance.
+    - ``may_see_retention``: whether the caller may see times that reveal a topic's retention.
+    """
 
     name: str
     partitions: Sequence[PartitionLag]
     is_rebalancing: bool = False
     uncommitted_s: float = 0
+    has_new_records: bool = False
+    may_see_retention: bool = True
 
     def command(self, verb: str) -> str:
         """Return a ``sprawlctl group`` command that is safe to paste into a shell."""
@@ -130,7 +137,8 @@ def _no_commits(seen: GroupObservation) -> Diagnosis | None:
         f"The members have committed no offset for {format_duration(seen.uncommitted_s)}, "
         "although their topics have messages.",
         "Check whether they hang, omit the commit, or skipped the messages with auto.offset.reset=latest.",
-        warns=True,
+        # A librdkafka consumer that starts at the end commits nothing until a record arrives.
+        warns=seen.has_new_records,
     )
 
 
@@ -154,9 +162,10 @@ def _loss_imminent(seen: GroupObservation) -> Diagnosis | None:
         LOSS_WARNING_S, first.lag_s
     ):
         return None
+    when = f"in {format_duration(left_s)}" if seen.may_see_retention else "soon"
     return finding(
         "loss_imminent",
-        f"The next message in {first.label} reaches its retention age in {format_duration(left_s)}.",
+        f"The next message in {first.label} reaches its retention age {when}.",
         f"Add consumers, or raise it with: sprawlctl topic edit {first.topic} --retention-age AGE",
         warns=not first.is_abandoned,
     )

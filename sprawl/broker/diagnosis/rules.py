@@ -61,6 +61,7 @@ class Observation:
     - ``requested_ns``: when a consumer last sent a request, or when the subscription was loaded.
     - ``worker_names``: the known workers by consumer id.
     - ``may_consume``: whether the caller may see worker names and handler errors.
+    - ``may_see_retention``: whether the caller may see times that reveal a topic's retention.
     - ``transaction_topic``: a topic whose next messages are behind an open transaction.
     - ``short_retention_topic``: a topic whose retention age ends before a delayed message is due.
     """
@@ -73,6 +74,7 @@ class Observation:
     requested_ns: int
     worker_names: Mapping[int, str] = field(default_factory=dict)
     may_consume: bool = True
+    may_see_retention: bool = True
     is_paused: bool = False
     is_throttled: bool = False
     has_idle_consumer: bool = False
@@ -310,10 +312,11 @@ def _delay_exceeds_retention(seen: Observation) -> Diagnosis | None:
 def _loss_imminent(seen: Observation) -> Diagnosis | None:
     if (loss := seen.health.imminent_loss) is None:
         return None
+    left_s = -seen.seconds_since(loss.at_ns)
+    when = f"in {format_duration(left_s)}" if seen.may_see_retention else "soon"
     return finding(
         "loss_imminent",
-        f"The {loss.cause} limit starts to remove unacknowledged messages "
-        f"in {format_duration(-seen.seconds_since(loss.at_ns))}.",
+        f"The {loss.cause} limit starts to remove unacknowledged messages {when}.",
         "Add workers, give the node more memory, or enable its disk tier."
         if loss.cause == "memory"
         else "Add workers, raise the topic's retention or TTL, or set hold_retention.",

@@ -89,6 +89,7 @@ class Diagnoses:
             requested_ns=live.touched_ns,
             worker_names={consumer: worker.name for consumer, worker in workers.items()},
             may_consume=rights.may_consume(principal, live.name, live.config.topics),
+            may_see_retention=rights.may_describe_configs(principal, live.config.topics),
             is_paused=live.is_paused,
             is_throttled=live.is_throttled,
             has_idle_consumer=live.has_idle_consumer,

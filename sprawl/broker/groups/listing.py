@@ -107,7 +107,7 @@ class GroupListing:
                 reports.append(report_group(groups, name))
                 if len(reports) > limit:
                     break
-        found = list(map(self.entry, await self._monitor.measure(reports[:limit])))
+        found = list(map(self.entry, await self._monitor.measure(reports[:limit], principal)))
         return GroupList(found, len(reports) > limit, self._node_view.node_id)
 
 

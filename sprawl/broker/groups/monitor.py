@@ -22,12 +22,14 @@ from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
 from sprawl.limits import DIAGNOSIS_STALL_S
+from sprawl.security import rights
+from sprawl.security.principal import Principal
 
 _CACHED_TIMES_MAX: Final = 50_000
 _LOOKUPS_MAX: Final = 2_000
 
-_Stalls = dict[Query | None, int]
-"""When a group was first seen at each of its lagging positions. None stands for having no offset."""
+_Stalls = dict[Query | str, int]
+"""When a group was first seen at each of its lagging positions, or in a named state without any."""
 
 
 class GroupStatus(NamedTuple):
@@ -69,7 +71,11 @@ class GroupMonitor:
     )
 
     async def measure(
-        self, reports: Sequence[GroupReport], *, reads_log: bool = True
+        self,
+        reports: Sequence[GroupReport],
+        principal: Principal | None = None,
+        *,
+        reads_log: bool = True,
     ) -> list[GroupStatus]:
         """Measure groups. Where an append time is neither cached nor read, ``lag_s`` is a lower bound."""
         bounds = await fetch_bounds(self.engine, self.partitions, reports)
@@ -77,7 +83,9 @@ class GroupMonitor:
         if reads_log:
             await self._load_append_times(positions)
         pairs = paced(zip(reports, positions, strict=True))
-        return [self._evaluate(report, bounds, lagging) async for report, lagging in pairs]
+        return [
+            self._evaluate(report, bounds, lagging, principal) async for report, lagging in pairs
+        ]
 
     def stuck_names(self, after: str) -> Iterator[str]:
         """Yield the names in ``stuck`` above ``after``, in order."""
@@ -113,10 +121,14 @@ class GroupMonitor:
             self._append_times.popitem(last=False)
 
     def _evaluate(
-        self, report: GroupReport, bounds: Bounds, positions: list[_Position]
+        self,
+        report: GroupReport,
+        bounds: Bounds,
+        positions: list[_Position],
+        principal: Principal | None,
     ) -> GroupStatus:
         name, lag = report.name, report.lag(bounds)
-        seen, stalls = self._observe(report, bounds, positions)
+        seen, stalls = self._observe(report, bounds, positions, principal)
         lag_s = None if lag is None else max((one.lag_s for one in seen.partitions), default=0.0)
         diagnosis = diagnose_group(seen) if seen.partitions or seen.uncommitted_s else None
         if diagnosis is not None and self._is_consumed_elsewhere(report):
@@ -134,7 +146,11 @@ class GroupMonitor:
         return GroupStatus(report, bounds, seen.partitions, lag, lag_s, diagnosis)
 
     def _observe(
-        self, report: GroupReport, bounds: Bounds, positions: list[_Position]
+        self,
+        report: GroupReport,
+        bounds: Bounds,
+        positions: list[_Position],
+        principal: Principal | None,
     ) -> tuple[GroupObservation, _Stalls]:
         now_ns, earlier = self.now_ns(), self._stalls.get(report.name, {})
         used_ns = _last_use_by_topic(report, now_ns)
@@ -166,14 +182,22 @@ class GroupMonitor:
 
         # Members that were listed through the legacy API need not be running.
         is_uncommitted = not used_ns and any(one.host is not None for one in report.members)
-        if is_uncommitted and any(
-            one.records for topic in report.subscribed_topics for one in bounds.get(topic, ())
-        ):
-            stalls[None] = earlier.get(None, now_ns)
-        partitions, uncommitted_s = list(map(describe, positions)), age_s(stalls.get(None, now_ns))
-        return GroupObservation(
-            report.name, partitions, report.state == "rebalancing", uncommitted_s
-        ), stalls
+        topics = report.subscribed_topics if is_uncommitted else ()
+        filled = [one for topic in topics for one in bounds.get(topic, ()) if one.records]
+        has_new_records = any((one.newest_ns or 0) > report.rebalanced_ns for one in filled)
+        # The first new record restarts the timer, so that the members have time to commit it.
+        state = "new_records" if has_new_records else "old_records"
+        if filled:
+            stalls[state] = earlier.get(state, now_ns)
+        seen = GroupObservation(
+            report.name,
+            list(map(describe, positions)),
+            is_rebalancing=report.state == "rebalancing",
+            uncommitted_s=age_s(stalls.get(state, now_ns)),
+            has_new_records=has_new_records,
+            may_see_retention=rights.may_describe_configs(principal, used_ns),
+        )
+        return seen, stalls
 
     def _is_consumed_elsewhere(self, report: GroupReport) -> bool:
         """Return True if the consumers share a subscription, or still read the source of a mirror."""

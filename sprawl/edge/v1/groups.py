@@ -72,7 +72,7 @@ async def get(call: Call) -> Response:
     if not groups.exists(name):
         raise group_not_found(name)
     report = await report_with_assignments(call.engine, groups, name)
-    (status,) = await call.broker.group_monitor.measure([report])
+    (status,) = await call.broker.group_monitor.measure([report], call.principal)
     lags_s = {(one.topic, one.partition): one.lag_s for one in status.partitions}
     details: ConsumerGroup = {
         **_summary(call.broker.group_listing.entry(status)),

@@ -22,8 +22,8 @@ def doctor(capsys):
     def problems(node):
         status = main(["doctor", "-n", node.url, "-o", "json"])
         rows = json.loads(capsys.readouterr().out)
-        # Subscriptions that other tests leave in the shared cluster get warnings after a minute.
-        rows = [row for row in rows if "subscription" not in row]
+        # Consumers that other tests leave in the shared cluster get warnings after a minute.
+        rows = [row for row in rows if "subscription" not in row and "group" not in row]
         found = {(row["check"], row["node"]) for row in rows if row.get("action")}
         assert status != 0 or not found
         return found or ({("exit", status)} if status else set())

@@ -103,7 +103,9 @@ def test_stopped_and_stalled_groups_are_reported_until_they_catch_up(sprawl, top
 
     member, new = sprawl.member(group, topic), sprawl.member(f"{group}-new", topic)
     expected = {group: "consumer_stalled", f"{group}-new": "no_commits"}
-    eventually(lambda: len(member.values) == 32, member, new)
+    eventually(lambda: len(member.values) == 32 and new.values, member, new)
+    sprawl.publish(topic, "x")
+    eventually(lambda: len(member.values) == 33, member, new)
     eventually(lambda: sprawl.warnings().items() >= expected.items(), member, new)
     for query in ("", "?dry_run=true"):
         assert sprawl.reset(group, query, to="latest").json()["code"] == "group_not_empty"

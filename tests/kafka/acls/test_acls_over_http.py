@@ -137,6 +137,19 @@ def test_explain_shows_the_topics_retention_only_with_describe_configs(secured):
 
 
 @pytest.mark.long
+def test_group_diagnosis_shows_the_time_of_a_loss_only_with_describe_configs(secured):
+    user = secured.user("allow read topic @", "allow read group @")
+    topic, group = f"/v1/topics/{user.name}", f"/v1/consumer-groups/{user.name}"
+    secured.call("PUT", topic, retention={"age_s": 30})
+    secured.call("POST", f"{topic}/messages", a=1)
+    secured.call("POST", f"{group}/offsets:reset", to="earliest", topic=user.name)
+    until(lambda: "retention age soon" in user.request("GET", group).text, interval_s=1)
+    assert "retention age soon" in user.request("GET", "/v1/group-diagnoses").text
+    user.grant("allow describe_configs topic @")
+    assert "retention age in" in user.request("GET", group).text
+
+
+@pytest.mark.long
 def test_dead_letters_wait_while_the_creator_lacks_write(secured):
     user = secured.user("allow all topic @*", "allow read group @")
     path, topic, count = f"/v1/subscriptions/{user.name}", f"/v1/topics/{user.name}", 8

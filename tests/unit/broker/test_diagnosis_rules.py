@@ -171,3 +171,9 @@ def test_typing_errors_are_similar(typo):
 @pytest.mark.parametrize(("name", "other"), [("a.us", "a.uk"), ("job1", "job2"), ("v1.2", "v12")])
 def test_numbers_and_short_words_are_not_similar(name, other):
     assert other not in similar_names(name)
+
+
+@pytest.mark.parametrize(("may_see", "ending"), [(True, "in 5 min."), (False, "soon.")])
+def test_time_of_a_loss_needs_the_right_to_see_retention(may_see, ending):
+    health = {"imminent_loss": Loss(ago(-300), "age", 0.9)}
+    assert diagnose(observe(health=health, may_see_retention=may_see)).detail.endswith(ending)

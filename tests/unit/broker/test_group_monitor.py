@@ -24,6 +24,7 @@ class Coordinator(Log):
         super().__init__()
         self.now_ns = self.append_ns = SECOND_NS
         self.queries, self.config, self.is_mirror = [], {}, False
+        self.newest_ns = None
         self.groups = self.open()
         self.groups._now_ns = lambda: self.now_ns
         self.monitor = GroupMonitor(
@@ -36,7 +37,9 @@ class Coordinator(Log):
         self.sampler = lag.GroupLag(self.groups, self.monitor)
 
     def topic_get(self, name):
-        return super().topic_get(name) | {"config": self.config}
+        topic = super().topic_get(name) | {"config": self.config}
+        topic["partitions"][0]["newest_ns"] = self.newest_ns
+        return topic
 
     def mirror_topic(self, _name):
         return self.is_mirror
@@ -76,7 +79,7 @@ def node():
         ("Stable", 1000, 600, None),
         ("Stable", 500, 59, None),
         ("Stable", 500, 60, "warning consumer_stalled"),
-        ("Stable", -1, 60, "warning no_commits"),
+        ("Stable", -1, 60, "info no_commits"),
         ("PreparingRebalance", 500, 60, "warning rebalance_stuck"),
     ],
 )
@@ -110,6 +113,15 @@ async def test_new_consumer_has_a_minute_to_commit(node):
     await node.after(600)
     node.join()
     assert await node.after(1) == "info consumer_lagging"
+
+
+async def test_consumer_at_the_end_needs_no_offset_until_a_record_arrives(node):
+    node.join()
+    await node.after(0)
+    assert await node.after(600) == "info no_commits"
+    node.newest_ns = node.now_ns
+    assert await node.after(1) is None
+    assert await node.after(60) == "warning no_commits"
 
 
 async def test_offsets_without_readable_records_are_not_a_stall(node):

@@ -101,7 +101,7 @@ def reset(
         out.rows(changes, output)
         if yes or dry_run:
             return
-        if not confirm(f"Reset {escape_line(name)} to these offsets?"):
+        if not confirm(f"Reset {name} to these offsets?"):
             raise click.Abort
         # By now, a relative position could resolve to other offsets than the preview showed.
         fields = ("topic", "partition", "offset")
