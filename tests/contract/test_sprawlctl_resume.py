@@ -80,8 +80,18 @@ def test_lost_responses_cause_no_duplicates(ctl, topic, tmp_path, options):
     # The keys now select other partitions, so the node cannot deduplicate them.
     assert ctl("topic", "edit", topic, "--partitions=3").status == 0
     assert publish().status == 0
-    assert "60 already imported; use --no-resume" in publish().err
     assert sorted(stored(ctl, topic)) == sorted(PAYLOADS)
+
+
+@pytest.mark.parametrize(
+    ("options", "copies"), [("--csv", 1), ("--lines", 2), ("--lines --import-id=a", 1)]
+)
+def test_a_complete_import_runs_again(ctl, topic, tmp_path, options, copies):
+    (file := tmp_path / "input").write_text("\n".join(INPUTS[options.split()[0]]))
+    publish = partial(ctl, "pub", topic, *options.split(), stdin=file)
+    assert publish().status == 0
+    assert ("60 already imported; use --no-resume" in publish().err) == (copies == 1)
+    assert stored(ctl, topic) == PAYLOADS * copies
 
 
 @pytest.mark.long
@@ -119,15 +129,15 @@ def test_only_corrected_rows_are_published_again(ctl, topic):
 
 
 def test_a_new_file_or_topic_is_a_new_import(ctl, topic, tmp_path):
-    (file := tmp_path / "input").write_text("a\n")
-    publish = partial(ctl, "pub", topic, "--lines", stdin=file)
+    (file := tmp_path / "input").write_text("n\n0\n")
+    publish = partial(ctl, "pub", topic, "--csv", stdin=file)
     publish()
     publish("--no-resume")
-    publish(stdin=b"a\n")
-    assert stored(ctl, topic) == ["a"] * 3
+    publish(stdin=file.read_bytes())
+    assert stored(ctl, topic) == PAYLOADS[:1] * 3
     assert ctl("topic", "delete", topic, "--yes").status == 0
     publish()
-    assert stored(ctl, topic) == ["a"]
+    assert stored(ctl, topic) == PAYLOADS[:1]
 
 
 def test_a_file_is_imported_without_a_state_directory(ctl, topic, tmp_path):

@@ -251,6 +251,8 @@ def pub(
             resumes = not (dry_run or no_resume) and (
                 import_id or is_named_file(sys.stdin.fileno())
             )
+            # Scripts publish the same file of lines repeatedly, for example to enqueue daily jobs.
+            resumable = ResumableImport(reader, topic, options, import_id, repeats_finished=not csv)
             producer = client.producer(durability=durability)
             publisher = LinePublisher(
                 producer,
@@ -259,7 +261,7 @@ def pub(
                 form,
                 encoding=encoding,
                 is_dry_run=dry_run,
-                resumable=ResumableImport(reader, topic, options, import_id) if resumes else None,
+                resumable=resumable if resumes else None,
             )
             return await publisher.run(sys.stdin.fileno())
 

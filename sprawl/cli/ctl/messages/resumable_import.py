@@ -44,16 +44,26 @@ def is_named_file(descriptor: int) -> bool:
 class ResumableImport:
     """Tracks which lines are published. ``options`` has all that determines their messages.
 
-    Without ``import_id``, the input must be a file. ``client`` must not decrypt.
+    Without ``import_id``, the input must be a file, and ``repeats_finished`` publishes it again
+    after a complete import. ``client`` must not decrypt.
     """
 
-    def __init__(self, client: Client, topic: str, options: object, import_id: str | None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        topic: str,
+        options: object,
+        import_id: str | None,
+        *,
+        repeats_finished: bool,
+    ) -> None:
         self.omitted_count = 0
         """The records that an earlier run has published."""
         self._client: Final = client
         self._topic = TopicDetails(topic, [])
         self._options: Final = topic, options, import_id
         self._import_id: Final = import_id
+        self._repeats_finished: Final = repeats_finished
         self._store: CheckpointStore | None = None
         self._checkpoint = Checkpoint()
         self._lines_count = 0
@@ -81,6 +91,8 @@ class ResumableImport:
             store.open()
             found = store.load()
             if not self._import_id:
+                if found and found.is_finished and self._repeats_finished:
+                    found = None
                 found = _select_checkpoint(
                     store, found, _read_lines(descriptor, deepcopy(splitter))
                 )
