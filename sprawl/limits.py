@@ -1163,10 +1163,10 @@ MANIFEST_BATCH_BYTES: Final = 512 * KIB
 # The most of `-diskMaxSize` that the cloud catalogue counts for. No upload can free its space, so
 # the rest of it is stored on top of the limit.
 CATALOGUE_DISK_PERCENT: Final = 25
-# Bytes of row groups that are cached for cloud reads.
+# Bytes of row groups that are cached for cloud reads, unless the node has little memory.
 COLD_CACHE_BYTES: Final = 144 * MIB
-# Bytes prefetched for all readers together (under half of the cache, or they would be evicted before
-# use), the requests at once, and the partitions whose readers are tracked.
+# Bytes prefetched for all readers together with that cache (under half of it, or they would be evicted
+# before use), the requests at once, and the partitions whose readers are tracked.
 COLD_PREFETCH_BYTES: Final = 64 * MIB
 COLD_PREFETCHES_MAX: Final = 16
 COLD_PARTITIONS_TRACKED_MAX: Final = 4_096

@@ -35,6 +35,7 @@ from sprawl.cloud.wiring.connection import Connection
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.cloud.wiring.uploads import Uploads
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import COLD_CACHE_BYTES
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
@@ -65,6 +66,7 @@ class CloudTier:
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
         compact_keys: Callable[[], Awaitable[None]] | None = None,
         builds_max: int = 2,
+        cache_bytes: int = COLD_CACHE_BYTES,
     ) -> None:
         self._local_log: Final = log
         self._membership: Final = membership
@@ -97,6 +99,7 @@ class CloudTier:
             check_store=connection.session.check_connection,
             skip_expired=missing.skip_expired,
             require_current=missing.require_current,
+            cache_bytes=cache_bytes,
         )
         self.throttle: Final = PublishThrottle(log.engine)
 

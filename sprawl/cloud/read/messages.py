@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from sprawl.limits import COLD_CACHE_BYTES
+
 
 class ByteRange(NamedTuple):
     """A part of a segment. ``key`` is relative to the cluster's prefix."""
@@ -43,6 +45,8 @@ class PageRequest(msgspec.Struct):
     bytes_max: int
     bypass_cache: bool = False
     hidden_ranges: list[tuple[int, int]] = []
+    cache_bytes: int = COLD_CACHE_BYTES
+    """The size of the cache. Each request has it, because the worker can restart."""
 
 
 class PrefetchRequest(msgspec.Struct):
@@ -50,6 +54,7 @@ class PrefetchRequest(msgspec.Struct):
 
     prefix: str
     ranges: list[ByteRange]
+    cache_bytes: int
 
 
 class PageResponse(msgspec.Struct):

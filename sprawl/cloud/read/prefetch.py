@@ -1,7 +1,7 @@
 """Decide which chunks to download before their readers need them.
 
 Data that waits too long is evicted unused, so a chunk is prefetched only if it should be needed
-within the next ``COLD_PREFETCH_BYTES`` that all readers consume. There are two sources:
+within the next ``bytes_max`` bytes that all readers consume. There are two sources:
 
 - A sequential reader gets the next chunks of its partition, in proportion to its share of recent
   reads. It is recognized by its offsets: each page starts within the previous one or at its end.
@@ -21,7 +21,6 @@ from sprawl.cloud.read.messages import ByteRange
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     COLD_PARTITIONS_TRACKED_MAX,
-    COLD_PREFETCH_BYTES,
     COLD_READER_IDLE_S,
     KAFKA_TURN_BYTES_MAX,
 )
@@ -59,11 +58,10 @@ class _Reader:
     recent_own_bytes: float = 0
     recent_total_bytes: float = 0
 
-    @property
-    def window_bytes(self) -> int:
-        """The bytes that may be prefetched for this reader."""
+    def window_bytes(self, bytes_max: int) -> int:
+        """Return this reader's part of the ``bytes_max`` bytes that may be prefetched."""
         share = self.recent_own_bytes / max(1, self.recent_total_bytes)
-        return min(int(share * COLD_PREFETCH_BYTES), _GROWTH_FACTOR * self.read_bytes)
+        return min(int(share * bytes_max), _GROWTH_FACTOR * self.read_bytes)
 
     def start_chunk(self, end: int, size_bytes: int, total_bytes: int) -> None:
         """Move to a chunk, with which all readers together have consumed ``total_bytes``."""
@@ -89,7 +87,9 @@ class Prefetcher:
         locate: Callable[[ReadRequest, int], CloudReadRequest | UnverifiedPage],
         find_range: FindCloudRange,
         download: Callable[[list[ByteRange]], None],
+        bytes_max: int,
     ) -> None:
+        self._bytes_max: Final = bytes_max
         self._run_in_pool: Final = run
         self._locate: Final = locate
         self._find_range: Final = find_range
@@ -127,7 +127,8 @@ class Prefetcher:
         size = chunk.size_bytes
         self._consumed_bytes += size
         reader.start_chunk(chunk.end, size, self._consumed_bytes)
-        free_bytes = reader.window_bytes - sum(one.size_bytes for one in reader.ahead)
+        ahead_bytes = sum(one.size_bytes for one in reader.ahead)
+        free_bytes = reader.window_bytes(self._bytes_max) - ahead_bytes
         offset = reader.ahead[-1].end if reader.ahead else chunk.end
         if is_sequential and free_bytes >= size and offset < read.end and not reader.is_planning:
             count = max(0, _CHUNKS_AHEAD_MAX - len(reader.ahead))
@@ -213,7 +214,7 @@ class Prefetcher:
         self._consumers[consumer] = now_s, count
         while next(iter(self._consumers.values()))[0] < now_s - _STALLED_S:
             self._consumers.popitem(last=False)
-        share_bytes = COLD_PREFETCH_BYTES // len(self._consumers)
+        share_bytes = self._bytes_max // len(self._consumers)
         return min(share_bytes, _GROWTH_FACTOR * count * KAFKA_TURN_BYTES_MAX)
 
     def _find_reader(self, request: ReadRequest) -> _Reader | None:
@@ -238,7 +239,7 @@ class Prefetcher:
         stalled_s, unused = time.monotonic() - _STALLED_S, self._unused_since_s
         while unused and next(iter(unused.values())) < stalled_s:
             self._release(next(iter(unused)))
-        return COLD_PREFETCH_BYTES - self._unused_bytes
+        return self._bytes_max - self._unused_bytes
 
     def _reserve(self, byte_range: ByteRange) -> bool:
         """Count a range as prefetched. Return False if it already was."""

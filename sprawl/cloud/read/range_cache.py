@@ -44,7 +44,7 @@ class RangeCache:
     """
 
     def __init__(self, bytes_max: int) -> None:
-        self._bytes_max: Final = bytes_max
+        self.bytes_max = bytes_max
         self._size_bytes = 0
         self._lock: Final = threading.Lock()
         self._entries: Final[OrderedDict[ByteRange, _Entry]] = OrderedDict()
@@ -128,7 +128,7 @@ class RangeCache:
         future.set_exception(error)
 
     def _evict_to_limit(self) -> None:
-        while self._size_bytes > self._bytes_max and len(self._entries) > 1:
+        while self._size_bytes > self.bytes_max and len(self._entries) > 1:
             self._remove(next(iter(self._entries)))
 
     def _remove(self, byte_range: ByteRange) -> None:

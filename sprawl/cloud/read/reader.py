@@ -30,8 +30,10 @@ from sprawl.cloud.store.prefix import Prefix
 from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused, Unavailable
 from sprawl.limits import (
+    COLD_CACHE_BYTES,
     COLD_FETCHES_MAX,
     COLD_FIRST_SEGMENTS_MAX,
+    COLD_PREFETCH_BYTES,
     COLD_READER_IDLE_S,
     COLD_SEGMENTS_MAX,
     CORRUPT_RANGES_LISTED_MAX,
@@ -79,6 +81,7 @@ class CloudReader:
         load_hidden: Callable[[CloudReadRequest, int], Ranges],
         check_store: Callable[[], Awaitable[str]],
         skip_expired: Callable[[CloudReadRequest], bool],
+        cache_bytes: int,
         require_current: Callable[[CloudReadRequest], Awaitable[None]] | None = None,
     ) -> None:
         self.stats: Final = ReadStats()
@@ -94,8 +97,13 @@ class CloudReader:
         self._skip_expired = skip_expired
         self._require_current_segment = require_current
         self._fetch_limit = asyncio.Semaphore(COLD_FETCHES_MAX)
+        self._cache_bytes = cache_bytes
         self._prefetcher = Prefetcher(
-            run=run, locate=locate, find_range=find_range, download=self._prefetch
+            run=run,
+            locate=locate,
+            find_range=find_range,
+            download=self._prefetch,
+            bytes_max=cache_bytes * COLD_PREFETCH_BYTES // COLD_CACHE_BYTES,
         )
         self._has_cached_ranges = False
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -259,6 +267,7 @@ class CloudReader:
                 bytes_max=DISK_PAGE_BYTES - found.size,
                 bypass_cache=bypass_cache,
                 hidden_ranges=list(hidden_ranges),
+                cache_bytes=self._cache_bytes,
             )
             response = await self._call_worker("segments.page", request)
         page = msgspec.convert(response.members, prepared(PageResponse))
@@ -273,7 +282,8 @@ class CloudReader:
             # A reader that needs one of the ranges downloads it and gets the error.
             with suppress(SprawlError):
                 await self._call_worker(
-                    "segments.prefetch", PrefetchRequest(self._prefix.path, ranges)
+                    "segments.prefetch",
+                    PrefetchRequest(self._prefix.path, ranges, self._cache_bytes),
                 )
 
         if not self._is_stopped:

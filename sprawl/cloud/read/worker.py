@@ -55,6 +55,7 @@ class SegmentReadHandlers:
     def page(self, call: Call) -> Response:
         """Handle the ``PageRequest`` in the body."""
         request = _PAGE_DECODER.decode(call.body)
+        self._cache.bytes_max = request.cache_bytes
         if request.bypass_cache:
             self._cache.evict(request.groups[0].byte_range)
         deadline = deadline_of(call, self._clock)
@@ -74,6 +75,7 @@ class SegmentReadHandlers:
     def prefetch(self, call: Call) -> Response:
         """Start the downloads of a ``PrefetchRequest``."""
         request = _PREFETCH_DECODER.decode(call.body)
+        self._cache.bytes_max = request.cache_bytes
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
         self._cache.prefetch(
             request.ranges, partial(self._download, store, request.prefix, deadline)

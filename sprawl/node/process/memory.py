@@ -16,6 +16,9 @@ _RESERVED_BYTES: Final = 128 * limits.MIB
 # A topic with retention and a message peaks at 1 KiB. Topics get half of the remaining memory.
 _BYTES_PER_TOPIC: Final = 2 * limits.KIB
 _TOPICS_MIN: Final = 10_000
+_CLOUD_CACHE_PERCENT: Final = 10
+# Each concurrent read needs room for its download.
+_CLOUD_CACHE_BYTES_MIN: Final = (limits.COLD_FETCHES_MAX + 1) * limits.COLD_JOINED_BYTES_MAX
 
 
 def usable_memory_bytes() -> int:
@@ -39,3 +42,9 @@ def fit_to_memory(settings: Settings, memory_bytes: int) -> Settings:
         count = max((process_bytes - tier_bytes - _RESERVED_BYTES) // _BYTES_PER_TOPIC, _TOPICS_MIN)
         settings = replace(settings, topics_max=min(settings.topics_max, count))
     return settings
+
+
+def cloud_cache_bytes(process_bytes: int) -> int:
+    """Return the size of the cloud tier's read cache for a process with this much memory."""
+    size = process_bytes * _CLOUD_CACHE_PERCENT // 100
+    return min(limits.COLD_CACHE_BYTES, max(size, _CLOUD_CACHE_BYTES_MIN))

@@ -9,6 +9,7 @@ from sprawl.cluster.alone import has_joined
 from sprawl.features import Feature
 from sprawl.metrics.capacity import Capacity
 from sprawl.node.object_store import object_store
+from sprawl.node.process.memory import cloud_cache_bytes
 from sprawl.node.wiring.context import NodeContext
 
 if TYPE_CHECKING:
@@ -78,6 +79,7 @@ def build_cloud_tier(
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
         age_s=settings.disk_to_cloud_age,
         builds_max=expedited_builds_max(host.cpu_cores() / count, host.memory_bytes() // count),
+        cache_bytes=cloud_cache_bytes(host.memory_bytes() // count),
         local_bytes_max=settings.upload_threshold_bytes,
         run=disk.pool.run,
         locate=disk.reader.read_unverified,

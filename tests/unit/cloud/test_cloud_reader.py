@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sprawl._native import SegmentManifest, build_segments
-from sprawl.cloud.read import prefetch, worker
+from sprawl.cloud.read import worker
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.store.layout import trash_key
 from sprawl.errors import ObjectNotFound, StoreUnreachable, Unavailable
@@ -27,7 +27,7 @@ END = 1 << 62
 class Bucket:
     """Segments of topic 7 in memory, their catalogue, and a reader."""
 
-    def __init__(self, windows):
+    def __init__(self, windows, cache_bytes=144 * MIB):
         self.objects, self.downloads, self.prefetches = {}, [], 0
         self.lookups, self.disk_first = 0, END
         self.before_get = lambda _: None
@@ -44,6 +44,7 @@ class Bucket:
             check_store=AsyncMock(return_value=""),
             skip_expired=lambda _: False,
             require_current=self.require_current,
+            cache_bytes=cache_bytes,
         )
 
     def commit(self, windows):
@@ -155,10 +156,8 @@ async def test_one_partition_downloads_only_its_own_rows():
 
 @pytest.mark.medium
 @pytest.mark.parametrize("lists_reads", [False, True])
-async def test_many_partitions_are_downloaded_once_through_a_small_cache(monkeypatch, lists_reads):
-    monkeypatch.setattr(worker, "COLD_CACHE_BYTES", 18 * MIB)
-    monkeypatch.setattr(prefetch, "COLD_PREFETCH_BYTES", 8 * MIB)
-    bucket = Bucket(windows(10, [1] * 30, 250 * KIB))
+async def test_many_partitions_are_downloaded_once_through_a_small_cache(lists_reads):
+    bucket = Bucket(windows(10, [1] * 30, 250 * KIB), cache_bytes=18 * MIB)
     turns = deque(want(0, partition) for partition in range(30))
     while turns:
         request = turns.popleft()
@@ -175,9 +174,8 @@ async def test_many_partitions_are_downloaded_once_through_a_small_cache(monkeyp
         assert bucket.reader.stats.kept_reads == bucket.reader.stats.reads - 1
 
 
-async def test_sequential_readers_share_the_prefetch_limit(monkeypatch):
-    monkeypatch.setattr(prefetch, "COLD_PREFETCH_BYTES", 4 * MIB)
-    bucket = Bucket(windows(14, [1, 1], 600 * KIB))
+async def test_sequential_readers_share_the_prefetch_limit():
+    bucket = Bucket(windows(14, [1, 1], 600 * KIB), cache_bytes=9 * MIB)
     turns = [(n, 0) for n in range(4)] + [(n + 4 - 4 * p, p) for n in range(10) for p in (0, 1)]
     for count, (offset, partition) in enumerate(turns, 1):
         await bucket.page(offset, partition=partition)
@@ -231,3 +229,11 @@ async def test_an_outage_fails_the_read_and_leaves_no_gap():
     bucket.before_get = lambda _: None
     assert await bucket.replay() == list(range(5))
     assert (len(bucket.downloads), bucket.reader.corrupt_count) == (5, 0)
+
+
+@pytest.mark.parametrize(("cache_mib", "downloads_count"), [(1, 3), (2, 2)])
+async def test_the_worker_applies_the_cache_size(cache_mib, downloads_count):
+    bucket = Bucket(windows(1, [1, 1], 600 * KIB), cache_bytes=cache_mib * MIB)
+    for partition in (0, 1, 0):
+        await bucket.page(0, partition=partition)
+    assert len(bucket.downloads) == downloads_count

@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl.limits import MIB, TOPICS_MAX
-from sprawl.node.process.memory import fit_to_memory
+from sprawl.node.process.memory import cloud_cache_bytes, fit_to_memory
 from sprawl.settings import load, parse_flags
 
 
@@ -19,3 +19,8 @@ from sprawl.settings import load, parse_flags
 def test_only_defaults_are_lowered(flags, memory_mib, tier_mib, topics):
     fitted = fit_to_memory(load(parse_flags(flags), {}).settings, memory_mib * MIB)
     assert (fitted.memory_max_size, fitted.topics_max) == (tier_mib * MIB, topics)
+
+
+@pytest.mark.parametrize(("memory_mib", "cache_mib"), [(256, 36), (1_000, 100), (4_096, 144)])
+def test_the_cloud_read_cache_fits_the_memory(memory_mib, cache_mib):
+    assert cloud_cache_bytes(memory_mib * MIB) == cache_mib * MIB
