@@ -10,7 +10,7 @@ from sprawl.broker.operations.requests import ExchangeStoredBytes, ReservePartit
 from sprawl.broker.topics import quotas
 from sprawl.errors import RateLimited, Timeout
 from sprawl.security.topic_quotas import TopicQuota
-from tests.unit.native.test_topic_name_index import engine_with, publish
+from tests.unit.native.many_topics import engine_with, publish
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.errors import RateLimited
-from tests.unit.native.test_topic_name_index import NOW, engine_with, publish, scanned
+from tests.unit.native.many_topics import NOW, engine_with, publish, scanned
 
 SECOND = 10**9
 NAMES = [f"t.{number}" for number in range(4_000)]

@@ -12,29 +12,12 @@ from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.topic_regex import TopicRegex
 from sprawl.security.acls import AclBinding, AclSet, Operation, PatternType, Permission, ResourceType
 from sprawl.security.principal import Principal
-
-NOW = 1_700_000_000 * 10**9
-
-
-def engine_with(names):
-    engine = Engine(memory_bytes_max=1 << 24, chunk_bytes=1 << 16, dedup_keys_max=1000, topics_max=100_000, seed=1, node_id="n", delete_grace_s=1)
-    publish(engine, names)
-    return engine
-
-
-def publish(engine, names):
-    for name in names:
-        engine.publish_json(name, b'{"payload":"m"}', NOW)
-    engine.end_tick(NOW)
+from tests.unit.native.many_topics import NOW, engine_with, publish, scanned
 
 
 def read(engine, pattern):
     lines = engine.reader(pattern, b"", "ndjson", None, NOW).pull(1 << 20, 1_000, NOW) or b""
     return sorted(json.loads(line)["topic"] for line in lines.splitlines())
-
-
-def scanned(engine):
-    return engine.stats()["counters"]["topic_names_scanned"]
 
 
 @pytest.fixture(scope="module")
