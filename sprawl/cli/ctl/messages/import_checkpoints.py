@@ -19,6 +19,7 @@ import msgspec
 
 from sprawl import portable
 from sprawl.cli.ctl.messages.line_parsers import InputError
+from sprawl.decoding import prepared
 
 _FILE_NAME: Final = "checkpoint"
 _RETENTION_S: Final = 30 * 86_400
@@ -154,7 +155,7 @@ class CheckpointStore:
 
 
 def _read(path: Path) -> Checkpoint:
-    return msgspec.msgpack.decode((path / _FILE_NAME).read_bytes(), type=Checkpoint)
+    return msgspec.msgpack.decode((path / _FILE_NAME).read_bytes(), type=prepared(Checkpoint))
 
 
 def _list_by_age(folder: Path, pattern: str, age_s_min: float = 0) -> list[tuple[float, Path]]:
