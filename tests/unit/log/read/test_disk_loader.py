@@ -69,7 +69,7 @@ def load_direct(storage: Storage, request, batches):
         reader.evict_from_cache()
         offsets = [one.base for one in batches]
         return PageLoader(1 << 20, 1 << 20).load(
-            request, COUNT, entries, offsets, reader, is_direct=True
+            request, batches[-1].end, entries, offsets, reader, is_direct=True
         )
 
     return storage.tier.store.payloads.with_extents(entries, read)
@@ -80,6 +80,15 @@ async def test_a_direct_read_returns_the_stored_bytes(storage, step):
     request, batches = located(storage)
     expected = stored(storage, batches[::step])
     assert load_direct(storage, request, batches[::step]).export()[0] == expected
+
+
+async def test_small_scattered_batches_do_not_take_a_block_of_memory_each(storage):
+    await storage.publish("a", 1_200, size=10)
+    await storage.tier.evict_memory()
+    request, batches = located(storage)
+    page = load_direct(storage, request, batches[::2])
+    assert page.export()[0] == stored(storage, batches[::2])
+    assert page.memory_bytes < 1 << 20
 
 
 async def test_a_direct_read_rejects_corrupt_and_truncated_files(storage):
