@@ -217,7 +217,7 @@ class Store(IndexStore):
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self.index = self.payloads = self
+        self.index = self.payloads = self.state = self
 
     def items(self, prefix: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         items = ((k, bytes(v)) for w in self._world.windows for k, v in w.items)
