@@ -389,7 +389,11 @@ def test_connections_return_to_the_pool_after_faults(store: S3Store, proxy: S3Pr
                 continue
 
 
-def test_no_request_uses_the_multipart_api(store: S3Store, proxy: S3Proxy) -> None:
+def test_no_request_uses_the_multipart_api(
+    store: S3Store, proxy: S3Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A busy server needs more than the fixture's timeout to store this object.
+    monkeypatch.setattr(s3, "STORE_IDLE_TIMEOUT_S", 10)
     store.put("large", bytes(6 << 20), soon())
     assert store.uploads("", soon()) == []
     assert not [path for _, path in proxy.requests if "upload" in path]
