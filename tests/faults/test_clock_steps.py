@@ -14,7 +14,7 @@ from tests.support.api.queues import Queue, payloads
 from tests.support.api.tiers import WAIT_S, ask, post, read
 from tests.support.needs import faked_clock, faketime
 from tests.support.nodes.cluster import Nodes, close_and_report
-from tests.support.nodes.sharded import until_settled
+from tests.support.nodes.sharded import slot_rows, until_settled
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
@@ -61,8 +61,11 @@ class Deployment:
             set_clock(clock, self.offset_s)
 
     def restart(self):
+        tables = [(peer, slot_rows(peer)) for peer in self.nodes[1:]]
         self.node.kill()
         self.node.spawn()
+        # The old slot table looks settled until the restarted node gives up its slots.
+        until(lambda: all(slot_rows(peer) != old for peer, old in tables), timeout_s=240)
         self._wait_until_ready()
 
     def after(self, seconds):
