@@ -51,9 +51,12 @@ class Deployment:
         until(lambda: all(node.is_ready() for node in self.nodes), timeout_s=240)
         if len(self.nodes) > 1:
             until_settled(self.nodes)
+            # The list succeeds once every new leader serves its slots.
+            until(lambda: httpx.get(f"{self.node.url}/v1/schedules", timeout=WAIT_S).is_success)
 
     def put(self, path, **body):
-        httpx.put(f"{self.node.url}/v1/{path}", json=body, timeout=WAIT_S).raise_for_status()
+        response = httpx.put(f"{self.node.url}/v1/{path}", json=body, timeout=WAIT_S)
+        assert response.is_success, response.text
 
     def step(self, step_s):
         self.offset_s += step_s
