@@ -3,6 +3,7 @@
 import multiprocessing
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -15,16 +16,21 @@ from tests.sim.runner import begin, run_scenario
 BUG_SEEDS_MAX = 60
 
 
-def _transfer_money(cluster):
+def _lose_an_append(cluster):
+    """Schedule a fault that is too rare among the random ones."""
+    cluster.later(cluster.rng.uniform(4, 6), setattr, cluster, "loses_next_append", True)
+
+
+def _transfer_money(faults, cluster):
     cluster.consumers = bank = Bank(cluster, dict(world._topics()))
     # Seal often, so that restarts depend on the checkpoint.
     cluster.window_bytes = 2_000
-    cluster.run(schedule_faults)
+    cluster.run(faults)
     count = sum(transfer.state == "committed" for transfer in bank.transfers)
     return Counter(http=bank.http_commits_count, kafka=count - bank.http_commits_count)
 
 
-def _run(seeds, bug=""):
+def _run(seeds, bug="", faults=schedule_faults):
     """Run the seeds in this process, and return the number of committed transfers by protocol."""
     cloud.share, world.PUBLISHES_COUNT = 0, 30
     world.clusters[:] = ["abc", "abc", "abcd"]
@@ -34,7 +40,7 @@ def _run(seeds, bug=""):
     commits = Counter()
     for seed in seeds:
         try:
-            commits += run_scenario(seed, _transfer_money)
+            commits += run_scenario(seed, partial(_transfer_money, faults))
         except AssertionError as error:
             raise AssertionError(f"seed {seed}: {error}") from error
     return commits
@@ -52,6 +58,11 @@ def test_transfers_are_atomic(run):
 
 
 @pytest.mark.long
+def test_an_append_that_only_its_leader_has_is_not_committed(run):
+    assert run(range(8), "", _lose_an_append)["http"] >= 40
+
+
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_transfers_are_atomic_in_many_runs(run):
     assert run(range(1, BUG_SEEDS_MAX)) >= Counter(kafka=10 * BUG_SEEDS_MAX, http=5 * BUG_SEEDS_MAX)
@@ -61,5 +72,6 @@ def test_transfers_are_atomic_in_many_runs(run):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("bug", TRANSACTION_BUGS)
 def test_planted_bug_is_detected(run, bug):
+    faults = _lose_an_append if bug == "commit-not-confirmed" else schedule_faults
     with pytest.raises(AssertionError, match=r"seed \d+: .*(transfer|committed records|balances)"):
-        run(range(BUG_SEEDS_MAX), bug)
+        run(range(BUG_SEEDS_MAX), bug, faults)

@@ -118,8 +118,10 @@ class TransactionNode:
             if not response.done():
                 response.set_result(result)
 
+        is_last_append = isinstance(operation, AppendTransaction) and host.world.loses_next_append
+
         def respond(result: Any) -> None:
-            if (
+            if is_last_append or (
                 host.links.get(peer.name) is link
                 and (peer.name, host.name) not in host.world.blocked
             ):
@@ -127,10 +129,21 @@ class TransactionNode:
 
         if (host.name, peer.name) not in host.world.blocked:
             self._nodes[peer].receive(lambda node: node._execute(operation), respond)
+        if is_last_append:
+            self._nodes[peer]._crash_before_replicating()
         self._loop.call_later(REQUEST_TIMEOUT_S, finish, Timeout("no response", code="leader_lost"))
         if isinstance(result := await response, Exception):
             raise result
         return result
+
+    def _crash_before_replicating(self) -> None:
+        """Drop this node's outgoing entries, and restart it after its slots have failed over."""
+        world, name = self.host.world, self.host.name
+        world.loses_next_append = False
+        world.block((name, other) for other in world.names if other != name)
+        world.later(0.3, lambda: world.crash(name, has_power=True))
+        world.later(6, world.heal)
+        world.later(6.1, world.restart, name)
 
     async def _execute(self, operation: Any) -> Any:
         if isinstance(operation, AppendTransaction):

@@ -209,6 +209,8 @@ class World(Net):
         # Suppresses crashes during uploads while a graceful shutdown is being checked.
         self._is_spared = False
         self.kills_count = 0
+        # Whether the next forwarded append of a transaction is answered but never replicated.
+        self.loses_next_append = False
         """How many more leaders to kill right after an ack at `quorum`."""
         limits.REPLICA_CATCH_UP_TICKS = 3  # type: ignore[misc]
         limits.REPLICA_DISCONNECTED_TICKS = 7  # type: ignore[misc]
