@@ -22,16 +22,23 @@ class PrefetchWindow:
     """Estimates the jobs of one subscription that a worker finishes in three round trips."""
 
     def __init__(self, config: SubscriptionConfig, concurrency: int, size_max: int) -> None:
-        self._size_max = size_max if _allows_prefetch(config) else 0
+        self._size_max = size_max
         self._concurrency = concurrency
         self._lease_s = config.lease_s
-        self._max_attempts = config.max_attempts
         self._paused_pulls = 0
         self._pulls_s: deque[float] = deque(maxlen=_PULL_SAMPLES)
         self._horizon_s = 0.0
         self._job_s = 0.0
         # Grows by one with each finished job, as in TCP slow start.
         self._limit = -_JOB_SAMPLES
+        self.apply_config(config)
+
+    def apply_config(self, config: SubscriptionConfig) -> None:
+        """Apply the subscription's current limits. Prefetching stays off once they forbid it."""
+        self._max_attempts = config.max_attempts
+        if not _allows_prefetch(config):
+            self._size_max = 0
+            self.reset()
 
     @property
     def size(self) -> int:

@@ -5,6 +5,7 @@ import logging
 import math
 import time
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -13,10 +14,13 @@ from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.subscription import Subscription
+from sprawl.client.subscriptions import Subscriptions
+from sprawl.errors import SprawlError
 
 _log: Final = logging.getLogger("sprawl.client.worker")
 
 _UNCONFIRMED_MAX: Final = 10_000
+_CONFIG_REFRESH_S: Final = 10.0
 
 
 class Source:
@@ -45,6 +49,7 @@ class Source:
         self._release_timer: asyncio.TimerHandle | None = None
         # The subscription's ``revocation_count`` before the last pull, if that pull prefetched.
         self._prefetch_revocations: int | None = None
+        self._prefetched = asyncio.Event()
         # The attempt and term reason of each message whose ack or term is pending or came too late.
         self._unconfirmed: dict[str, tuple[int, str | None]] = {}
 
@@ -90,9 +95,19 @@ class Source:
         may_prefetch = self.window.check_attempts([message.attempt for message in messages])
         if hold_s is None:
             self._prefetch_revocations, self.can_refill = revocations, len(messages) == count
+            self._prefetched.set()
             if not may_prefetch:
                 self.release_buffered()
         return len(messages)
+
+    async def watch_config(self, admin: Subscriptions) -> None:
+        """Reload the settings periodically while prefetching, because an edit can forbid it."""
+        while True:
+            await asyncio.sleep(_CONFIG_REFRESH_S)
+            self._prefetched.clear()
+            await self._prefetched.wait()
+            with suppress(SprawlError):  # Pulls report an outage or a deleted subscription.
+                self.window.apply_config((await admin.get(self.subscription.name)).config)
 
     def buffer(self, messages: list[LeasedMessage], hold_s: float) -> None:
         """Keep messages until ``take`` returns them, for up to ``hold_s``."""

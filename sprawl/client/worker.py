@@ -193,6 +193,7 @@ class Worker:
         )
         puller = asyncio.create_task(self._puller.run(), name=f"worker of {self.name}")
         puller.add_done_callback(lambda _: self._changed.set())
+        watchers = [asyncio.create_task(source.watch_config(self._admin)) for source in sources]
         try:
             await self._wait_until(lambda: self._is_stopping or puller.done())
             self._puller.stop()
@@ -206,10 +207,10 @@ class Worker:
                 _log.warning(
                     "Worker %s: releasing %d unfinished message(s)", self.name, len(self._running)
                 )
-            tasks, unfinished = [puller, *self._running], list(self._running.values())
+            tasks, unfinished = [puller, *watchers, *self._running], list(self._running.values())
             for message in unfinished:
                 message.lease.is_interrupted = True
-            for task in self._running:
+            for task in (*watchers, *self._running):
                 task.cancel()
             try:
                 try:

@@ -1,6 +1,7 @@
 """Prefetching by the Python and JavaScript workers over a slow network."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 import uuid
@@ -105,6 +106,71 @@ def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
     client.start_worker(name, {"concurrency": 8} | options)
     wait_for(lambda: len(started(client)) >= 64, "64 jobs")
     assert max(relay.pull_sizes) == 8
+
+
+@pytest.mark.long
+def test_an_edit_to_one_attempt_stops_a_running_worker_from_prefetching(client, admin, relay):
+    name = create_queue(admin, ["sleep 0.005"] * 10_000)
+    client.start_worker(name, {})
+    wait_for(lambda: max(relay.pull_sizes, default=0) > 1, "a prefetch")
+    admin.subscriptions().edit(name, max_attempts=1)
+    wait_for(lambda: relay.pull_sizes[-100:] == [1] * 100, "100 pulls without a prefetch")
+
+
+PYTHON_CRASHING_WORKER = """
+import os, signal, sys
+from sprawl.client.sync import Client
+
+async def handle(job):
+    os.write(1, b"%d " % job.offset)
+    if job.offset == 60:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+Client(sys.argv[1]).worker(sys.argv[2], handle).run()
+"""
+NODE_CRASHING_WORKER = """
+import { writeSync } from "node:fs";
+import { Client } from "./dist/node.js";
+
+await new Client(process.argv[1]).worker(process.argv[2], (job) => {
+  writeSync(1, `${job.offset} `);
+  if (job.offset === 60) process.kill(process.pid, "SIGKILL");
+}).run();
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("max_attempts", [1, 2, 4])
+@pytest.mark.parametrize("language", ["python", pytest.param("node", marks=JAVASCRIPT)])
+def test_only_the_job_that_kills_its_workers_is_dead_lettered(
+    request, admin, relay, language, max_attempts
+):
+    name = create_queue(admin, ["job"] * 120, lease_s=1, max_attempts=max_attempts)
+    command, folder = [sys.executable, "-c", PYTHON_CRASHING_WORKER], None
+    if language == "node":
+        command = ["node", "--input-type=module", "-e", NODE_CRASHING_WORKER]
+        folder = request.getfixturevalue("compiled_client")
+    offsets = []
+
+    def backlog():
+        return admin.subscriptions().get(name).backlog
+
+    def run_worker():
+        arguments = [*command, relay.url, name]
+        with subprocess.Popen(arguments, cwd=folder, stdout=subprocess.PIPE) as worker:
+            try:
+                wait_for(lambda: worker.poll() or not backlog(), "a crash or an empty backlog")
+            finally:
+                worker.kill()
+            offsets.extend(map(int, worker.stdout.read().split()))
+        assert worker.returncode == -signal.SIGKILL
+
+    while backlog():
+        run_worker()
+        assert offsets.count(60) <= max_attempts + 1
+    assert set(offsets) == set(range(120)) and offsets.count(60) >= max_attempts
+    assert len(admin.get(f"/v1/topics/{name}.dead/messages?from=earliest")["messages"]) == 1
+    assert (max(relay.pull_sizes) > 1) == (max_attempts > 1)
 
 
 def test_jobs_past_half_of_their_attempts_are_not_prefetched(client, admin, relay):

@@ -38,6 +38,7 @@ const PULL_WAIT_S = 1;
 const REQUEST_MESSAGES_MAX = 10_000;
 const UNCONFIRMED_MAX = 2 * REQUEST_MESSAGES_MAX;
 const BUFFER_MS_MIN = 1_000;
+const CONFIG_REFRESH_MS = 10_000;
 
 export class Consumer {
   /** Leased messages whose handlers have not started. */
@@ -60,6 +61,8 @@ export class Consumer {
   /** Messages to acknowledge with the next pull. */
   readonly #finished: Lease[] = [];
   readonly #extender: ReturnType<typeof setInterval>;
+  readonly #closed = new AbortController();
+  #configLoadedMs = performance.now();
   #extensionsCount = 0;
   #hasPrefetched = false;
   #isStopping = false;
@@ -97,6 +100,7 @@ export class Consumer {
     const { lease_s, max_rate, topics } = this.config;
     const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
     const beganMs = performance.now();
+    if (isPrefetch && beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) void this.#reloadConfig();
     const page = await this.#post<Page>("pull", body, this.#finished.splice(0, REQUEST_MESSAGES_MAX));
     const topic = page.topic ?? topics[0] ?? "";
     const { encryption } = this.#context.caller;
@@ -195,9 +199,22 @@ export class Consumer {
   /** Releases the messages of the handlers that are still running. */
   close(): void {
     clearInterval(this.#extender);
+    this.#closed.abort();
     const unfinished = [...this.#leases.values()];
     this.#release([...unfinished]);
     for (const lease of unfinished) lease.controller.abort(new Error("the worker has stopped"));
+  }
+
+  /** Reloads the settings, because an edit can forbid prefetching. */
+  async #reloadConfig(): Promise<void> {
+    this.#configLoadedMs = performance.now();
+    const options = { signal: this.#closed.signal, timeoutMs: CONFIG_REFRESH_MS };
+    try {
+      const { config } = await this.#context.caller.call<{ config: SubscriptionConfig }>("GET", this.#path, options);
+      this.window.applyConfig(config);
+    } catch {
+      // Pulls report an outage or a deleted subscription.
+    }
   }
 
   #accept(wire: WireJob, topic: string, holdMs: number): void {

@@ -15,11 +15,11 @@ const DEFAULT_MAX_IN_FLIGHT = 1_000;
 
 /** Estimates the jobs of one subscription that a worker finishes in three round trips. */
 export class PrefetchWindow {
-  readonly #sizeMax: number;
+  #sizeMax: number;
   readonly #concurrency: number;
   readonly #leaseMs: number;
   readonly #pullsMs: number[] = [];
-  readonly #maxAttempts: number;
+  #maxAttempts = Infinity;
   #pausedPulls = 0;
   #horizonMs = 0;
   #jobMs = 0;
@@ -27,10 +27,18 @@ export class PrefetchWindow {
   #limit = -JOB_SAMPLES;
 
   constructor(config: SubscriptionConfig, concurrency: number, sizeMax: number) {
-    this.#sizeMax = allowsPrefetch(config) ? sizeMax : 0;
+    this.#sizeMax = sizeMax;
     this.#concurrency = concurrency;
     this.#leaseMs = config.lease_s * 1000;
+    this.applyConfig(config);
+  }
+
+  /** Applies the subscription's current limits. Prefetching stays off once they forbid it. */
+  applyConfig(config: SubscriptionConfig): void {
     this.#maxAttempts = config.max_attempts || Infinity;
+    if (allowsPrefetch(config)) return;
+    this.#sizeMax = 0;
+    this.reset();
   }
 
   /** The number of messages to keep buffered or requested. */
