@@ -1,5 +1,6 @@
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
+import { rewindCursor } from "./cursor.js";
 import { decryptWire } from "./encrypted-messages.js";
 import { checkRange, hasCode, SprawlError } from "./errors.js";
 import { Message } from "./message.js";
@@ -58,6 +59,8 @@ export class Reader implements AsyncIterable<Message> {
   #remaining: number;
   #page?: Page;
   #nextIndex = 0;
+  /** The index after the last message of the page that the application has received. */
+  #resumeIndex = 0;
   #hasStarted = false;
   #isAtEnd = false;
   #isUpToDate = false;
@@ -83,11 +86,13 @@ export class Reader implements AsyncIterable<Message> {
   /**
    * The position to resume from, as `from: "cursor:" + cursor`. Empty until it is known.
    *
-   * It advances with the last message of each response. Resuming from the middle of a response
-   * repeats its earlier messages, and never skips one.
+   * It advances with each message. With more than 64 partitions, or in a response with a gap, it
+   * advances with the response's last message, so resuming can repeat messages. It never skips one.
    */
   get cursor(): string {
-    return this.#cursor;
+    const page = this.#page;
+    if (!page || !this.#resumeIndex || page.gaps?.length) return this.#cursor;
+    return rewindCursor(page.cursor, page.messages.slice(this.#resumeIndex)) ?? this.#cursor;
   }
 
   /** Fixes the position of `latest` now. Otherwise the first iteration does this. */
@@ -104,6 +109,7 @@ export class Reader implements AsyncIterable<Message> {
           let wire = page.messages[this.#nextIndex++];
           // After a failure, the cursor is still before the message, and iterating again skips it.
           if (wire && this.#caller.encryption) wire = await decryptWire(this.#caller.encryption, wire);
+          this.#resumeIndex = this.#nextIndex;
           const isLast = this.#nextIndex >= page.messages.length;
           const hasGap = page.gaps?.length && this.#options.onGap !== "skip";
           if (!wire && hasGap) {
@@ -150,7 +156,7 @@ export class Reader implements AsyncIterable<Message> {
     }
     if (onGap === "skip") this.gapsCount += page.gaps?.length ?? 0;
     if (!page.messages.length && !page.gaps?.length) this.#cursor = page.cursor;
-    [this.#page, this.#nextIndex, this.#hasStarted] = [page, 0, true];
+    [this.#page, this.#nextIndex, this.#resumeIndex, this.#hasStarted] = [page, 0, 0, true];
     this.#remaining -= page.messages.length;
     this.#isUpToDate = page.up_to_date && !page.gaps?.length;
     this.#isAtEnd = page.up_to_date && !follow;
