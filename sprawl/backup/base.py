@@ -24,15 +24,16 @@ _CHECKSUM_MODULUS: Final = 1 << 64
 class BaseBackup:
     """A complete backup. Its missing and modified files are ignored.
 
+    With ``verify``, every file is read, so files with silent corruption are ignored too.
     The methods raise ObjectDamaged if they find any other corruption.
     """
 
-    def __init__(self, path: Path, progress: Progress) -> None:
+    def __init__(self, path: Path, progress: Progress, *, verify: bool = False) -> None:
         manifest = archive.read_manifest(path)
         self._path: Final = path
         self.link_error: str | None = None
         self.trimmed: Final = manifest.trimmed or {}
-        self.files: Final = dict(_find_unmodified_files(path, manifest, progress))
+        self.files: Final = dict(_find_unmodified_files(path, manifest, progress, verify=verify))
         self.entry_files: Final = [
             name
             for name in manifest.entry_files
@@ -55,7 +56,7 @@ class BaseBackup:
         if hashlib.sha256(data).hexdigest() != self.files[name].sha256:
             raise ObjectDamaged(
                 f"backup {self._path} is corrupt: {name}: checksum mismatch; "
-                "take a backup without --base"
+                "add --verify-base, or take a backup without --base"
             )
         return data
 
@@ -98,9 +99,9 @@ class BaseBackup:
 
 
 def _find_unmodified_files(
-    path: Path, manifest: archive.Manifest, progress: Progress
+    path: Path, manifest: archive.Manifest, progress: Progress, *, verify: bool
 ) -> Iterator[tuple[str, Digest]]:
-    """Check each file's size, and its checksum unless the file is older than the manifest."""
+    """Check each file's size, and its checksum if ``verify`` is set or the file was modified."""
     progress.start("Checking the base backup")
     completed_ns = (path / archive.MANIFEST_NAME).stat().st_mtime_ns
     for name, digest in manifest.files.items():
@@ -108,7 +109,8 @@ def _find_unmodified_files(
             status = (path / name).stat()
         except FileNotFoundError:
             continue
+        is_trusted = not verify and status.st_mtime_ns < completed_ns
         if status.st_size == digest.size_bytes and (
-            status.st_mtime_ns < completed_ns or archive.digest_of(path / name, progress) == digest
+            is_trusted or archive.digest_of(path / name, progress) == digest
         ):
             yield name, digest

@@ -163,6 +163,19 @@ def test_corrupt_and_missing_files_of_the_base_are_copied_again(nodes, tmp_path)
     assert_restores(nodes, node, backup)
 
 
+def test_verify_base_finds_corruption_that_keeps_the_size_and_time(nodes, tmp_path):
+    node, base, backup = nodes.start("source"), tmp_path / "first", tmp_path / "backup"
+    publish_day(node)
+    create_backup(node, base)
+    file = min(base.glob("log/entries-*"))
+    data = bytearray(file.read_bytes())
+    data[len(data) // 2] ^= 1
+    file.write_bytes(data)
+    os.utime(file, (1, 1))
+    create_backup(node, backup, "--base", base, "--verify-base")
+    assert_restores(nodes, node, backup)
+
+
 def test_a_retry_keeps_the_segments_that_were_downloaded(nodes, tmp_path, monkeypatch):
     monkeypatch.setattr("sprawl.backup.objects._DOWNLOADS_MAX", 1)
     node, requested = nodes.start("source", **settings_of(tmp_path / "objects")), []

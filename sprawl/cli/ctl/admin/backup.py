@@ -47,6 +47,9 @@ def backup() -> None:
     type=click.Path(file_okay=False, path_type=Path),
     help="An earlier backup whose unchanged files are reused. It can be deleted afterwards.",
 )
+@click.option(
+    "--verify-base", is_flag=True, help="Read all of --base, and do not reuse its corrupt files."
+)
 @click.option("--skip-damaged", is_flag=True, help="Continue if the node has corrupt data.")
 @quiet_option
 @nodes_option
@@ -54,6 +57,7 @@ def backup() -> None:
 def create(
     directory: Path,
     base: Path | None,
+    verify_base: bool,
     skip_damaged: bool,
     quiet: bool,
     nodes: tuple[str, ...],
@@ -69,7 +73,7 @@ def create(
     from sprawl.upgrade.raw_backup import copy_raw_log
 
     with _operation_with_progress(quiet=quiet) as progress:
-        earlier = None if base is None else BaseBackup(base, progress)
+        earlier = None if base is None else BaseBackup(base, progress, verify=verify_base)
         manifest = create_backup(
             nodes[0],
             directory,
