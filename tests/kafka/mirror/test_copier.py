@@ -192,3 +192,15 @@ def test_a_standby_takes_over_after_its_source_is_killed(tmp_path, sprawl, targe
     assert target.dump(topic) == records
     sprawl.publish(topic, ["100"])
     assert target.consume("audit", topic, 41) == list(range(60, 101))
+
+
+def test_status_shows_the_source_topics_that_have_no_mirror(source, target, sprawl, mirror):
+    prefix = unique("status")
+    absent, ordinary, promoted = (source.create(f"{prefix}-{name}", 1) for name in "abc")
+    target.create(ordinary, 1)
+    source.produce(promoted, range(1))
+    with mirror.running("--topics", promoted):
+        wait_for_copy(source, target, promoted)
+    sprawl.call("POST", f"/v1/topics/{promoted}:promote").raise_for_status()
+    rows = mirror.call("status", "--source", source.address, f"--topics={prefix}.*", status=1)
+    assert {row["topic"]: row["state"] for row in rows} == {absent: "missing", ordinary: "missing"}

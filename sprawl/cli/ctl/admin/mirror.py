@@ -176,11 +176,21 @@ def run_copier(
 
 
 @mirror.command()
-@_selection_options
+@option_set(_source_option(required=False), _selection_options)
 @nodes_option
 @output_option
-def status(topics: Patterns, exclude: Patterns, nodes: tuple[str, ...], output: str) -> None:
-    """Show each partition's lag against the source. Exits with 1 if one is not being copied."""
+def status(
+    source: tuple[str, ...],
+    topics: Patterns,
+    exclude: Patterns,
+    nodes: tuple[str, ...],
+    output: str,
+) -> None:
+    """Show each partition's lag against the source. Exits with 1 if one is not being copied.
+
+    With --source, also show the source's topics that have no mirror.
+    """
+    cluster = _open_cluster(source) if source else None
     columns = ("partition", "state", "end_offset", "lag", "contact_age_s", "error")
 
     async def work(target: Target) -> bool:
@@ -192,6 +202,16 @@ def status(topics: Patterns, exclude: Patterns, nodes: tuple[str, ...], output: 
             if selection.has_topic(topic["topic"])
             for one in topic["partitions"]
         ]
+        if cluster:
+            names = {one.name for one in await cluster.list_topics(Selection(topics, exclude))}
+            unlisted = sorted(names - {row["topic"] for row in rows})
+            found = await map_concurrently(target.find_topic, unlisted)
+            missing = {"state": "missing", "error": "no mirror topic; see sprawlctl mirror plan"}
+            rows += [
+                {"topic": name, **dict.fromkeys(columns), **missing}
+                for name, topic in zip(unlisted, found, strict=True)
+                if topic is None or not is_promoted(topic)
+            ]
         out.rows(rows, output, if_empty="no mirror topics")
         return all(row["state"] in {"copying", "current"} for row in rows)
 
