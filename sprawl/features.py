@@ -77,6 +77,7 @@ class Feature(IntEnum):
     TOPIC_BACKLOGS = 11  # The operation that checks a retention change.
     BULK_RETRIES = 11  # The shard request `PromoteRetries`.
     GROUP_DIAGNOSES = 11  # The operations that convert between offsets and times.
+    CRON_WRAPAROUND = 11  # Schedules with a range such as `FRI-MON`.
     TIME_INDEX = 11  # The pages of the index of record timestamps.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
     INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.

@@ -128,6 +128,7 @@ def test_invalid_schedule_is_rejected(broker, changes, status, hint):
 @pytest.mark.parametrize(
     ("given", "stored"),
     [
+        ({"cron": "0 22-2 * * sat-sun"}, {"cron": "0 22-2 * * sat-sun"}),
         ({"cron": " 0  9\t* jan mon-fri\n"}, {"cron": "0 9 * jan mon-fri"}),
         ({"cron": "@Yearly ", "timezone": " america/new york"}, {"timezone": "America/New_York"}),
         ({"every_s": 3600.0}, {"every_s": 3600}),

@@ -34,7 +34,7 @@ from sprawl.broker.schedules.quotas import check_schedule_quotas
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
-from sprawl.delivery.schedules.recurrence import check_cron
+from sprawl.delivery.schedules.recurrence import check_cron, has_wrapping_range
 from sprawl.delivery.schedules.table import Schedule
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -73,6 +73,10 @@ class ScheduleAdmin:
         _check_message(name, config)
         if not config.every_s:
             check_cron(config, int(schedule_clock_s(self._node_view)))
+            if has_wrapping_range(config.cron):
+                require_feature(
+                    self._engine, Feature.CRON_WRAPAROUND, "a cron range that wraps around"
+                )
         self._check_topic(config)
         require_feature(self._engine, Feature.SCHEDULES, "a schedule")
         return await self._router.run(PutSchedule(name, config), caller)

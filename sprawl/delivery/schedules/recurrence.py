@@ -1,12 +1,15 @@
 """Compute the times at which a schedule occurs, in seconds since the Unix epoch. No I/O or clocks.
 
 Cron expressions follow Debian cron. If the minute and hour are fixed, a time that a daylight-saving
-change skips occurs at that change, and a time that it repeats occurs once.
+change skips occurs at that change, and a time that it repeats occurs once. Unlike in Debian cron, a
+range may wrap around.
 
 cronsim only gets naive local times. Its own time zone arithmetic does not terminate at some changes
 that are not on the hour, as in Pacific/Chatham.
 """
 
+import itertools
+import re
 from bisect import bisect_left
 from datetime import datetime, timedelta
 from functools import cache
@@ -30,6 +33,19 @@ _CRON_ALIASES: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+_DAYS_OF_MONTH: Final = range(1, 32)
+# The values of each field, and their other spellings.
+_FIELDS: Final[tuple[tuple[range, dict[str, int]], ...]] = (
+    (range(60), {}),
+    (range(24), {}),
+    (_DAYS_OF_MONTH, {}),
+    (
+        range(1, 13),
+        dict(zip("jan feb mar apr may jun jul aug sep oct nov dec".split(), itertools.count(1))),
+    ),
+    (range(7), dict(zip("sun mon tue wed thu fri sat 7".split(), itertools.count()))),
+)
+_RANGE: Final = re.compile(r"(\w{1,3})-(\w{1,3})(?:/(0?[1-9]\d?))?", re.ASCII)
 # Missed occurrences that one call of ``skip_missed`` computes.
 _SKIP_STEPS_MAX: Final = 100
 # Ends the search for an expression that matches only skipped times.
@@ -67,6 +83,12 @@ def check_cron(config: ScheduleConfig, now_s: int) -> None:
     raise InvalidRequest(detail, code="invalid_member", location="/cron")
 
 
+def has_wrapping_range(cron: str) -> bool:
+    """Return True if a valid expression has a range such as ``FRI-MON``."""
+    cron = _expand_alias(cron)
+    return _unwrap_ranges(cron).split() != cron.split()
+
+
 def occurrence_after(config: ScheduleConfig, time_s: int) -> int | None:
     """Return the first occurrence after ``time_s``, or None. An interval counts from that time."""
     if config.every_s:
@@ -99,7 +121,7 @@ def _cron_occurrence_after(cron: str, zone: ZoneInfo, time_s: int) -> int | None
     # During the first pass of a repeated interval, earlier local times are still to come.
     start -= timedelta(seconds=_timestamps(start, zone)[1] - time_s)
     candidates = []
-    for local in CronSim(cron, start):
+    for local in CronSim(_unwrap_ranges(cron), start):
         if local.year > start.year + _SEARCH_YEARS_MAX:
             break
         first_s, second_s = _timestamps(local, zone)
@@ -136,6 +158,31 @@ def _end_of_gap(skipped: datetime, zone: ZoneInfo) -> int:
 
 def _expand_alias(cron: str) -> str:
     return _CRON_ALIASES.get(cron.lower(), cron)
+
+
+def _unwrap_ranges(cron: str) -> str:
+    """Replace each range that wraps around, which cronsim rejects, with a list of its values."""
+    if "-" not in cron:
+        return cron
+    return " ".join(
+        ",".join(_unwrap_range(term, *field) for term in text.split(","))
+        for field, text in zip(_FIELDS, cron.split(), strict=True)
+    )
+
+
+def _unwrap_range(term: str, values: range, names: dict[str, int]) -> str:
+    if (match := _RANGE.fullmatch(term.lower())) is None:
+        return term
+    first, last = (
+        int(end) if end.isdigit() and int(end) in values else names.get(end)
+        for end in match.group(1, 2)
+    )
+    if first is None or last is None or first <= last:
+        return term
+    # Months differ in length, so a step across the end of a month stays invalid.
+    if (step := int(match[3] or 1)) > 1 and values is _DAYS_OF_MONTH:
+        return term
+    return ",".join(map(str, [*range(first, values.stop), *range(values.start, last + 1)][::step]))
 
 
 @cache

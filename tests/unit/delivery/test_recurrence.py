@@ -8,11 +8,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.delivery.schedules import recurrence
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
 from sprawl.delivery.schedules.table import ScheduleTable
-from sprawl.errors import NotAvailable
+from sprawl.errors import InvalidRequest, NotAvailable
 from tests.models.cron import DAY_S, distinct_transitions, occurrences
 
 
@@ -38,6 +39,41 @@ def test_cron_occurs_once_across_daylight_saving_changes(cron, start, expected):
     config, time_s = ScheduleConfig("t", cron=cron, timezone="Europe/Berlin"), seconds(start)
     found = [time_s := occurrence_after(config, time_s) for _ in expected]
     assert found == list(map(seconds, expected))
+
+
+@pytest.mark.parametrize(
+    ("cron", "equivalent"),
+    [
+        ("0 9 * * sat-sun", "0 9 * * 6-7"),
+        ("0 9 * * WED,FRI-MON", "0 9 * * 1,3,5-7"),
+        ("0 9 * * 5-2/2", "0 9 * * 5,0,2"),
+        ("0 9 * * 7-1", "0 9 * * 0-1"),
+        ("58-1 21-4/2 * * *", "58,59,0,1 21,23,1,3 * * *"),
+        ("0 0 30-2 nov-feb *", "0 0 30,31,1,2 11,12,1,2 *"),
+    ],
+)
+def test_cron_range_wraps_around(cron, equivalent):
+    assert recurrence.has_wrapping_range(cron) and not recurrence.has_wrapping_range(equivalent)
+    time_s = seconds("01-01T00:00Z")
+    for _ in range(20):
+        expected_s = occurrence_after(ScheduleConfig("t", cron=equivalent), time_s)
+        time_s = occurrence_after(ScheduleConfig("t", cron=cron), time_s)
+        assert time_s == expected_s
+
+
+@pytest.mark.parametrize(
+    "cron", ["0 24-2 * * *", "0 22-2/0 * * *", "0 0 28-3/2 * *", "0 0 L-3 * *"]
+)
+def test_invalid_cron_range_is_rejected(cron):
+    with pytest.raises(InvalidRequest, match="is invalid: bad"):
+        recurrence.check_cron(ScheduleConfig("t", cron=cron), 0)
+
+
+async def test_wrapping_range_is_rejected_during_an_upgrade(monkeypatch):
+    monkeypatch.setattr("sprawl.broker.schedules.admin.schedule_clock_s", lambda _: 0)
+    admin = ScheduleAdmin(Mock(supports=lambda level: level <= 10), None, None, Mock(), None)
+    with pytest.raises(NotAvailable, match="wraps around requires version"):
+        await admin.put(Mock(principal=None), "s", ScheduleConfig("t", cron="0 22-2 * * *"))
 
 
 @pytest.mark.parametrize("times", [{"every_s": 600}, {"cron": "*/10 * * * *"}])
