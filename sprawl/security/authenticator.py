@@ -59,6 +59,11 @@ class RuleAuthenticator:
         self.topic_quotas: Final = TopicQuotaIndex()
         self.use_rules(rules)
 
+    @property
+    def is_refreshing_keys(self) -> bool:
+        """Whether the JWT keys are being fetched, so a rejected JWT may soon be valid."""
+        return self._jwts is not None and self._jwts.key_set.is_refreshing
+
     def use_rules(self, rules: Collection[Rule]) -> None:
         """Replace all rules of the auth file."""
         index = self._file_index = UserIndex()

@@ -88,10 +88,17 @@ class KeySet:
         self._refresh_s = refresh_s
         self._interval_s_min = interval_s_min
         self._refresh_requested = asyncio.Event()
+        self._is_idle = False
+        self._is_fetching = False
         self.first_fetch_done: Final = asyncio.Event()
         self.keys: tuple[PublicKey, ...] = ()
         with suppress(OSError, ValueError):
             self.keys = parse_keys(cache.read_bytes())
+
+    @property
+    def is_refreshing(self) -> bool:
+        """Whether a fetch is in progress or about to start."""
+        return self._is_fetching or (self._is_idle and self._refresh_requested.is_set())
 
     def request_refresh(self) -> None:
         """Fetch the keys as soon as the minimum interval allows."""
@@ -110,6 +117,7 @@ class KeySet:
         async def wait() -> None:
             await asyncio.sleep(self._interval_s_min)
             timeout_s = self._refresh_s - self._interval_s_min
+            self._is_idle = True
             await jobs.wait_for_event(self._refresh_requested, timeout_s)
 
         await jobs.repeat(
@@ -117,11 +125,14 @@ class KeySet:
         )
 
     async def _refresh(self, on_change: Callable[[], None]) -> None:
+        self._is_idle, self._is_fetching = False, True
         try:
             data = await self._fetch()
             keys = await asyncio.to_thread(parse_keys, data)
         except (OSError, ValueError) as error:
             raise SettingsError(f"cannot load JWT keys: {error}") from error
+        finally:
+            self._is_fetching = False
         if keys == self.keys:
             return
         self.keys = keys

@@ -24,6 +24,7 @@ from sprawl.security.scram import Verifier, derive_stored_key
 
 # A node usually has the cluster's users a few milliseconds after it is ready.
 _USERS_WAIT_S: Final = 1.0
+_KEYS_WAIT_S: Final = 2.0
 
 
 class Credential(NamedTuple):
@@ -81,7 +82,7 @@ class Logins:
         # The time at which each address has its full burst of failures again.
         self._burst_refilled_at_s: Final[dict[str, float]] = {}
         self._queues: Final[dict[str, deque[Attempt]]] = {}
-        # The deadline and attempt of each login that waits for the cluster's users.
+        # The start time and attempt of each login that waits for the cluster's users or JWT keys.
         self._deferred: list[tuple[float, Attempt]] = []
         self._hashing_lock: Final = asyncio.Lock()
         self._hashing_locks_by_source: Final = WeakValueDictionary[str, asyncio.Lock]()
@@ -136,16 +137,25 @@ class Logins:
 
     def _resume_deferred(self) -> None:
         deferred, self._deferred = self._deferred, []
-        for deadline_s, attempt in deferred:
+        for started_s, attempt in deferred:
             if attempt.is_abandoned():
                 continue
-            if self._authenticator.has_current_users:
+            if self._should_defer(attempt.credential, self._loop.time() - started_s):
+                self._deferred.append((started_s, attempt))
+            elif self._authenticator.has_current_users:
                 principal = self._verify(attempt.credential)
                 attempt.done(principal or invalid_credential(attempt.credential))
-            elif self._loop.time() >= deadline_s:
-                attempt.done(users_unavailable())
             else:
-                self._deferred.append((deadline_s, attempt))
+                attempt.done(users_unavailable())
+
+    def _should_defer(self, credential: Credential, waited_s: float) -> bool:
+        """Return True if a rejected credential may become valid with data that is being loaded."""
+        if not self._authenticator.has_current_users:
+            return waited_s < _USERS_WAIT_S
+        may_need_key = credential.kind == "ticket" or (
+            credential.kind == "token" and credential.value.count(".") == 2
+        )
+        return may_need_key and waited_s < _KEYS_WAIT_S and self._authenticator.is_refreshing_keys
 
     def _cached_principal(self, credential: Credential) -> Principal | None:
         principal = self._accepted.get(credential)
@@ -170,9 +180,9 @@ class Logins:
 
     def _complete(self, source: str, attempt: Attempt) -> None:
         result = self._verify(attempt.credential) or self._count_failure(source, attempt.credential)
-        if isinstance(result, NotAllowed) and not self._authenticator.has_current_users:
+        if isinstance(result, NotAllowed) and self._should_defer(attempt.credential, 0):
             self._rejected.discard(attempt.credential)
-            self._deferred.append((self._loop.time() + _USERS_WAIT_S, attempt))
+            self._deferred.append((self._loop.time(), attempt))
         else:
             attempt.done(result)
 

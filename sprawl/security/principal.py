@@ -106,6 +106,10 @@ class Authenticator(Protocol):
     has_current_users: bool
     """False while the node lacks the cluster's users, so an unknown credential may be valid."""
 
+    @property
+    def is_refreshing_keys(self) -> bool:
+        """Whether the JWT keys are being fetched, so a rejected JWT may soon be valid."""
+
     def authenticate_token(self, token: str) -> Principal | None:
         """Authenticate a bearer token or JWT."""
 

@@ -9,9 +9,12 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from sprawl.clock import SystemClock
+from sprawl.security import logins
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, check_url, fetch_jwks
 from sprawl.security.jwt_verifier import JwtVerifier
+from sprawl.security.sessions import Sessions
 from tests.support.polling import async_until
 from tests.support.security.issuer import Issuer
 from tests.support.security.tls import Authority
@@ -45,6 +48,39 @@ async def test_a_new_key_is_fetched_while_known_keys_keep_working(issuer, tmp_pa
         assert verify(issuer.sign())
         issuer.responsive.set()
         await async_until(lambda: verify(issuer.sign("next")))
+
+
+@pytest.mark.parametrize("case", ["published", "unpublished", "timeout"])
+async def test_a_login_with_an_unknown_key_waits_for_the_fetch(issuer, tmp_path, monkeypatch, case):
+    key_set = KeySet(partial(fetch_jwks, issuer.url, ""), tmp_path / "keys", interval_s_min=0.05)
+    verifier = JwtVerifier(issuer.url, "sprawl", key_set, SystemClock())
+    authenticator = RuleAuthenticator((), SystemClock(), lambda: [b"key"], verifier)
+    sessions, results = Sessions(authenticator), []
+
+    def log_in(token):
+        attempt = logins.Attempt(logins.Credential("token", token), results.append, lambda: False)
+        sessions.logins.submit("127.0.0.1", attempt)
+
+    task = asyncio.create_task(key_set.run(authenticator.notify_change))
+    try:
+        await async_until(lambda: key_set._is_idle)
+        if case == "unpublished":
+            issuer.override = 200, issuer.jwks()
+        issuer.add_key("next")
+        log_in(issuer.sign("next"))
+        log_in("not-a-jwt")
+        assert results.pop().status == 401 and not results
+        if case == "timeout":
+            monkeypatch.setattr(logins, "_KEYS_WAIT_S", 0)
+        else:
+            await async_until(lambda: not key_set.is_refreshing)
+        if case == "published":
+            assert [one.name for one in results] == ["jwt:ada"]
+        else:
+            sessions.logins.forget_rejections()
+            assert [one.status for one in results] == [401]
+    finally:
+        task.cancel()
 
 
 async def test_the_periodic_fetch_drops_withdrawn_keys(issuer, tmp_path):
