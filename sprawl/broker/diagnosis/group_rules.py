@@ -52,6 +52,7 @@ class GroupObservation(Struct, frozen=True):
     - ``uncommitted_s``: how long it has had members and records, but no offset.
     - ``has_new_records``: whether some of those records were appended after the last rebalance.
     - ``may_see_retention``: whether the caller may see times that reveal a topic's retention.
+    - ``stall_threshold_s``: the time without progress that is abnormal for this group.
     """
 
     name: str
@@ -60,6 +61,7 @@ class GroupObservation(Struct, frozen=True):
     uncommitted_s: float = 0
     has_new_records: bool = False
     may_see_retention: bool = True
+    stall_threshold_s: float = DIAGNOSIS_STALL_S
 
     def command(self, verb: str) -> str:
         """Return a ``sprawlctl group`` command that is safe to paste into a shell."""
@@ -87,7 +89,7 @@ def _offset_out_of_range(seen: GroupObservation) -> Diagnosis | None:
 def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
     # A consumer that assigns its own partitions is not a member, but it commits.
     if not (
-        idle := [one for one in seen.partitions if one.lag and one.idle_s >= DIAGNOSIS_STALL_S]
+        idle := [one for one in seen.partitions if one.lag and one.idle_s >= seen.stall_threshold_s]
     ):
         return None
     first = max(idle, key=lambda one: (not one.is_abandoned, one.lag_s))
@@ -98,13 +100,13 @@ def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
         f"Topic {first.topic} has had no consumer for {format_duration(first.idle_s)}, "
         f"with {format_messages(lag)} waiting.{f' {loss.detail}' if loss else ''}",
         f"Start a consumer. If the group is unused, delete it with: {seen.command('delete')}",
-        warns=first.lag_s >= DIAGNOSIS_STALL_S and not first.is_abandoned,
+        warns=first.lag_s >= seen.stall_threshold_s and not first.is_abandoned,
     )
 
 
 def _rebalance_stuck(seen: GroupObservation) -> Diagnosis | None:
     stalled_s = max((one.stalled_s for one in seen.partitions), default=seen.uncommitted_s)
-    if not seen.is_rebalancing or stalled_s < DIAGNOSIS_STALL_S:
+    if not seen.is_rebalancing or stalled_s < seen.stall_threshold_s:
         return None
     return finding(
         "rebalance_stuck",
@@ -115,7 +117,7 @@ def _rebalance_stuck(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
-    if not (stalled := [one for one in seen.partitions if one.stalled_s >= DIAGNOSIS_STALL_S]):
+    if not (stalled := [one for one in seen.partitions if one.stalled_s >= seen.stall_threshold_s]):
         return None
     first = max(stalled, key=lambda one: one.stalled_s)
     total = f" In all, {len(stalled):,} partitions are stalled." if len(stalled) > 1 else ""
@@ -130,7 +132,7 @@ def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _no_commits(seen: GroupObservation) -> Diagnosis | None:
-    if seen.uncommitted_s < DIAGNOSIS_STALL_S:
+    if seen.uncommitted_s < seen.stall_threshold_s:
         return None
     return finding(
         "no_commits",
@@ -152,7 +154,7 @@ def _messages_lost(seen: GroupObservation) -> Diagnosis | None:
         f"Raise the retention of topic {behind[0].topic}. A consumer resumes at the position that "
         "auto.offset.reset selects.",
         # A running consumer may have read them and be about to commit.
-        warns=any(one.idle_s >= DIAGNOSIS_STALL_S and not one.is_abandoned for one in behind),
+        warns=any(one.idle_s >= seen.stall_threshold_s and not one.is_abandoned for one in behind),
     )
 
 
@@ -173,7 +175,7 @@ def _loss_imminent(seen: GroupObservation) -> Diagnosis | None:
 
 def _consumer_lagging(seen: GroupObservation) -> Diagnosis | None:
     first = max(seen.partitions, key=lambda one: one.lag_s, default=None)
-    if first is None or first.lag_s < DIAGNOSIS_STALL_S:
+    if first is None or first.lag_s < seen.stall_threshold_s:
         return None
     return finding(
         "consumer_lagging",

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from sprawl.broker.diagnosis.group_rules import GroupObservation, PartitionLag, diagnose_group
 from sprawl.broker.engine import Engine
+from sprawl.broker.groups.commit_history import CommitHistory
 from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, fetch_bounds
 from sprawl.broker.operations.requests import Diagnosis
 from sprawl.broker.pacing import paced
@@ -21,7 +22,6 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
-from sprawl.limits import DIAGNOSIS_STALL_S
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -65,6 +65,7 @@ class GroupMonitor:
     now_ns: Callable[[], int]
     stuck: NameMap[bool] = field(default_factory=NameMap, init=False)
     _stalls: dict[str, _Stalls] = field(default_factory=dict, init=False)
+    _histories: dict[str, CommitHistory] = field(default_factory=dict, init=False)
     # The result of each query, and the partition's end offset at that time.
     _append_times: OrderedDict[Query, tuple[int, int]] = field(
         default_factory=OrderedDict, init=False
@@ -95,8 +96,9 @@ class GroupMonitor:
 
     async def prune(self, exists: Callable[[str], bool]) -> None:
         """Drop the state of the groups that were deleted or have moved."""
-        async for name in paced([*self._stalls, *self.stuck]):
+        async for name in paced(list({*self._stalls, *self._histories, *self.stuck})):
             if not exists(name):
+                self._histories.pop(name, None)
                 self._stalls.pop(name, None)
                 self.stuck.discard(name)
 
@@ -155,6 +157,10 @@ class GroupMonitor:
         now_ns, earlier = self.now_ns(), self._stalls.get(report.name, {})
         used_ns = _last_use_by_topic(report, now_ns)
         stalls: _Stalls = {}
+        history = self._histories.get(report.name) or CommitHistory()
+        commits_ns = (one.committed.at_ns for one in report.partitions if one.committed is not None)
+        history.observe_commit(max(commits_ns, default=0))
+        threshold_s = history.stall_threshold_s
 
         def age_s(at_ns: int) -> float:
             return round(max(0, now_ns - at_ns) / SECOND_NS, 3)
@@ -163,7 +169,7 @@ class GroupMonitor:
             topic, offset, lag, known = position
             append_ns, idle_s = self._append_time(position), age_s(used_ns[topic])
             lag, since_ns = 0 if append_ns == 0 else lag, now_ns
-            if lag and idle_s < DIAGNOSIS_STALL_S:
+            if lag and idle_s < threshold_s:
                 since_ns = stalls[known.target, offset] = earlier.get(
                     (known.target, offset), now_ns
                 )
@@ -196,7 +202,11 @@ class GroupMonitor:
             uncommitted_s=age_s(stalls.get(state, now_ns)),
             has_new_records=has_new_records,
             may_see_retention=rights.may_describe_configs(principal, used_ns),
+            stall_threshold_s=threshold_s,
         )
+        if any(one.lag for one in seen.partitions):
+            history.observe_lag(now_ns)
+            self._histories[report.name] = history
         return seen, stalls
 
     def _is_consumed_elsewhere(self, report: GroupReport) -> bool:

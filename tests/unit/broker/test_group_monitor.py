@@ -107,6 +107,36 @@ async def test_consumer_that_commits_without_being_a_member(node, step, age_s, e
     assert found == expected
 
 
+@pytest.mark.parametrize("code", ["no_consumer", "consumer_stalled"])
+@pytest.mark.parametrize(
+    ("delays_s", "threshold_s"),
+    [
+        ([300, 300], 600),
+        ([300, 1, 300, 1], 600),
+        ([5, 5, 300], 60),
+        ([300, 300, 5, 5, 5], 60),
+        ([7200, 7200], 1800),
+    ],
+)
+async def test_stall_threshold_follows_the_commit_interval(node, code, delays_s, threshold_s):
+    if code == "consumer_stalled":
+        node.join()
+    for offset, delay_s in enumerate([*delays_s, threshold_s - 1], 500):
+        node.commit(offset)
+        await node.after(0)
+        found = await node.after(delay_s)
+    assert found == "info consumer_lagging"
+    assert await node.after(1) == f"warning {code}"
+
+
+async def test_rare_commits_without_lag_do_not_delay_a_warning(node):
+    for offset in (500, 1000, 1000, 1000, 500):
+        node.commit(offset)
+        await node.after(0)
+        found = await node.after(600 if offset == 1000 else 60)
+    assert found == "warning no_consumer"
+
+
 async def test_new_consumer_has_a_minute_to_commit(node):
     node.commit(500)
     await node.after(0)
