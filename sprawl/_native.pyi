@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Literal, Self, TypeAlias, TypedDict, final
 
 from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
-from sprawl.broker.operations.requests import TopicEntry
+from sprawl.broker.operations.requests.topics import TopicEntry
 from sprawl.native_types import (
     CloudSpan,
     CompactedPartition,

@@ -20,7 +20,11 @@ from sprawl.broker.explain.message_state import (
 )
 from sprawl.broker.messages.lookup import message_not_found, parse_message_id
 from sprawl.broker.operations.fan_out import run_in_subscriptions
-from sprawl.broker.operations.requests import CancelDelivery, CancelResult, ExplainDelivery
+from sprawl.broker.operations.requests.subscriptions import (
+    CancelDelivery,
+    CancelResult,
+    ExplainDelivery,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.rpc.messages import Cancel, MessageState
 from sprawl.delivery.subscriptions.consumer import not_leader_error

@@ -3,7 +3,7 @@
 import asyncio
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.operations.requests import ReportCapacity
+from sprawl.broker.operations.requests.monitoring import ReportCapacity
 from sprawl.cluster.placement import replication_factor
 from sprawl.errors import SprawlError
 from sprawl.limits import CAPACITY_WAIT_S

@@ -30,9 +30,51 @@ from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
 from sprawl.broker.mirrors.status import MirrorMonitor
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations import requests
 from sprawl.broker.operations.access import Change, OperationAccess
-from sprawl.broker.operations.requests import AnyOperation, Caller, DeliveryStatus
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig, ListGroups
+from sprawl.broker.operations.requests.messages import (
+    FindAppendTimes,
+    FindOffsets,
+    PublishRecord,
+    PublishRecords,
+    ReadPartition,
+)
+from sprawl.broker.operations.requests.monitoring import (
+    ListDiagnoses,
+    ReportActivity,
+    ReportCapacity,
+)
+from sprawl.broker.operations.requests.routing import AnyOperation
+from sprawl.broker.operations.requests.schedules import (
+    DeleteSchedule,
+    DescribeSchedule,
+    ListSchedules,
+    PutSchedule,
+)
+from sprawl.broker.operations.requests.subscriptions import (
+    CancelDelivery,
+    DeliveryStatus,
+    DescribeBacklog,
+    ExplainDelivery,
+    PromoteDelivery,
+)
+from sprawl.broker.operations.requests.topics import (
+    DeleteTopic,
+    DescribeTopic,
+    ExchangeStoredBytes,
+    ListTopics,
+    PurgeTopic,
+    PutTopic,
+    ReservePartitions,
+)
+from sprawl.broker.operations.requests.transactions import (
+    AppendTransaction,
+    AwaitStableOffsets,
+    CoordinatorOperation,
+    WriteMarkers,
+)
+from sprawl.broker.operations.requests.users import UserOperation
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.promotion import Promotion
@@ -346,59 +388,54 @@ class LocalBroker:
         self._access.authorize(operation, caller)
         principal = None if caller is None else caller.principal
         result: object = None
-        if isinstance(operation, requests.CoordinatorOperation | requests.WriteMarkers):
+        if isinstance(operation, CoordinatorOperation | WriteMarkers):
             return await self.transactions.execute(operation)
-        if isinstance(operation, requests.UserOperation):
+        if isinstance(operation, UserOperation):
             return await self._user_coordinator.execute(operation)
         match operation:
-            case requests.DescribeTopic(topic):
+            case DescribeTopic(topic):
                 result = describe_topic(find_topic(self.engine, topic), self.view.cluster)
-            case requests.ListTopics(page_token):
+            case ListTopics(page_token):
                 result = list_topics(self.engine, page_token)
-            case requests.ExchangeStoredBytes():
+            case ExchangeStoredBytes():
                 result = self.topics.quotas.serve_exchange(operation)
-            case requests.ReservePartitions():
+            case ReservePartitions():
                 self.topics.quotas.serve_reservation(operation)
-            case requests.PublishRecord():
+            case PublishRecord():
                 await publish_local(self.engine, self.disk_waits, operation, self.view.now_ns())
-            case requests.PublishRecords():
+            case PublishRecords():
                 now_ns = self.view.now_ns()
                 result = await publish_records_local(
                     self.engine, self.disk_waits, operation, now_ns
                 )
-            case requests.AppendTransaction():
+            case AppendTransaction():
                 result = await self._transaction_appender.append(operation)
-            case requests.AwaitStableOffsets():
+            case AwaitStableOffsets():
                 await self._transaction_appender.await_stable_offsets(operation)
-            case requests.ReadPartition():
+            case ReadPartition():
                 result = await read_local(self.engine, self.disk_waits, operation, self.view.now_ns)
-            case requests.ExplainDelivery(subscription, message_id):
+            case ExplainDelivery(subscription, message_id):
                 self.delivery.require_local_slot(subscription)
                 result = await self.explain_delivery(subscription, message_id)
-            case requests.DescribeBacklog():
+            case DescribeBacklog():
                 result = await self.loss_warnings.describe_backlog(operation)
-            case requests.CancelDelivery():
+            case CancelDelivery():
                 result = await self.cancellation.cancel_as_owner(operation)
-            case requests.PromoteDelivery():
+            case PromoteDelivery():
                 result = await self.promotion.promote_as_owner(operation)
-            case (
-                requests.PutSchedule()
-                | requests.DescribeSchedule()
-                | requests.DeleteSchedule()
-                | requests.ListSchedules()
-            ):
+            case PutSchedule() | DescribeSchedule() | DeleteSchedule() | ListSchedules():
                 result = await self.schedules.execute(operation, principal)
-            case requests.ListDiagnoses(_, after):
+            case ListDiagnoses(_, after):
                 result = await self.diagnoses.local_page(principal, after)
-            case requests.ListGroups():
+            case ListGroups():
                 result = await self.group_listing.local_page(principal, operation)
-            case requests.FindAppendTimes() | requests.FindOffsets():
+            case FindAppendTimes() | FindOffsets():
                 result = await self.time_lookup.serve(operation)
-            case requests.ReportActivity():
+            case ReportActivity():
                 result = self.activity.report(operation)
-            case requests.ReportCapacity():
+            case ReportCapacity():
                 result = self._capacity_report()
-            case requests.DescribeGroupConfig(group):
+            case DescribeGroupConfig(group):
                 self.delivery.require_local_slot(group_subscription_name(group))
                 result = self.groups.configs.get(group)
             case _:
@@ -410,7 +447,7 @@ class LocalBroker:
     async def _apply_change(self, change: Change) -> tuple[object, int]:
         """Apply a change. Return its result, and the status for its audit record."""
         match change:
-            case requests.PutTopic(name, config, mode):
+            case PutTopic(name, config, mode):
                 warnings = (
                     []
                     if mode == "create"
@@ -419,11 +456,11 @@ class LocalBroker:
                 topic, is_created = await self.topics.put(name, config, mode)
                 log_topic_warnings(name, warnings)
                 return describe_topic(topic, self.view.cluster), 201 if is_created else 200
-            case requests.DeleteTopic(name, topic_id):
+            case DeleteTopic(name, topic_id):
                 return await self.topics.delete(name, topic_id), 204
-            case requests.PurgeTopic(name, topic_id, below):
+            case PurgeTopic(name, topic_id, below):
                 return None, 200 if await self.topics.purge(name, below, topic_id) else 202
-            case requests.ConfigureGroup(name, changes):
+            case ConfigureGroup(name, changes):
                 self.delivery.require_local_slot(group_subscription_name(name))
                 updated = replace(self.groups.configs.get(name), **changes)
                 self.groups.configure(name, updated)

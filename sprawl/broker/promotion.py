@@ -16,7 +16,7 @@ from sprawl.broker.explain.delivery import describe_state
 from sprawl.broker.explain.message_state import at_partition_leader, find_requested, state_of
 from sprawl.broker.messages.lookup import message_not_found, parse_message_id
 from sprawl.broker.operations.fan_out import run_in_subscriptions
-from sprawl.broker.operations.requests import PromoteDelivery, PromoteResult
+from sprawl.broker.operations.requests.subscriptions import PromoteDelivery, PromoteResult
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.rpc.messages import MessageState, Promote, PromotedRetries, PromoteRetries
 from sprawl.delivery.subscriptions.consumer import not_leader_error

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.operations.requests import Caller
+from sprawl.broker.operations.requests.base import Caller
 from sprawl.errors import NotAllowed
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.login import Login

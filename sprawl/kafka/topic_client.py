@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 
 from sprawl.broker.engine import TopicInfo
-from sprawl.broker.operations.requests import (
-    Caller,
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.topics import (
     DeleteTopic,
     DescribeTopic,
     PurgeTopic,

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from sprawl.broker.operations.requests import DescribeTopic, ListTopics, TopicEntry
+from sprawl.broker.operations.requests.topics import DescribeTopic, ListTopics, TopicEntry
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.lookup import list_granted_topics, list_topics
 from sprawl.broker.topics.names import check_topic_name

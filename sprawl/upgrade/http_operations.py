@@ -10,8 +10,22 @@ import orjson
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.read import reader_query
-from sprawl.broker.operations import requests
-from sprawl.broker.operations.requests import AnyOperation, Caller
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import GroupEntry, GroupList, ListGroups
+from sprawl.broker.operations.requests.messages import BatchPage, PublishRecord, ReadPartition
+from sprawl.broker.operations.requests.routing import AnyOperation
+from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
+from sprawl.broker.operations.requests.topics import (
+    DeleteTopic,
+    DescribeTopic,
+    ListTopics,
+    PartitionDescription,
+    PurgeTopic,
+    PutTopic,
+    TopicDescription,
+    TopicEntry,
+    TopicList,
+)
 from sprawl.client.http import Request, Response
 from sprawl.client.timestamps import milliseconds
 from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
@@ -35,42 +49,42 @@ class HttpOperations:
 
     async def run(self, operation: AnyOperation, caller: Caller | None) -> object:
         """Run an operation for a client or, with None, for the node itself."""
-        is_host_only = isinstance(operation, requests.DeleteTopic | requests.PurgeTopic)
+        is_host_only = isinstance(operation, DeleteTopic | PurgeTopic)
         if caller is None and is_host_only and not self._is_authentication_on:
             caller = _LOCAL_CLIENT
         result: object = None
         match operation:
-            case requests.DescribeTopic(topic, partition):
+            case DescribeTopic(topic, partition):
                 result = _parse_topic_description(
                     await self._get(caller, _path(topic), leader_of=partition)
                 )
-            case requests.ListTopics(token):
+            case ListTopics(token):
                 page = await self._get(
                     caller, "/v1/topics", limit=TOPICS_PAGE_MAX, page_token=token
                 )
                 result = _topic_list(page)
-            case requests.PutTopic(topic, config, mode):
+            case PutTopic(topic, config, mode):
                 request = Request(
                     "PUT", f"{_path(topic)}?mode={mode}", _JSON_HEADERS, orjson.dumps(config)
                 )
                 result = _parse_topic_description(
                     orjson.loads((await self._send(caller, request)).body)
                 )
-            case requests.DeleteTopic():
+            case DeleteTopic():
                 result = await self._delete(caller, operation)
-            case requests.PurgeTopic(topic, topic_id, below):
+            case PurgeTopic(topic, topic_id, below):
                 body = orjson.dumps({"topic_id": topic_id, "below": below})
                 await self._send(
                     caller, Request("POST", f"{_path(topic)}:purge", _JSON_HEADERS, body)
                 )
-            case requests.PublishRecord():
+            case PublishRecord():
                 await self._publish(caller, operation)
-            case requests.ReadPartition():
+            case ReadPartition():
                 result = await self._read(caller, operation)
-            case requests.ExplainDelivery(subscription, message_id):
+            case ExplainDelivery(subscription, message_id):
                 path = f"/v1/subscriptions/{subscription}/messages/{message_id}"
                 result = _delivery_status(await self._get(caller, path))
-            case requests.ListGroups(slot, prefix, token, limit):
+            case ListGroups(slot, prefix, token, limit):
                 query = {"leader_of": slot, "prefix": prefix, "page_token": token, "limit": limit}
                 result = _group_list(await self._get(caller, "/v1/consumer-groups", **query))
             case _:
@@ -78,7 +92,7 @@ class HttpOperations:
                 raise Conflict(detail, code="older_version")
         return result
 
-    async def _delete(self, caller: Caller | None, operation: requests.DeleteTopic) -> str:
+    async def _delete(self, caller: Caller | None, operation: DeleteTopic) -> str:
         """Check the id, then delete by name. The HTTP route cannot do both atomically."""
         path = _path(operation.topic)
         topic_id: str = (await self._get(caller, path, leader_of=0))["topic_id"]
@@ -88,7 +102,7 @@ class HttpOperations:
         await self._send(caller, Request("DELETE", path))
         return topic_id
 
-    async def _publish(self, caller: Caller | None, operation: requests.PublishRecord) -> None:
+    async def _publish(self, caller: Caller | None, operation: PublishRecord) -> None:
         target = f"{_path(operation.topic)}/messages"
         if (partition := operation.partition(self._engine)) is not None:
             # The HTTP route does not partition a binary batch by key.
@@ -98,15 +112,13 @@ class HttpOperations:
         if "code" in (result := body.get("results", [body])[0]):
             raise error_for(result["code"], result["detail"])
 
-    async def _read(
-        self, caller: Caller | None, operation: requests.ReadPartition
-    ) -> requests.BatchPage:
+    async def _read(self, caller: Caller | None, operation: ReadPartition) -> BatchPage:
         target = f"{_path(operation.topic)}/messages?{reader_query(operation)}"
         try:
             response = await self._send(caller, Request("GET", target, (("Accept", _BATCH_TYPE),)))
         except Expired as error:
-            return requests.BatchPage(b"", str(error.members["cursor"]))
-        return requests.BatchPage(response.body, response.headers["sprawl-cursor"])
+            return BatchPage(b"", str(error.members["cursor"]))
+        return BatchPage(response.body, response.headers["sprawl-cursor"])
 
     async def _get(self, caller: Caller | None, path: str, **query: object) -> Any:
         target = f"{path}?{urlencode(query)}" if query else path
@@ -126,9 +138,9 @@ def _timestamp_to_ns(timestamp: str) -> int:
     return milliseconds(timestamp) * _MS_NS
 
 
-def _parse_topic_description(body: Any) -> requests.TopicDescription:
+def _parse_topic_description(body: Any) -> TopicDescription:
     partitions = [
-        requests.PartitionDescription(
+        PartitionDescription(
             one["partition"],
             one["leader"],
             tuple(one["replicas"]),
@@ -139,21 +151,21 @@ def _parse_topic_description(body: Any) -> requests.TopicDescription:
         for one in body["partitions"]
     ]
     created_ns = _timestamp_to_ns(body["created"])
-    return requests.TopicDescription(body["topic_id"], created_ns, body["config"], partitions)
+    return TopicDescription(body["topic_id"], created_ns, body["config"], partitions)
 
 
-def _topic_list(body: Any) -> requests.TopicList:
+def _topic_list(body: Any) -> TopicList:
     topics = [
-        requests.TopicEntry(
+        TopicEntry(
             one["name"], one["topic_id"], _timestamp_to_ns(one["created"]), one["partitions"]
         )
         for one in body["topics"]
     ]
-    return requests.TopicList(topics, body["next_page_token"])
+    return TopicList(topics, body["next_page_token"])
 
 
-def _delivery_status(body: Any) -> requests.DeliveryStatus:
-    return requests.DeliveryStatus(
+def _delivery_status(body: Any) -> DeliveryStatus:
+    return DeliveryStatus(
         body["state"],
         body["reason"],
         body["attempts"],
@@ -164,7 +176,7 @@ def _delivery_status(body: Any) -> requests.DeliveryStatus:
     )
 
 
-def _group_list(body: Any) -> requests.GroupList:
+def _group_list(body: Any) -> GroupList:
     fields = ("name", "state", "coordinator", "topics", "members_count", "lag")
-    groups = [requests.GroupEntry(*(one[name] for name in fields)) for one in body["groups"]]
-    return requests.GroupList(groups, body["next_page_token"] is not None, body["node_id"])
+    groups = [GroupEntry(*(one[name] for name in fields)) for one in body["groups"]]
+    return GroupList(groups, body["next_page_token"] is not None, body["node_id"])

@@ -5,7 +5,7 @@ from typing import Final
 
 from sprawl._native import decode_batches
 from sprawl.broker.messages.publish import Header, Record, publish
-from sprawl.broker.operations.requests import PublishRecords, RecordFailure
+from sprawl.broker.operations.requests.messages import PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.errors import NotFound, SprawlError
 

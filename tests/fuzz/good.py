@@ -15,7 +15,14 @@ import orjson
 from kio.index import load_request_schema
 from msgspec import structs
 
-from sprawl.broker.operations import requests as operations
+from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets
+from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
+from sprawl.broker.operations.requests.users import (
+    GetUsersVersion,
+    UserWrite,
+    WatchUsers,
+    WriteUsers,
+)
 from sprawl.cluster import load
 from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.control.commands import encode_request
@@ -52,6 +59,7 @@ from sprawl.delivery.rpc import messages as shard_rpc
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.delivery.state.users import RANGES_COUNT, UsersVersion, digest_of, user_key
+from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.kafka.codec import encode_frame as encode_kafka_frame
 from tests.fuzz.targets import (
     ACCEPTOR,
@@ -206,13 +214,13 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
 
 def _operations() -> dict[str, Mapping[str, bytes]]:
     requests = (
-        operations.GetUsersVersion(),
-        operations.WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),
-        operations.WriteUsers([operations.UserWrite(user_key("shop"), digest_of(b"old"), b"new")]),
-        operations.ExchangeStoredBytes("node-b", {"shop": 1 << 40}),
-        operations.FindAppendTimes([(operations.TopicPartition(77, 1, 9), 5)]),
-        operations.FindOffsets([(operations.TopicPartition(77, 1, 9), 1_700_000_000_000)]),
-        operations.ReservePartitions("orders", 12),
+        GetUsersVersion(),
+        WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),
+        WriteUsers([UserWrite(user_key("shop"), digest_of(b"old"), b"new")]),
+        ExchangeStoredBytes("node-b", {"shop": 1 << 40}),
+        FindAppendTimes([(TopicPartition(77, 1, 9), 5)]),
+        FindOffsets([(TopicPartition(77, 1, 9), 1_700_000_000_000)]),
+        ReservePartitions("orders", 12),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)
     return {"operation": _named(requests, bodies)}

@@ -21,7 +21,7 @@ import orjson
 from sprawl._native import slot_of
 from sprawl.broker.atomic_publish import shared_transaction
 from sprawl.broker.atomic_publish.request import _key_id
-from sprawl.broker.operations.requests import Participants
+from sprawl.broker.operations.requests.transactions import Participants
 from sprawl.broker.transactions import coordinator, service
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.transactions.records import (

@@ -15,13 +15,13 @@ from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest
 from sprawl.broker.atomic_publish.shared_transaction import SharedTransaction
 from sprawl.broker.atomic_publish.writer import TransactionWriter, retry_error
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.routing import slot_of_operation
+from sprawl.broker.operations.requests.transactions import (
     AppendTransaction,
     AwaitStableOffsets,
-    Caller,
     Participants,
     VerifyParticipants,
-    slot_of_operation,
 )
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.broker.transactions.service import Transactions

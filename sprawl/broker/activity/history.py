@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from sprawl.broker.operations.requests import ActivitySeries
+from sprawl.broker.operations.requests.monitoring import ActivitySeries
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, ACTIVITY_SERIES_MAX
 
 

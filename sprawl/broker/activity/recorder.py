@@ -7,7 +7,11 @@ from sprawl import jobs
 from sprawl.broker.activity.history import History, Sample
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import ActivityReport, ActivityScope, ReportActivity
+from sprawl.broker.operations.requests.monitoring import (
+    ActivityReport,
+    ActivityScope,
+    ReportActivity,
+)
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, ACTIVITY_STEP_S
 from sprawl.metrics.labeled import OTHER

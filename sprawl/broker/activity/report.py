@@ -9,7 +9,11 @@ from typing import Final, NamedTuple
 
 from sprawl.broker.activity.recorder import METRICS, ActivityRecorder
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import ActivityReport, ActivitySeries, ReportActivity
+from sprawl.broker.operations.requests.monitoring import (
+    ActivityReport,
+    ActivitySeries,
+    ReportActivity,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.errors import SprawlError

@@ -14,7 +14,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.transactions import (
     AppendResult,
     AppendTransaction,
     AwaitStableOffsets,

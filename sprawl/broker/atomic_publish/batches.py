@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest
-from sprawl.broker.operations.requests import TopicDescription, TransactionBatch
+from sprawl.broker.operations.requests.topics import TopicDescription
+from sprawl.broker.operations.requests.transactions import TransactionBatch
 from sprawl.client.routing import partition_of
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import InvalidRequest, SprawlError, TooLarge, error_for

@@ -14,7 +14,7 @@ from sprawl.broker.atomic_publish.request import TransactionRequest, failing_on_
 from sprawl.broker.atomic_publish.shared_transaction import SharedTransaction
 from sprawl.broker.atomic_publish.writer import TransactionWriter
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import FindReceipts
+from sprawl.broker.operations.requests.transactions import FindReceipts
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.push.endpoint import Spawn

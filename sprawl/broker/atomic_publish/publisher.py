@@ -21,13 +21,9 @@ from sprawl.broker.atomic_publish.writer import not_committed
 from sprawl.broker.engine import Engine
 from sprawl.broker.leadership_check import confirm_slot_table
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import (
-    Caller,
-    DescribeTopic,
-    FindReceipts,
-    PutTopic,
-    TopicDescription,
-)
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.topics import DescribeTopic, PutTopic, TopicDescription
+from sprawl.broker.operations.requests.transactions import FindReceipts
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import describe_topic

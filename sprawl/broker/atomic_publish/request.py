@@ -9,7 +9,9 @@ from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
-from sprawl.broker.operations.requests import BatchReceipt, Caller, TopicDescription
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.topics import TopicDescription
+from sprawl.broker.operations.requests.transactions import BatchReceipt
 from sprawl.broker.transactions.receipts import (
     MessageReceipt,
     RequestReceipts,

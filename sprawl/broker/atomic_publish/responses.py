@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from sprawl.broker.atomic_publish.request import TransactionRequest
 from sprawl.broker.atomic_publish.writer import Appended, gather_outcomes
-from sprawl.broker.operations.requests import AwaitStableOffsets
+from sprawl.broker.operations.requests.transactions import AwaitStableOffsets
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.receipts import base_offsets
 from sprawl.delivery.transactions.records import TopicPartition

@@ -19,7 +19,7 @@ from sprawl.broker.atomic_publish.writer import (
     not_committed,
     retry_error,
 )
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.transactions import (
     BeginSharedTransaction,
     ClaimKeys,
     EndTransaction,

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.transactions import (
     AppendResult,
     AppendTransaction,
     BatchReceipt,

@@ -23,7 +23,7 @@ from sprawl.broker.dead_letters.redrive_ledger import (
 )
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
 from sprawl.broker.messages.read import PartitionPage, read_partition
-from sprawl.broker.operations.requests import PurgeTopic
+from sprawl.broker.operations.requests.topics import PurgeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.names import subscribed_names
 from sprawl.broker.topics.stats import leader_offsets

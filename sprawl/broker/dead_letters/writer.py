@@ -22,7 +22,7 @@ from sprawl._native import DeadLetterBatch, DeadLetterCopier, DeadLetterStep
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import PublishRecords, RecordFailure
+from sprawl.broker.operations.requests.messages import PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.clock import SECOND_NS

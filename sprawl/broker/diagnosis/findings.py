@@ -1,6 +1,6 @@
 """Build the findings of the rules for subscriptions and for consumer groups."""
 
-from sprawl.broker.operations.requests import Diagnosis
+from sprawl.broker.operations.requests.monitoring import Diagnosis
 
 
 def finding(code: str, detail: str, action: str, *, warns: bool) -> Diagnosis:

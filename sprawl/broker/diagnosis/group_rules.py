@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.broker.diagnosis.findings import finding, format_duration, format_messages
-from sprawl.broker.operations.requests import Diagnosis
+from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.limits import DIAGNOSIS_STALL_S, GROUP_ABANDONED_S, LOSS_WARNING_S
 
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from sprawl.broker.diagnosis.findings import finding, format_duration, format_messages
-from sprawl.broker.operations.requests import Diagnosis
+from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import SubscriptionStats

@@ -22,7 +22,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.explain.message_state import at_partition_leader, inspect_message
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.messages.read import read_partition
-from sprawl.broker.operations.requests import DeliveryState, DeliveryStatus
+from sprawl.broker.operations.requests.subscriptions import DeliveryState, DeliveryStatus
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.stats import current_topic, leader_offsets
 from sprawl.client.message import Message

@@ -10,7 +10,8 @@ from sprawl.broker.groups.access import may_describe_group
 from sprawl.broker.groups.monitor import GroupMonitor, GroupStatus
 from sprawl.broker.groups.report import GroupReport, report_group
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import Caller, GroupEntry, GroupList, ListGroups
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import GroupEntry, GroupList, ListGroups
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.offsets import Groups

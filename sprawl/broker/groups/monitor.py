@@ -15,7 +15,7 @@ from sprawl.broker.diagnosis.group_rules import GroupObservation, PartitionLag, 
 from sprawl.broker.engine import Engine
 from sprawl.broker.groups.commit_history import CommitHistory
 from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, fetch_bounds
-from sprawl.broker.operations.requests import Diagnosis
+from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.lookup import Query, TimeLookup
 from sprawl.clock import SECOND_NS

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Self
 
 from sprawl.broker.engine import PartitionInfo
-from sprawl.broker.operations.requests import TopicBacklog
+from sprawl.broker.operations.requests.subscriptions import TopicBacklog
 from sprawl.client.timestamps import format_timestamp
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.stats import SubscriptionStats

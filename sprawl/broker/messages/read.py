@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from sprawl._native import cursor_decode, decode_batches, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
-from sprawl.broker.operations.requests import BatchPage, ReadPartition
+from sprawl.broker.operations.requests.messages import BatchPage, ReadPartition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.message import Message
 from sprawl.errors import Expired

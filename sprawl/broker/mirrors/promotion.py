@@ -5,7 +5,7 @@ import time
 from typing import Final
 
 from sprawl.broker.engine import Engine
-from sprawl.broker.operations.requests import DescribeTopic
+from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import find_topic

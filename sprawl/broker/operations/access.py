@@ -10,18 +10,16 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final, NamedTuple
 
-from sprawl.broker.operations.requests import (
-    AnyOperation,
-    Caller,
-    ConfigureGroup,
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig, ListGroups
+from sprawl.broker.operations.requests.monitoring import ListDiagnoses
+from sprawl.broker.operations.requests.routing import AnyOperation
+from sprawl.broker.operations.requests.schedules import ScheduleOperation
+from sprawl.broker.operations.requests.topics import (
     DeleteTopic,
-    DescribeGroupConfig,
     DescribeTopic,
-    ListDiagnoses,
-    ListGroups,
     PurgeTopic,
     PutTopic,
-    ScheduleOperation,
 )
 from sprawl.errors import NotAllowed
 from sprawl.security import audit, rights

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl.broker.operations.requests import Operation, Result
+from sprawl.broker.operations.requests.base import Operation, Result
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.errors import SprawlError, Timeout
 

@@ -10,13 +10,8 @@ import msgspec
 from sprawl.broker.engine import Engine
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import (
-    AnyOperation,
-    Caller,
-    Operation,
-    Result,
-    slot_of_operation,
-)
+from sprawl.broker.operations.requests.base import Caller, Operation, Result
+from sprawl.broker.operations.requests.routing import AnyOperation, slot_of_operation
 from sprawl.broker.peers import Peers
 from sprawl.clock import SECOND_NS
 from sprawl.decoding import prepared

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import (
-    Caller,
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.schedules import (
     DeleteSchedule,
     DescribeSchedule,
     ListSchedules,

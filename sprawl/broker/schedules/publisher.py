@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import DescribeTopic
+from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.schedules.message import occurrence_record, schedule_clock_s
 from sprawl.delivery.push.endpoint import Spawn

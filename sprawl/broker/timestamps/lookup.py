@@ -13,7 +13,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import read_at
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import FindAppendTimes, FindOffsets
+from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.search import NO_RECORD, ScanBudget

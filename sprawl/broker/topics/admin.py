@@ -11,7 +11,7 @@ from typing import Final
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import PutMode, PutTopic
+from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.tiers import Disk

@@ -14,7 +14,7 @@ from typing import Final
 
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.topics import (
     PartitionDescription,
     TopicDescription,
     TopicEntry,

@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple
 from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import ExchangeStoredBytes, ReservePartitions
+from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.stored_bytes import StoredBytesTotals
 from sprawl.errors import SprawlError

@@ -15,7 +15,7 @@ from sprawl.broker.engine import (
     TopicSummary,
     UsageByTier,
 )
-from sprawl.broker.operations.requests import DescribeTopic, TopicDescription
+from sprawl.broker.operations.requests.topics import DescribeTopic, TopicDescription
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.cluster.reads.messages import STALE, TARGETS_MAX, Key
 from sprawl.cluster.reads.partitions import Partitions

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl.broker.operations.requests import ExchangeStoredBytes
+from sprawl.broker.operations.requests.topics import ExchangeStoredBytes
 
 # After this time, other nodes lead and report the partitions of a node that has failed.
 _REPORT_TTL_S: Final = 3

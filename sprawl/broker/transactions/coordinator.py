@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from sprawl.broker.operations.requests import Participants
+from sprawl.broker.operations.requests.transactions import Participants
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions import access
 from sprawl.broker.transactions.commit_gate import CommitGate

@@ -12,7 +12,7 @@ import logging
 from contextlib import suppress
 from typing import Final
 
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.transactions import (
     ClaimKeys,
     FindReceipts,
     KeyLookup,

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl.broker.operations.requests import Participants, WriteMarkers
+from sprawl.broker.operations.requests.transactions import Participants, WriteMarkers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.delivery.groups.offsets import slot_of_group

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from sprawl._native import slot_of
-from sprawl.broker.operations.requests import FindOrphans, Participants
+from sprawl.broker.operations.requests.transactions import FindOrphans, Participants
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.participant import Participant
 from sprawl.broker.transactions.served_slots import ServedSlots

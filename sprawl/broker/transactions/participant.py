@@ -5,7 +5,11 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from sprawl.broker.operations.requests import Participants, VerifyParticipants, WriteMarkers
+from sprawl.broker.operations.requests.transactions import (
+    Participants,
+    VerifyParticipants,
+    WriteMarkers,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.delivery.groups.offsets import Commit, Groups, slot_of_group

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from sprawl.broker.operations.requests import BatchReceipt
+from sprawl.broker.operations.requests.transactions import BatchReceipt
 from sprawl.decoding import prepared
 
 

@@ -8,8 +8,25 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.broker.disk_waits import leader_lost
-from sprawl.broker.operations import requests
-from sprawl.broker.operations.requests import BeginResult, Participants, TransactionDescription
+from sprawl.broker.operations.requests.transactions import (
+    AbortProducer,
+    AbortTransaction,
+    BeginResult,
+    BeginSharedTransaction,
+    BeginTransaction,
+    ClaimKeys,
+    CoordinatorOperation,
+    DescribeTransaction,
+    EndTransaction,
+    FindOrphans,
+    FindReceipts,
+    ListOpenTransactions,
+    Participants,
+    ReadReceipts,
+    TransactionDescription,
+    VerifyParticipants,
+    WriteMarkers,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.tiers import BlockingTransactions
 from sprawl.broker.transactions.coordinator import Coordinator
@@ -96,7 +113,7 @@ class Transactions:
         """Whether every member supports shared transactions."""
         return self.slots.view.cluster.supports(Feature.SHARED_TRANSACTIONS)
 
-    async def commit(self, request: requests.EndTransaction) -> None:
+    async def commit(self, request: EndTransaction) -> None:
         """Commit an HTTP transaction, and wait briefly until its messages are readable.
 
         Raises Conflict if it was aborted, or Timeout if the outcome is unknown.
@@ -117,7 +134,7 @@ class Transactions:
             else:
                 return
 
-    async def abort(self, request: requests.EndTransaction) -> None:
+    async def abort(self, request: EndTransaction) -> None:
         """Try to abort an HTTP transaction. If that fails, its timeout aborts it."""
         assert request.receipt is None, "a request with a receipt commits"
         with suppress(SprawlError):
@@ -126,7 +143,7 @@ class Transactions:
     async def describe(self, transactional_id: str) -> TransactionDescription:
         """Describe a transactional id. Raises NotFound."""
         self.require_enabled()
-        return await self._router.run(requests.DescribeTransaction(transactional_id))
+        return await self._router.run(DescribeTransaction(transactional_id))
 
     async def force_abort(self, transactional_id: str) -> TransactionDescription:
         """Abort a transaction, fence its producer, and return its state before the abort.
@@ -134,11 +151,11 @@ class Transactions:
         Raises NotFound, or Conflict if the id has no ongoing transaction.
         """
         self.require_enabled()
-        return await self._router.run(requests.AbortTransaction(transactional_id))
+        return await self._router.run(AbortTransaction(transactional_id))
 
     async def abort_producer(self, producer: Producer, reason: str) -> bool:
         """Abort a producer's transaction. Return False if it has no ongoing one."""
-        return await self._router.run(requests.AbortProducer(producer, reason))
+        return await self._router.run(AbortProducer(producer, reason))
 
     async def list_open(self) -> tuple[list[TransactionDescription], list[str]]:
         """Return the cluster's open transactions, oldest first, and the nodes that did not respond."""
@@ -176,9 +193,7 @@ class Transactions:
     async def _list_at(self, slots: list[int]) -> list[TransactionDescription] | None:
         with suppress(SprawlError, TimeoutError):
             async with asyncio.timeout(_LIST_TIMEOUT_S):
-                return await self._router.run(
-                    requests.ListOpenTransactions(slots[-1], tuple(slots))
-                )
+                return await self._router.run(ListOpenTransactions(slots[-1], tuple(slots)))
         return None
 
     def description_of(self, record: TransactionRecord) -> TransactionDescription:
@@ -227,38 +242,36 @@ class Transactions:
 
     # Operations whose slot this node leads
 
-    async def execute(
-        self, operation: requests.CoordinatorOperation | requests.WriteMarkers
-    ) -> object:
+    async def execute(self, operation: CoordinatorOperation | WriteMarkers) -> object:
         """Run an operation for the router."""
         match operation:
-            case requests.WriteMarkers():
+            case WriteMarkers():
                 return await self.participant.write_markers(operation)
-            case requests.VerifyParticipants():
+            case VerifyParticipants():
                 return await self._verify(operation)
-            case requests.BeginSharedTransaction():
+            case BeginSharedTransaction():
                 return self._begin_shared(operation)
-            case requests.ClaimKeys():
+            case ClaimKeys():
                 return await self.keys.claim(operation)
-            case requests.FindReceipts():
+            case FindReceipts():
                 return await self.keys.find_receipts(operation)
-            case requests.ReadReceipts():
+            case ReadReceipts():
                 return await self.keys.read_receipts(operation)
-            case requests.BeginTransaction():
+            case BeginTransaction():
                 return await self._begin(operation)
-            case requests.EndTransaction():
+            case EndTransaction():
                 await self._end(operation)
                 return None
-            case requests.FindOrphans(producer_id, suspects):
+            case FindOrphans(producer_id, suspects):
                 return await self._find_orphans(producer_id, suspects)
-            case requests.AbortProducer(producer, reason):
+            case AbortProducer(producer, reason):
                 name = await self.coordinator.name_of_producer(producer.producer_id)
                 return bool(name and await self.coordinator.abort(name, producer, reason))
-            case requests.AbortTransaction(name):
+            case AbortTransaction(name):
                 return await self._force_abort(name)
-            case requests.DescribeTransaction(name):
+            case DescribeTransaction(name):
                 return self.description_of(await self._read(name))
-            case requests.ListOpenTransactions(required_slots=required):
+            case ListOpenTransactions(required_slots=required):
                 for slot in required:
                     if slot not in self.slots:
                         raise not_leader_error(slot)
@@ -266,7 +279,7 @@ class Transactions:
                 records = sorted(map(table.by_id.__getitem__, table.open_ids), key=_started_ns)
                 return list(map(self.description_of, records[:TRANSACTIONS_LISTED_MAX]))
 
-    async def _verify(self, request: requests.VerifyParticipants) -> tuple[Reason, str] | None:
+    async def _verify(self, request: VerifyParticipants) -> tuple[Reason, str] | None:
         coordinator, producer = self.coordinator, request.producer
         name = await coordinator.name_of_producer(producer.producer_id)
         if name is None or request.transactional_id not in (None, name):
@@ -281,7 +294,7 @@ class Transactions:
             return error.reason, error.detail
         return None
 
-    def _begin_shared(self, request: requests.BeginSharedTransaction) -> Producer:
+    def _begin_shared(self, request: BeginSharedTransaction) -> Producer:
         # The sender may have started so recently that it did not know all members.
         if not self.can_share:
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
@@ -296,7 +309,7 @@ class Transactions:
         except TransactionRejected as error:
             raise Unavailable(error.detail, retry_after_s=1) from error
 
-    async def _begin(self, request: requests.BeginTransaction) -> BeginResult:
+    async def _begin(self, request: BeginTransaction) -> BeginResult:
         name = request.transactional_id
         try:
             record = await self.coordinator.begin_one_request(
@@ -309,7 +322,7 @@ class Transactions:
         await self.coordinator.wait_until_closed(name, _MARKERS_WAIT_S)
         return BeginResult(record.producer, record.receipt)
 
-    async def _end(self, request: requests.EndTransaction) -> None:
+    async def _end(self, request: EndTransaction) -> None:
         name, is_commit = request.transactional_id, request.receipt is not None
         try:
             await self.coordinator.end_transaction(

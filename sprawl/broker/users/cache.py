@@ -9,7 +9,7 @@ import logging
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.operations.requests import GetUsersVersion, UserChanges, WatchUsers
+from sprawl.broker.operations.requests.users import GetUsersVersion, UserChanges, WatchUsers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.served_slots import ServedSlots

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.users import (
     GetUsersVersion,
     UserChanges,
     UserOperation,

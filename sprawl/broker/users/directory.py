@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests import UserWrite, WriteUsers
+from sprawl.broker.operations.requests.users import UserWrite, WriteUsers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.users.cache import UserCache

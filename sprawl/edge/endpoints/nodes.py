@@ -6,7 +6,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from sprawl.backup.protocol import BackupRequest
-from sprawl.broker.operations.requests import ActivityScope
+from sprawl.broker.operations.requests.monitoring import ActivityScope
 from sprawl.broker.storage.compaction import Compaction
 from sprawl.edge.endpoints import openapi
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer

@@ -6,7 +6,11 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.broker.engine import HiddenBy
 from sprawl.broker.explain.message import ExpiryCause
-from sprawl.broker.operations.requests import CancelResult, DeliveryState, PromoteResult
+from sprawl.broker.operations.requests.subscriptions import (
+    CancelResult,
+    DeliveryState,
+    PromoteResult,
+)
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import TOPIC_BYTES_MAX

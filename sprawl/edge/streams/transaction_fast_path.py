@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
-from sprawl.broker.operations.requests import Caller
+from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.transactions.receipts import TransactionResult
 from sprawl.edge.request.transaction_receipts import encode_receipts
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest

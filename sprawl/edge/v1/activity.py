@@ -6,7 +6,11 @@ from starlette.responses import Response
 
 from sprawl.broker.activity.recorder import METRICS
 from sprawl.broker.activity.report import cluster_activity
-from sprawl.broker.operations.requests import ActivityScope, ActivitySeries, ReportActivity
+from sprawl.broker.operations.requests.monitoring import (
+    ActivityScope,
+    ActivitySeries,
+    ReportActivity,
+)
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.query import choice, integer

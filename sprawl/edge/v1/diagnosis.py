@@ -4,7 +4,7 @@ from msgspec.structs import asdict
 from starlette.responses import Response
 
 from sprawl.broker.diagnosis.workers import WorkerStatus, list_workers
-from sprawl.broker.operations.requests import Caller
+from sprawl.broker.operations.requests.base import Caller
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.schemas.diagnosis import Worker, Workers

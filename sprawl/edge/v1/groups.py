@@ -13,7 +13,8 @@ from sprawl.broker.groups.report import (
     PartitionReport,
     report_with_assignments,
 )
-from sprawl.broker.operations.requests import Caller, GroupEntry, ListGroups
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import GroupEntry, ListGroups
 from sprawl.delivery.groups.offsets import group_not_found, group_subscription_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339

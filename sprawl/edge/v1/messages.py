@@ -12,7 +12,7 @@ from starlette.responses import Response
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.message import expiry_of
 from sprawl.broker.messages.lookup import FoundMessage, parse_message_id
-from sprawl.broker.operations.requests import DeliveryStatus, ExplainDelivery
+from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
 from sprawl.broker.schedules.message import NAME_HEADER
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.subscribers import subscribers_of

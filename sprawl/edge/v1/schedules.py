@@ -8,8 +8,8 @@ import orjson
 from msgspec import UNSET
 from starlette.responses import Response
 
-from sprawl.broker.operations.requests import (
-    Caller,
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.schedules import (
     DeleteSchedule,
     DescribeSchedule,
     ScheduleStatus,

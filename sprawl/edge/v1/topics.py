@@ -8,7 +8,7 @@ from starlette.responses import Response
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.loss_warnings.service import log_topic_warnings
 from sprawl.broker.mirrors.promotion import promote_topic
-from sprawl.broker.operations.requests import PutMode
+from sprawl.broker.operations.requests.topics import PutMode
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
     requests_compaction,

@@ -5,7 +5,8 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.operations.requests import Caller, TransactionDescription
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.transactions import TransactionDescription
 from sprawl.broker.transactions.access import may_describe_id
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none

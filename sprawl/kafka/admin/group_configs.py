@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl.broker.operations.requests import ConfigureGroup, DescribeGroupConfig
+from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.errors import NotAllowed

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from sprawl.broker.operations.requests import ListGroups
+from sprawl.broker.operations.requests.groups import ListGroups
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.access import may_find_coordinator
 from sprawl.delivery.groups.offsets import slot_of_group

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from sprawl._hot.kafka_codec import Rows
 from sprawl.broker.groups.offsets import seek_shared_subscription
-from sprawl.broker.operations.requests import Participants, VerifyParticipants
+from sprawl.broker.operations.requests.transactions import Participants, VerifyParticipants
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import (

@@ -7,7 +7,7 @@ from typing import Final
 
 from sprawl._native import KafkaConnection, topic_id_parse
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.operations.requests import Participants, VerifyParticipants
+from sprawl.broker.operations.requests.transactions import Participants, VerifyParticipants
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected

@@ -9,7 +9,7 @@ import pytest
 from sprawl._native import decode_batches
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.messages.publish import publish_local, publish_records_local
-from sprawl.broker.operations.requests import PublishRecord
+from sprawl.broker.operations.requests.messages import PublishRecord
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Timeout
 from sprawl.upgrade.single_records import publish_singly

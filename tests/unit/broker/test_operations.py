@@ -11,16 +11,16 @@ import pytest
 from sprawl._native import SlotTable
 from sprawl.broker.messages.publish import Record, publish
 from sprawl.broker.messages.read import read_partition
-from sprawl.broker.operations.requests import (
-    Caller,
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import ListGroups
+from sprawl.broker.operations.requests.topics import (
     DeleteTopic,
     DescribeTopic,
-    FindReceipts,
-    ListGroups,
     ListTopics,
     PurgeTopic,
     PutTopic,
 )
+from sprawl.broker.operations.requests.transactions import FindReceipts
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.delivery.transactions.records import slot_of_transaction

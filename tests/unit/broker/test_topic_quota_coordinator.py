@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from sprawl._native import Engine
-from sprawl.broker.operations.requests import ExchangeStoredBytes, ReservePartitions
+from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.topics import quotas
 from sprawl.errors import RateLimited, Timeout
 from sprawl.security.topic_quotas import TopicQuota

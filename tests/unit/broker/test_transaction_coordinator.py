@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from sprawl._native import slot_of
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.operations.requests import (
+from sprawl.broker.operations.requests.transactions import (
     BatchReceipt,
     BeginSharedTransaction,
     BeginTransaction,

@@ -2,7 +2,7 @@
 
 from unittest.mock import AsyncMock, Mock
 
-from sprawl.broker.operations.requests import UserChanges
+from sprawl.broker.operations.requests.users import UserChanges
 from sprawl.broker.users import cache as module
 from sprawl.delivery.state.users import UsersVersion, user_key
 from sprawl.security.users import UserRecord, encode_user

@@ -12,7 +12,7 @@ from sprawl._native import key_hash_range, topic_id_parse
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
 from sprawl.broker.messages.publish import Record, publish_local, publish_records_local
-from sprawl.broker.operations.requests import PublishRecord, PublishRecords
+from sprawl.broker.operations.requests.messages import PublishRecord, PublishRecords
 from sprawl.errors import DiskFull, Expired, NotFound
 from sprawl.log.checkpoint import checkpointer, key_search
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module

@@ -1,0 +1,91 @@
+"""Operations that publish, read and locate messages."""
+
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, Struct
+
+from sprawl.broker.engine import Engine
+from sprawl.broker.operations.requests.base import Operation, PartitionNumber
+from sprawl.client.routing import partition_of
+from sprawl.delivery.transactions.records import TopicPartition
+from sprawl.features import Feature
+
+_PartitionQueries = Annotated[
+    list[tuple[TopicPartition, Annotated[int, Meta(ge=0, le=2**63 - 1)]]], Meta(min_length=1)
+]
+
+
+class BatchPage(Struct, array_like=True, frozen=True):
+    """Record batches of one partition, and the cursor after them."""
+
+    batches: bytes
+    cursor: str
+
+
+class RecordFailure(Struct, array_like=True, frozen=True):
+    """The records of a batch that failed with one error code. ``detail`` is that of the first."""
+
+    code: str
+    detail: str
+    is_retryable: bool
+    indexes: list[Annotated[int, Meta(ge=0, lt=2**31)]]
+
+
+class PublishRecord(Operation[None], tag=6, frozen=True):
+    """Durably append a one-record batch. ``key`` and ``idempotency_key`` are those of its record."""
+
+    is_write: ClassVar[bool] = True
+    topic: str
+    batch: bytes
+    key: bytes | None
+    idempotency_key: str
+
+    def partition(self, engine: Engine) -> int | None:
+        """Return the partition that the leader will choose, or None if the topic is unknown here."""
+        if (known := engine.topic_get(self.topic)) is None:
+            return None
+        count = len(known["partitions"])
+        if self.key is None:
+            return partition_of(self.idempotency_key.encode(), count, "xxh3")
+        return partition_of(self.key, count, str(known["config"]["partitioner"]))
+
+
+class PublishRecords(Operation[list[RecordFailure]], tag=40, frozen=True):
+    """Durably append the records of a batch, each deduplicated by its own idempotency key.
+
+    ``partition`` only selects the leader, which partitions the records by their keys.
+    """
+
+    is_write: ClassVar[bool] = True
+    topic: str
+    partition: PartitionNumber
+    batch: bytes
+
+
+class ReadPartition(Operation[BatchPage], tag=7, frozen=True):
+    """Read one page of the messages that have all of ``headers``.
+
+    ``start`` is ``offset:N`` or ``time:RFC3339``. If that offset was removed, the page is empty.
+    """
+
+    topic: str
+    partition: PartitionNumber
+    start: str
+    headers: dict[str, str]
+
+
+class FindAppendTimes(Operation[list[int | None]], tag=43, frozen=True):
+    """Return the append time of the first readable record from each offset on, or 0 without one.
+
+    The partitions have one leader. It may return fewer results, and None for a failed lookup.
+    """
+
+    feature: ClassVar[Feature] = Feature.GROUP_DIAGNOSES
+    queries: _PartitionQueries
+
+
+class FindOffsets(Operation[list[int | None]], tag=44, frozen=True):
+    """Like ``FindAppendTimes``, for the first offset that has at least each timestamp, or the end."""
+
+    feature: ClassVar[Feature] = Feature.GROUP_DIAGNOSES
+    queries: _PartitionQueries

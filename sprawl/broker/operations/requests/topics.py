@@ -1,0 +1,115 @@
+"""Operations on topics and their quotas."""
+
+from typing import Annotated, Any, ClassVar, Literal
+
+from msgspec import Meta, Struct
+
+from sprawl.broker.operations.requests.base import Operation, PartitionNumber
+from sprawl.features import Feature
+from sprawl.limits import PARTITIONS_MAX
+
+PutMode = Literal["any", "create", "update"]
+"""``create`` requires that the topic does not exist, and ``update`` that it does."""
+
+_BytesByUser = dict[str, Annotated[int, Meta(ge=0, le=2**56)]]
+
+
+class PartitionDescription(Struct, array_like=True, frozen=True):
+    """A partition's replicas, and its offsets ``[start_offset, end_offset)`` on the node asked."""
+
+    partition: int
+    leader: str | None
+    replicas: tuple[str, ...]
+    start_offset: int
+    end_offset: int
+    is_empty: bool
+
+
+class TopicDescription(Struct, array_like=True, frozen=True):
+    """A topic. ``config`` has all settings, as in the response to ``GET /v1/topics/{topic}``."""
+
+    topic_id: str
+    created_ns: int
+    config: dict[str, Any]
+    partitions: list[PartitionDescription]
+
+
+class TopicEntry(Struct, array_like=True, frozen=True, omit_defaults=True):
+    """A topic in a list."""
+
+    name: str
+    topic_id: str
+    created_ns: int
+    partitions_count: int
+    requested_replicas: Annotated[int, Meta(ge=1, le=2)] | None = None
+    """The replication factor that Kafka clients see, if it is below the real one."""
+
+
+class TopicList(Struct, array_like=True, frozen=True):
+    """One page of topics, in creation order."""
+
+    topics: list[TopicEntry]
+    next_page_token: str | None
+
+
+class DescribeTopic(Operation[TopicDescription], tag=1, frozen=True):
+    """Describe a topic as the leader of ``partition`` sees it."""
+
+    # Kafka clients poll for unknown topics, and every auto-creation starts with a miss.
+    allows_stale_errors: ClassVar[bool] = True
+    topic: str
+    partition: PartitionNumber = 0
+
+
+class ListTopics(Operation[TopicList], tag=2, frozen=True):
+    """List topics for a node that does not know them all. ``page_token`` is empty at first."""
+
+    page_token: str
+
+
+class PutTopic(Operation[TopicDescription], tag=3, frozen=True):
+    """Create a topic or change the settings in ``config``, which the sender has validated."""
+
+    is_write: ClassVar[bool] = True
+    topic: str
+    config: dict[str, Any]
+    mode: PutMode = "any"
+
+
+class DeleteTopic(Operation[str], tag=4, frozen=True):
+    """Delete a topic and return its id. If ``topic_id`` is given, the topic must have that id."""
+
+    is_write: ClassVar[bool] = True
+    topic: str
+    topic_id: str | None = None
+
+
+class PurgeTopic(Operation[None], tag=5, frozen=True):
+    """Remove the messages below one offset per partition, if the topic's id is ``topic_id``."""
+
+    is_write: ClassVar[bool] = True
+    topic: str
+    topic_id: str
+    below: list[Annotated[int, Meta(ge=0)]]
+
+
+class ExchangeStoredBytes(Operation[_BytesByUser | None], tag=85, frozen=True):
+    """Report the bytes that count against storage quotas on a node, and return those of the others.
+
+    Unless ``is_full``, both have only the changes since the exchange with the previous ``sequence``.
+    The result is None if the coordinator does not have that exchange.
+    """
+
+    feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
+    node_id: str
+    by_user: _BytesByUser
+    sequence: int = 0
+    is_full: bool = True
+
+
+class ReservePartitions(Operation[None], tag=86, frozen=True):
+    """Count a topic as having ``count`` partitions for the quotas. A count of 0 ends that."""
+
+    feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
+    topic: str
+    count: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)]
