@@ -41,7 +41,7 @@ def settings() -> str:
     for row in TABLE.values():
         low = "" if row.low is None else f"≥ {row.low:.16g}"
         high = "" if row.high is None else f"≤ {row.high:.16g}"
-        bounds = ", ".join(part for part in (low, high, ", ".join(row.choices)) if part)
+        span = f"{row.low:.16g} to {row.high:.16g}" if low and high else low or high
         inert = f"ignored, because {row.inert}" if row.inert else ""
         notes = [row.help, "reloaded on SIGHUP" if row.reloadable else "", inert]
         rows.append(
@@ -49,15 +49,14 @@ def settings() -> str:
                 code(f"-{row.flag}" if row.flag else ""),
                 ", ".join(code(name) for name in row.variables),
                 code(row.show(row.default)),
-                row.unit,
-                bounds,
+                ", ".join(row.choices) or f"{span} {row.unit}".strip(),
                 "; ".join(note for note in notes if note),
             ),
         )
     ignored = table(
         ("Variable", "Why it has no effect"), ((code(n), why) for n, why in IGNORED.items())
     )
-    heads = ("Flag", "Variables, first wins", "Default", "Unit", "Bounds", "Meaning")
+    heads = ("Flag", "Variables, first wins", "Default", "Values", "Meaning")
     return (
         "# Settings\n\nSee [Write a settings file](../production.md#write-a-settings-file) for"
         " precedence, and [configuration.md](configuration.md) for value formats."
@@ -206,7 +205,11 @@ def commands(group: click.Group, parent: click.Context) -> Iterator[click.Contex
 
 def options(context: click.Context) -> list[Option]:
     records = (parameter.get_help_record(context) for parameter in context.command.params)
-    return [(code(record[0]), record[1]) for record in records if record and record[1]]
+    return [
+        (code(re.sub(r"(INTEGER|FLOAT) RANGE", r"\1", name)), meaning)
+        for name, meaning in filter(None, records)
+        if meaning
+    ]
 
 
 def flag(option: Option) -> str:
@@ -258,7 +261,7 @@ def cli() -> str:
         if names := flags(option for option in own[path] if option in shared):
             parts.append(f"Shared options: {names}.")
         if rows := [option for option in own[path] if option not in shared]:
-            parts.append(table(heads, rows))
+            parts.append("\n".join(f"- {name}: {meaning}" for name, meaning in rows))
     return "\n\n".join(parts) + "\n"
 
 
