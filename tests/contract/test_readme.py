@@ -55,7 +55,7 @@ def starts(workspace: Workspace, command: str) -> None:
 def test_every_shell_command_is_tested() -> None:
     readme = commands_of((ROOT / "README.md").read_text())
     assert readme == ["make run", "make test"]
-    demonstration = commands_of((ROOT / "docs/reference/cloud-tier.md").read_text())
+    demonstration = commands_of((ROOT / "docs/design/cloud.md").read_text())
     assert demonstration == [ALL_TIERS, FOLLOW, STATUS, VERIFY]
 
 
