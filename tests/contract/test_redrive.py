@@ -103,6 +103,24 @@ def test_filters_and_limit_leave_the_rest_for_later(node, client):
     assert sorted(keys_of(queue.pull())) == list("efg")
 
 
+def test_redrive_continues_past_dead_letters_from_a_removed_topic(node, client):
+    for topic in ("kept", "removed"):
+        put(node, topic)
+    queue, letters = Queue(node, "kept", topics=["kept", "removed"]), client.dead_letters("kept")
+    for topic, key in zip(["removed", "kept"] * 2, "abcd", strict=True):
+        client.publish(topic, b"job", key=key)
+        fail(queue, queue.take(1))
+    queue.edit(topics=["kept"])
+
+    assert letters.redrive(limit=1).state == "done"
+    job = letters.redrive()
+    assert (job.state, job.messages, job.scanned) == ("failed", 1, 4)
+    assert "redrove 1 and skipped 2" in job.error
+    assert keys_of(queue.take(2)) == list("bd")
+    assert [letter.key for letter in letters.list()] == [b"a", b"c"]
+    assert letters.purge(topic="removed").messages == 2
+
+
 def test_slow_job_can_be_cancelled(node, client):
     queue, letters = failed_queue(node, "slow"), client.dead_letters("slow")
     with pytest.raises(NotFound):

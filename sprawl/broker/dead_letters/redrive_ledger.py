@@ -103,6 +103,7 @@ class Job(TopicScan):
     """One pass over the messages that the dead-letter topics had when the job started.
 
     The inherited fields describe the current topic. ``former`` topics are scanned before it.
+    ``skipped_count`` counts the dead letters from topics that the subscription no longer reads.
     """
 
     id: str
@@ -113,6 +114,7 @@ class Job(TopicScan):
     messages: int = 0
     finished_ns: int | None = None
     error: str | None = None
+    skipped_count: int = 0
 
     @property
     def scans(self) -> list[TopicScan]:

@@ -157,6 +157,8 @@ class JobRunner:
         try:
             if (found := job.next_span()) is not None:
                 return await self._scan_page(ledger, job, *found)
+            if job.skipped_count and job.messages != job.spec.limit:
+                job.error = _describe_skipped(job)
             if job.spec.action == "purge":
                 await self._save_checkpoint(ledger)
                 for scan in job.scans:
@@ -183,6 +185,8 @@ class JobRunner:
             self._ledger = None
             await self._store.sync()
             self._ledger = ledger
+        if job.skipped_count and ledger.ranges_count > REDRIVE_RANGES_MAX:
+            raise TooLarge(f"stopped at {REDRIVE_RANGES_MAX} ranges: {_describe_skipped(job)}")
         if job.spec.filter != Selection() and ledger.ranges_count > REDRIVE_RANGES_MAX:
             raise TooLarge(
                 f"filters have split the dead letters into more than {REDRIVE_RANGES_MAX} ranges; "
@@ -209,11 +213,14 @@ class JobRunner:
                 _belongs_to(message, self._live.name),
             )
             if is_new and (not is_own or job.spec.filter.matches(message)):
-                if is_own and action == "redrive":
-                    _check_source_topic(message, self._live)
-                    self._store.copy(message)
-                job.messages += is_own
-                marks.add(action, span.next, message.offset + 1)
+                needs_copy = is_own and action == "redrive"
+                if needs_copy and _is_from_removed_topic(message, self._live):
+                    job.skipped_count += 1
+                else:
+                    if needs_copy:
+                        self._store.copy(message)
+                    job.messages += is_own
+                    marks.add(action, span.next, message.offset + 1)
             span.next = message.offset + 1
         span.next = min(span.end, page.next_offset)
 
@@ -250,19 +257,22 @@ def _belongs_to(message: Message, subscription: str) -> bool:
     return (b"dead-letter-subscription", subscription.encode()) in message.raw_headers
 
 
-def _check_source_topic(letter: Message, live: LiveSubscription) -> None:
-    """Raise Conflict unless the subscription still reads the topic that a dead letter came from.
+def _is_from_removed_topic(letter: Message, live: LiveSubscription) -> bool:
+    """Return True if the subscription no longer reads the topic that a dead letter came from.
 
     Consumers need rights only on the current topics, so they must not receive any other.
     """
     # Any publisher to the dead-letter topic can set the header, so it may not be UTF-8.
     topic = letter.headers.get("dead-letter-topic", "").encode(errors="replace").decode()
     pairs = product(live.config.topics, subscribed_names(topic))
-    if topic and not any(starmap(pattern_covers, pairs)):
-        raise Conflict(
-            f"dead letter {letter.id} is from a topic that the subscription no longer reads; "
-            "add the topic again, purge its dead letters, or filter the redrive by topic"
-        )
+    return bool(topic) and not any(starmap(pattern_covers, pairs))
+
+
+def _describe_skipped(job: Job) -> str:
+    return (
+        f"redrove {job.messages} and skipped {job.skipped_count} from topics that the subscription "
+        "no longer reads; add those topics again, or purge their dead letters"
+    )
 
 
 async def _purge_handled_letters(
