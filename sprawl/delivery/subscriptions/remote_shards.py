@@ -8,6 +8,7 @@ Invariants:
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -54,7 +55,6 @@ from sprawl.delivery.rpc.router import (
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
-from sprawl.delivery.subscriptions.pull_rotation import TIME_SLICE_S, PullRotation
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.features import Feature
 from sprawl.limits import (
@@ -103,7 +103,7 @@ class RemoteShards:
         self._pending_auto_acks: Final[dict[str | None, dict[int, int]]] = {}
         # Nodes at which an ``AwaitDeadLetters`` request is waiting.
         self._nodes_storing_dead_letters: Final[set[str | None]] = set()
-        self._rotation: Final = PullRotation(0 if live.config.fair else TIME_SLICE_S)
+        self._round_robin_offset = 0
         # Slots whose current leader ``start_idle_shards`` has contacted.
         self._slots_with_started_shards: Slots = 0
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
@@ -233,13 +233,17 @@ class RemoteShards:
         With ``poll_all``, the other leaders follow while there is credit left.
         Returns the messages, whether a leader is still reading, and the last failure.
         """
-        live, now_s = self._live, asyncio.get_running_loop().time
+        live = self._live
         marked = self._slots_to_poll if self.may_have_messages else 0
-        leaders = self._router.leaders(self._remote_slots)
-        self._coordination.retain(set(leaders))
-        order, has_rotated = self._rotation.order(leaders, marked, now_s())
+        leaders = self._router.leaders(self._remote_slots).items()
+        self._coordination.retain({node_id for node_id, _ in leaders})
+        order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
+        # The entry with no slots stands for the local partitions.
+        order.appendleft((None, 0))
+        self._round_robin_offset += 1
+        order.rotate(self._round_robin_offset)
         if poll_all:
-            order.extend([one for one in leaders.items() if one not in order])
+            order.extend(one for one in leaders if not one[1] & marked)
         taken: list[PulledBatch] = []
         is_reading, failure = False, None
         credit = live.credit(options)
@@ -247,31 +251,21 @@ class RemoteShards:
             left = _remaining_limits(options, credit, taken)
             if left is None or not live.is_open:
                 break
-            batch, has_more = None, False
             if not slots:
-                batch, has_more = live.take(left), not live.is_exhausted
-            elif live.is_throttled:
+                taken += filter(None, [live.take(left)])
+                continue
+            if live.is_throttled:
                 break
-            else:
-                self._rotation.pulls_in_flight += 1
-                try:
-                    response = await self._pull_within_rate(
-                        node_id, slots, left, is_stream=options.is_stream
-                    )
-                except SprawlError as error:
-                    failure = error
-                else:
-                    if response.data:
-                        batch = PulledBatch(response.data, response.messages, response.gaps)
-                    has_more = response.has_more
-                    is_reading = is_reading or has_more
-                finally:
-                    self._rotation.pulls_in_flight -= 1
-            taken += filter(None, [batch])
-            has_backlog = has_more and batch is not None
-            self._rotation.record(
-                (node_id, slots), now_s(), has_backlog=has_backlog, has_rotated=has_rotated
-            )
+            try:
+                response = await self._pull_within_rate(
+                    node_id, slots, left, is_stream=options.is_stream
+                )
+            except SprawlError as error:
+                failure = error
+                continue
+            if response.data:
+                taken.append(PulledBatch(response.data, response.messages, response.gaps))
+            is_reading = is_reading or response.has_more
         return _merge_batches(taken, options), is_reading, failure
 
     async def _pull_within_rate(
