@@ -172,6 +172,8 @@ def test_verify_base_finds_corruption_that_keeps_the_size_and_time(nodes, tmp_pa
     data[len(data) // 2] ^= 1
     file.write_bytes(data)
     os.utime(file, (1, 1))
+    rejected = sprawlctl("backup", "create", backup, "-n", node.url, "--verify-base", status=2)
+    assert "--verify-base needs --base" in rejected.stderr
     create_backup(node, backup, "--base", base, "--verify-base")
     assert_restores(nodes, node, backup)
 

@@ -72,6 +72,8 @@ def create(
     from sprawl.backup.create import create_backup
     from sprawl.upgrade.raw_backup import copy_raw_log
 
+    if verify_base and base is None:
+        raise click.UsageError("--verify-base needs --base")
     with _operation_with_progress(quiet=quiet) as progress:
         earlier = None if base is None else BaseBackup(base, progress, verify=verify_base)
         manifest = create_backup(
