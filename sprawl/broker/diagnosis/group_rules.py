@@ -57,6 +57,7 @@ class GroupObservation(Struct, frozen=True):
 
     name: str
     partitions: Sequence[PartitionLag]
+    has_members: bool = True
     is_rebalancing: bool = False
     uncommitted_s: float = 0
     has_new_records: bool = False
@@ -121,12 +122,18 @@ def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
         return None
     first = max(stalled, key=lambda one: one.stalled_s)
     total = f" In all, {len(stalled):,} partitions are stalled." if len(stalled) > 1 else ""
+    action = (
+        "Check whether the consumer hangs, fails on a record or omits the commit; "
+        f"find it with: {seen.command('show')}"
+        if seen.has_members
+        else "The group has no members. Check the consumer that assigns this partition itself or, "
+        "for a mirror topic, the consumer on the source."
+    )
     return finding(
         "consumer_stalled",
         f"The committed offset in {first.label} has been {first.offset} for "
         f"{format_duration(first.stalled_s)}, with {format_messages(first.lag)} waiting.{total}",
-        "Check whether the consumer hangs, fails on a record or omits the commit; "
-        f"find it with: {seen.command('show')}",
+        action,
         warns=True,
     )
 

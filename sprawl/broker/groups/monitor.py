@@ -198,6 +198,7 @@ class GroupMonitor:
         seen = GroupObservation(
             report.name,
             list(map(describe, positions)),
+            has_members=bool(report.members),
             is_rebalancing=report.state == "rebalancing",
             uncommitted_s=age_s(stalls.get(state, now_ns)),
             has_new_records=has_new_records,

@@ -107,6 +107,17 @@ async def test_consumer_that_commits_without_being_a_member(node, step, age_s, e
     assert found == expected
 
 
+@pytest.mark.parametrize("has_members", [False, True])
+async def test_remedy_for_a_stall_depends_on_the_members(node, has_members):
+    if has_members:
+        node.join()
+    for _ in range(4):
+        node.commit(500)
+        await node.after(30)
+    (status,) = await node.monitor.measure([report_group(node.groups, "g")])
+    assert ("group show" if has_members else "has no members") in status.diagnosis.action
+
+
 @pytest.mark.parametrize("code", ["no_consumer", "consumer_stalled"])
 @pytest.mark.parametrize(
     ("delays_s", "threshold_s"),
