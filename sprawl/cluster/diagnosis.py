@@ -119,6 +119,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         ),
     ),
     "limit_nearly_reached": ("warning", "{remedy}"),
+    "quota_nearly_reached": ("warning", "{remedy}"),
     "credential_expiring": (
         "warning",
         "Find it with: sprawlctl token list. Renew it with: sprawlctl token rotate NAME --expires 90d",
@@ -126,6 +127,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
 }
 """The severity and the remedy of each problem code, most urgent first."""
 
+_QUOTA_LIMITS: Final = ("partition_quota_percent", "storage_quota_percent")
 _DISK_STATES: Final = {
     "warning": ("disk_nearly_full", "the disk tier is close to its size limit"),
     "refusing": ("disk_full", "the disk tier is at its size limit and rejects publishes"),
@@ -194,11 +196,7 @@ def diagnose(
         *_settings_problems(loads),
         *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
-        *(
-            _limit_problem(name, warning, names_user=names_users)
-            for name, load in loads.items()
-            for warning in load.limit_warnings
-        ),
+        *_limit_problems(loads, names_users=names_users),
     ]
     if missing_quorum or cluster.leader_id is None:
         problems.append(_problem("no_quorum", missing_quorum or "no cluster leader is known"))
@@ -253,14 +251,29 @@ def _settings_problems(loads: Mapping[str, Load]) -> Iterator[Problem]:
         yield _problem("settings_differ", "; ".join(differences))
 
 
-def _limit_problem(node_id: str, warning: LimitWarning, *, names_user: bool) -> Problem:
+def _limit_problems(loads: Mapping[str, Load], *, names_users: bool) -> Iterator[Problem]:
+    """Report each node's limits. A quota applies to the whole cluster, so it is reported once."""
+    quotas: dict[str, Problem] = {}
+    for node_id, load in loads.items():
+        for warning in load.limit_warnings:
+            detail = _describe_usage(warning, names_user=names_users)
+            if warning.name in _QUOTA_LIMITS:
+                quotas[warning.name] = _problem(
+                    "quota_nearly_reached", detail, None, warning.remedy
+                )
+            else:
+                yield _problem("limit_nearly_reached", detail, node_id, warning.remedy)
+    yield from quotas.values()
+
+
+def _describe_usage(warning: LimitWarning, *, names_user: bool) -> str:
     percent = 100 * warning.used // warning.maximum
     detail = f"{warning.name} is {percent}% used ({warning.used} of {warning.maximum})"
     if warning.user and names_user:
         detail += f"; the largest user is {warning.user}"
     elif warning.user:
         detail += "; an admin credential sees the largest user"
-    return _problem("limit_nearly_reached", detail, node_id, warning.remedy)
+    return detail
 
 
 def _member_outage_problem(member: MemberView, reports: Reports) -> Problem | None:

@@ -13,6 +13,7 @@ from sprawl.kafka.errors import ErrorCode
 from tests.support.kafka.deployment import TIMEOUT_S, error_name, eventually
 from tests.support.kafka.teams import Team, logged_in, sasl_config
 from tests.support.kafka.wire import FETCH, batch, fetch_request, values
+from tests.support.nodes.sprawlctl import run_ctl
 
 MESSAGES, PULL = "/v1/topics/@.t/messages", "/v1/subscriptions/@:pull"
 EARLIEST = f"{MESSAGES}?from=earliest"
@@ -170,6 +171,20 @@ def test_the_storage_quota_counts_all_leaders_until_a_purge(sprawl):
     assert team.status("POST", MESSAGES, content="x") == 507
     team.call("POST", "/v1/topics/@.large:purge", json={}).raise_for_status()
     eventually(lambda: team.status("POST", MESSAGES, content="x") == 201)
+
+
+@pytest.mark.long
+def test_doctor_reports_a_full_quota_once_and_succeeds(sprawl):
+    fill(Team(sprawl, partitions=1), 1)
+    warning = "WARNING quota_nearly_reached: partition_quota_percent"
+
+    def succeeds_with_warning():
+        done = run_ctl(
+            "doctor", "-n", sprawl.nodes[0].url, env=os.environ | {"SPRAWL_TOKEN": sprawl.token}
+        )
+        return done.returncode == 0 and done.stdout.count(warning) == 1
+
+    eventually(succeeds_with_warning)
 
 
 @pytest.mark.long

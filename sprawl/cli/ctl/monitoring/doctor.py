@@ -33,6 +33,7 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
 # ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
 # ``auth_files_differ`` fails the separate ``rules`` check, and an expiry may be intended.
+# One team's quota must not block maintenance.
 _ADVISORY_CODES: Final = frozenset(
     {
         "uploads_blocked",
@@ -40,6 +41,7 @@ _ADVISORY_CODES: Final = frozenset(
         "cloud_tier_pending",
         "auth_files_differ",
         "credential_expiring",
+        "quota_nearly_reached",
     }
 )
 
@@ -55,7 +57,7 @@ class _Problem(Struct, frozen=True):
     def identity(self) -> tuple[str, str | None, str]:
         """The parts that are equal in every node's report of this problem."""
         # The detail of a limit's or a job's problem starts with its name.
-        is_named = self.code in ("limit_nearly_reached", "job_failing")
+        is_named = self.code in ("limit_nearly_reached", "quota_nearly_reached", "job_failing")
         return self.code, self.node_id, self.detail.partition(" ")[0] if is_named else ""
 
 
