@@ -27,7 +27,8 @@ CLI_TESTS = [
 # The quick start imports neither the Kafka listener nor the modules of the worker process.
 IMPORT_ALL = """
 import importlib, pkgutil, sprawl
-extras = "amqp celery kombu aiohttp httpx2 kopf lightkube duckdb fsspec gevent opentelemetry pytest"
+extras = "amqp celery kombu aiohttp httpx2 kopf lightkube duckdb fsspec"
+extras += " confluent_kafka gevent opentelemetry pytest"
 for module in pkgutil.walk_packages(sprawl.__path__, "sprawl."):
     try:
         if not module.name.endswith("__main__") and ".client.pure." not in module.name:
