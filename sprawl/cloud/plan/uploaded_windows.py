@@ -146,9 +146,8 @@ class UploadedWindows:
             last = self._catalogue.last_offset(slot, *place, below=end)
             # The log start offset must not skip live data in the bucket.
             if last < end - 1 and not self._has_live_data(slot, place, now_ns, below=end):
-                yield CloudSpan(
-                    *place, slot, first=last + 1, last=end - 1, records=end - 1 - last, expiry_ns=1
-                )
+                # An expired span needs no record count, which a wide offset gap would overflow.
+                yield CloudSpan(*place, slot, first=last + 1, last=end - 1, expiry_ns=1)
 
     def _is_still_covered(self, window: Window) -> bool:
         """Return whether a log window still counts as uploaded after the segment list changed.
