@@ -17,6 +17,8 @@ cdef class Protocol(ConnectionCallbacks):
     cdef bint is_throttled
     # Streams wait for the read quota. Unlike with ``is_paused``, input such as acks is still read.
     cdef readonly bint is_output_throttled
+    # The wait for the read quota that remains after the current timer.
+    cdef long long output_wait_ns
     # A response that is written at the end of the tick, or None.
     cdef bytes deferred
     cdef object reader

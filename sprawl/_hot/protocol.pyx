@@ -372,8 +372,12 @@ cdef class Protocol(ConnectionCallbacks):
 
     cdef void charge_output(self, Py_ssize_t size):
         """Charge output to the read quota, and pause a stream that exceeds it."""
-        wait_ns = self.connection.charge_read(size, self.port.now())
-        if wait_ns and not self.is_output_throttled:
+        now_ns = self.port.now()
+        if self.is_output_throttled:
+            # The rest of a forwarded batch arrives after the pause, and extends it by its own cost.
+            before_ns = self.connection.charge_read(0, now_ns)
+            self.output_wait_ns += self.connection.charge_read(size, now_ns) - before_ns
+        elif wait_ns := self.connection.charge_read(size, now_ns):
             self.is_output_throttled = True
             self._wait_for_read_quota(wait_ns)
         if self.is_output_throttled:
@@ -384,11 +388,12 @@ cdef class Protocol(ConnectionCallbacks):
     def _wait_for_read_quota(self, long long wait_ns):
         # A long wait is split, because the quota may be raised or the connection closed.
         cdef long long step_ns = min(wait_ns, <long long>SECOND_NS)
-        self.port.loop.call_later(step_ns / <double>SECOND_NS, self._recheck_read_quota, wait_ns - step_ns)
+        self.output_wait_ns = wait_ns - step_ns
+        self.port.loop.call_later(step_ns / <double>SECOND_NS, self._recheck_read_quota)
 
-    def _recheck_read_quota(self, long long left_ns):
-        # The wait never grows, or the user's other streams could starve this one.
-        left_ns = min(left_ns, self.connection.charge_read(0, self.port.now())) if self.is_open else 0
+    def _recheck_read_quota(self):
+        # The user's other streams never extend the wait, or they could starve this one.
+        left_ns = min(self.output_wait_ns, self.connection.charge_read(0, self.port.now())) if self.is_open else 0
         if left_ns:
             self._wait_for_read_quota(left_ns)
             return

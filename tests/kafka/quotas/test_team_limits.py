@@ -3,7 +3,9 @@
 import json
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import timedelta
+from itertools import islice
 
 import pytest
 from confluent_kafka.admin import NewPartitions, NewTopic
@@ -85,6 +87,29 @@ def test_a_stream_is_slowed_down_and_loses_nothing(sprawl, path, accept):
     assert [next(messages)["offset"] for _ in range(count)] == list(range(count))
     # Four seconds of data, less the burst and the last batch.
     assert time.monotonic() - started_s > 2
+    lines.close()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("index", [0, -1])
+def test_a_stream_with_a_backlog_leaves_quota_for_other_reads(sprawl, index):
+    # A batch spans several forwarding windows. At most one node owns the subscription.
+    team, count = Team(sprawl, read_bytes_per_s=40 * SIZE), 320
+    message_id = fill(team, count, "auto")
+    node = sprawl.nodes[index]
+    lines = stream(team, node, PULL, "text/event-stream")
+    messages = (line for line in lines if len(line) > SIZE)
+
+    def read(wanted):
+        return len(list(islice(messages, wanted)))
+
+    assert read(100) == 100
+    statuses = set()
+    with ThreadPoolExecutor(1) as pool:
+        rest = pool.submit(read, count - 100)
+        while 200 not in statuses and not wait([rest], timeout=0.1).done:
+            statuses.add(team.status("GET", f"/v1/messages/{message_id}", node))
+        assert rest.result() == count - 100 and 200 in statuses
     lines.close()
 
 
