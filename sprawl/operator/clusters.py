@@ -164,7 +164,7 @@ async def _change_member(nodes: NodeApi, state: State, node_id: str, verb: str) 
 
 
 def _health(state: State) -> tuple[Condition, Condition]:
-    # An expiry may be intended, and does not affect the cluster.
+    # These affect one user or team, not the cluster.
     codes = state.problems - {"credential_expiring", "quota_nearly_reached"}
     problems = ", ".join(sorted(codes)) if state.views else "no node responds"
     return (

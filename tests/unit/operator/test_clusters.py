@@ -6,11 +6,12 @@ from unittest.mock import AsyncMock
 import pytest
 from lightkube.resources.policy_v1 import PodDisruptionBudget
 
-from sprawl.operator.clusters import reconcile
+from sprawl.operator.clusters import _health, reconcile
 from sprawl.operator.kube import Kube
 from sprawl.operator.manifests import disruption_budget
 from sprawl.operator.model import RESTART_ANNOTATION, ZONE_LABEL, Cluster, ReconcileError
 from sprawl.operator.pod_template import pod_template
+from sprawl.operator.state import Pod, State, View
 
 _SPEC = {
     "image": "sprawl",
@@ -73,3 +74,14 @@ def test_resource_is_reapplied_after_a_spec_change_but_not_a_status_change():
         client.get.return_value = client.patch.return_value = live
         asyncio.run(kube.apply(manifest))
         assert client.patch.call_count == writes
+
+
+@pytest.mark.parametrize(
+    ("code", "is_degraded"),
+    [("quota_nearly_reached", False), ("credential_expiring", False), ("disk_full", True)],
+)
+def test_only_a_problem_of_the_cluster_degrades_it(code, is_degraded):
+    view = View("id", {}, problems=frozenset({code}))
+    pod = Pod(ordinal=0, is_running=True, is_ready=True, ready_s=60, is_outdated=False, view=view)
+    available, degraded = _health(State(size=1, pods={0: pod}, claims={}, since_scaling_s=100))
+    assert (available.holds, degraded.holds) == (True, is_degraded)
