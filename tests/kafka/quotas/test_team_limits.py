@@ -94,7 +94,7 @@ def test_a_stream_is_slowed_down_and_loses_nothing(sprawl, path, accept):
 @pytest.mark.parametrize("index", [0, -1])
 def test_a_stream_with_a_backlog_leaves_quota_for_other_reads(sprawl, index):
     # A batch spans several forwarding windows. At most one node owns the subscription.
-    team, count = Team(sprawl, read_bytes_per_s=40 * SIZE), 320
+    team, count = Team(sprawl, read_bytes_per_s=20 * SIZE), 160
     message_id = fill(team, count, "auto")
     node = sprawl.nodes[index]
     lines = stream(team, node, PULL, "text/event-stream")
@@ -103,13 +103,13 @@ def test_a_stream_with_a_backlog_leaves_quota_for_other_reads(sprawl, index):
     def read(wanted):
         return len(list(islice(messages, wanted)))
 
-    assert read(100) == 100
+    assert read(50) == 50
     statuses = set()
     with ThreadPoolExecutor(1) as pool:
-        rest = pool.submit(read, count - 100)
+        rest = pool.submit(read, count - 50)
         while 200 not in statuses and not wait([rest], timeout=0.1).done:
             statuses.add(team.status("GET", f"/v1/messages/{message_id}", node))
-        assert rest.result() == count - 100 and 200 in statuses
+        assert rest.result() == count - 50 and 200 in statuses
     lines.close()
 
 
