@@ -47,6 +47,9 @@ class Partition:
     def __init__(self, cluster, topic):
         until_settled(cluster)
         http(cluster[0], "PUT", f"/v1/topics/{topic}", json={})
+        # A node that has just restarted looks settled until its slots fail over, which the request
+        # waits for. They return to it afterwards.
+        until_settled(cluster)
         row, self.topic = partition_row(cluster[0], topic), topic
         self.leader, self.follower, self.other_follower, self.non_replica = sorted(
             cluster, key=lambda node: (node.name != row["leader"], node.name not in row["replicas"])
