@@ -1,5 +1,6 @@
 """The JavaScript client in a page of an ordinary insecure origin, which proxies ``/broker``."""
 
+import secrets
 import select
 import socket
 import threading
@@ -207,7 +208,9 @@ def test_a_reader_stops_at_its_limit_with_an_exact_cursor(page, site, admin, top
 def test_a_reader_reports_a_gap_behind_its_websocket(page, site, admin, topic):
     page("window.pause = new Promise((end) => (window.resume = end)); await follow(args[0])", topic)
     wait_for(lambda: site.websockets, "a WebSocket")
-    admin.publish_batch(topic, ["x"] * 4_000)
+    # The unread half must exceed what the node has prefetched from other leaders.
+    for _ in range(20):
+        admin.publish_batch(topic, [secrets.token_hex(1_500) for _ in range(200)])
     wait_for_log(page, 1)
     admin.topics().purge(topic)
     page("resume()")
