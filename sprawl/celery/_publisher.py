@@ -9,6 +9,7 @@ import math
 import os
 import secrets
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -75,7 +76,11 @@ class Publisher:
             self._outboxes[os.getpid()].put(partial(self._send_async, message))
             return
         try:
-            if task_id and message.uses_reserve:
+            if task_id and _is_retry_state(kind, properties, task_id):
+                # The next run replaces this state. Waiting would delay the ack that frees space.
+                with suppress(StorageFull):
+                    self._send(message)
+            elif task_id and message.uses_reserve:
                 self._send_from_task(message, is_retry=headers.get("id") == task_id)
             else:
                 self._send_until(message, time.monotonic() + self._session.outage_wait_s)
@@ -107,10 +112,11 @@ class Publisher:
 
     def _send_from_task(self, message: _Message, *, is_retry: bool) -> None:
         deadline_s = message.created_s + max(_retries.TASK_WAIT_S, self._session.outage_wait_s)
-        has_warned = False
+        has_waited = False
         while True:
             try:
-                return self._send(message)
+                self._send(message)
+                break
             except SprawlError as error:
                 now_s = time.monotonic()
                 if not isinstance(error, StorageFull):
@@ -126,10 +132,14 @@ class Publisher:
                     if now_s >= deadline_s:
                         Publisher._fail_fast_until_s = now_s + _FAIL_FAST_S
                     raise OperationalError(str(error)) from error  # Kombu does not retry this.
-                if not has_warned:
-                    has_warned = True
+                if not has_waited:
+                    has_waited = True
                     _log.warning("A task is waiting to publish: %s", error)
             time.sleep(_RETRY_PAUSE_S)
+        if has_waited:
+            # Let the other waiting tasks publish before this process takes more space. No space
+            # is freed beyond the oldest unacknowledged task, so starving it would stop the queue.
+            time.sleep(2 * _RETRY_PAUSE_S)
 
     def _send_until(self, message: _Message, deadline_s: float) -> None:
         while True:
@@ -177,6 +187,12 @@ class Publisher:
             return arguments | {"topic": topic, "at": message.due}
         topic = self._topology.exchange_topic(message.exchange)
         return arguments | {"topic": topic, "headers": routing_headers(message.routing_key)}
+
+
+def _is_retry_state(kind: _envelope.Kind, properties: dict[str, Any], task_id: str) -> bool:
+    """Return True for the ``RETRY`` state that the rpc backend sends after the retry itself."""
+    is_result = kind == "other" and properties.get("correlation_id") == task_id
+    return is_result and _worker.is_handling_retry()
 
 
 def _uses_reserve(kind: _envelope.Kind, task_id: str | None) -> bool:

@@ -64,6 +64,12 @@ def current_task_id() -> str | None:
     return None if task is None or task.request.is_eager else str(task.request.id)
 
 
+def is_handling_retry() -> bool:
+    """Return True while the calling thread handles the exception that ``Task.retry`` raises."""
+    exceptions = sys.modules.get("celery.exceptions")
+    return exceptions is not None and isinstance(sys.exc_info()[1], exceptions.Retry)
+
+
 def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:
     """Find the tasks of a channel that the worker will finish even though it reconnects.
 
