@@ -14,17 +14,19 @@ _workers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
 def install_hooks() -> None:
-    """Prepare for a worker, which creates a transport before it sends ``worker_init``."""
+    """Prepare for a worker, which creates a transport before it starts its pool."""
     if "celery.worker.worker" in sys.modules:
         _install_hooks_once()
 
 
 @cache
 def _install_hooks_once() -> None:
-    from celery.signals import worker_init
+    from celery.signals import celeryd_after_setup, worker_init
     from celery.worker.consumer import Connection, Gossip, Mingle
 
     worker_init.connect(_on_worker_init)
+    # With gevent, ``worker_init`` has already been sent. An embedded worker sends only that signal.
+    celeryd_after_setup.connect(_on_worker_setup)
     # Workers exchange revoked task ids and heartbeats only on the transports in these sets.
     Mingle.compatible_transports.add("sprawl")
     Gossip.compatible_transports.add("sprawl")
@@ -43,6 +45,11 @@ def _install_hooks_once() -> None:
 def _on_worker_init(sender: Any, **_: Any) -> None:
     _workers.add(sender)
     _retries.install(sender.app, current_task_id)
+
+
+def _on_worker_setup(instance: Any, **_: Any) -> None:
+    if instance not in _workers:
+        _on_worker_init(instance)
 
 
 def is_worker_process() -> bool:

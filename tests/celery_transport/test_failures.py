@@ -94,13 +94,32 @@ def test_a_worker_reports_a_lost_quorum_and_still_stops(tmp_path, nodes):
         assert worker.wait(TIMEOUT_S) == 0
 
 
-def test_a_retry_waits_for_the_broker_until_shutdown(tmp_path, nodes):
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_a_running_task_survives_a_reconnect(tmp_path, nodes, pool):
+    broker = SprawlBroker(nodes, 1)
+    with Deployment(tmp_path, broker.url) as deployment:
+        deployment.start_worker("w1", "-c3", "-P", pool)
+        deployment.send("hold", "running")
+        until(deployment.runs)
+        time.sleep(3)  # The node stores leases periodically.
+        broker.kill()
+        until(lambda: "Cannot connect to" in deployment.log("w1"))
+        broker.start()
+        assert deployment.call("add", 1, 2) == 3
+        deployment.release()
+        with Client(broker.nodes[0].url) as client:
+            until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+        assert deployment.runs() == ["running", "running done"]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_a_retry_waits_for_the_broker_until_shutdown(tmp_path, nodes, pool):
     broker = SprawlBroker(nodes, 1)
     settings = {"task_acks_late": False, "task_publish_retry_policy": {"max_retries": 1}}
     with Deployment(tmp_path, broker.url, **settings) as deployment:
         with (tmp_path / "celeryconfig.py").open("a") as config:
             config.write("from sprawl.celery import _retries\n_retries.TASK_WAIT_S = 0.5\n")
-        worker = deployment.start_worker("w1", "-c1", "--without-mingle")
+        worker = deployment.start_worker("w1", "-c1", "--without-mingle", "-P", pool)
 
         def retry_during_outage(label):
             start = len(deployment.log("w1"))
