@@ -90,10 +90,11 @@ def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:
     def is_unfinished(request: Any) -> bool:
         return request.time_start is None or request in active_requests
 
-    # Only the prefork pool discards the tasks that it has not started.
-    is_prefork = any(worker.pool_cls.uses_semaphore for worker in _workers)
+    # The prefork pool discards the tasks that it has not started. So does Celery 5.5 with gevent,
+    # when it kills the timers that wait for the pool.
+    discards = any(one.pool_cls.uses_semaphore or one.pool_cls.is_green for one in _workers)
     return {
         request.message.delivery_tag: partial(is_unfinished, request)
-        for request in tuple(active_requests if is_prefork else reserved_requests)
+        for request in tuple(active_requests if discards else reserved_requests)
         if request.message.channel is channel
     }
