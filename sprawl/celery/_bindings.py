@@ -1,6 +1,5 @@
 """Store the bindings of queues to exchanges in a compacted topic, which publishers cache."""
 
-import logging
 import math
 import time
 from typing import Final
@@ -8,12 +7,13 @@ from typing import Final
 import msgspec
 
 from sprawl.client import Client
+from sprawl.client._logging import get_logger
 from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, NotFound
 
 _CACHE_S: Final = 1.0
 
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 class Binding(msgspec.Struct, frozen=True):

@@ -1,6 +1,5 @@
 """The AMQP channel methods that Kombu calls."""
 
-import logging
 import os
 import uuid
 from collections.abc import Callable
@@ -20,10 +19,11 @@ from sprawl.celery._receiver import Consumer, Delivery, Receiver
 from sprawl.celery._session import Session
 from sprawl.celery._subscriptions import ACK, REQUEUE
 from sprawl.celery._topology import Topology, count_waiting
+from sprawl.client._logging import get_logger
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
 
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 class ChannelOwner(Protocol):

@@ -12,7 +12,6 @@ Workers of version 0.4.0 consume only step 0. Publishers therefore use other ste
 has a marker among its bindings, which a later consumer adds.
 """
 
-import logging
 import time
 from contextlib import suppress
 from typing import Final
@@ -22,6 +21,7 @@ from sprawl.celery._names import qualify
 from sprawl.celery._priorities import PRIORITIES
 from sprawl.celery._source import Source
 from sprawl.client import Client
+from sprawl.client._logging import get_logger
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import NotAllowed, StorageFull
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
@@ -37,7 +37,7 @@ _DEAD_LETTER_RETENTION: Final = {"age_s": 14 * 86_400}
 _STEP_CACHE_S: Final = 2.0
 _RATE_MIN: Final = 0.00001  # The lowest max_rate that a node accepts.
 
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 class DurableQueues:

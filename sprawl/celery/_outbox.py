@@ -5,7 +5,6 @@ would keep the worker from running tasks and from shutting down.
 """
 
 import asyncio
-import logging
 import math
 import time
 from collections import deque
@@ -13,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl.celery._session import Session
+from sprawl.client._logging import get_logger
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.errors import SprawlError
 
@@ -21,7 +21,7 @@ _MESSAGES_MAX: Final = 1_024
 _FLUSH_S: Final = 2.0
 _WARNING_INTERVAL_S: Final = 10.0
 
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 class Outbox:

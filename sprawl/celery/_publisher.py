@@ -4,7 +4,6 @@ A full broker empties only if its tasks can finish. Whatever a task publishes ma
 broker's reserve, and then waits for space. A retry waits indefinitely, or Celery would drop the task.
 """
 
-import logging
 import math
 import os
 import secrets
@@ -23,6 +22,7 @@ from sprawl.celery._outbox import Outbox
 from sprawl.celery._priorities import step_of
 from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
+from sprawl.client._logging import get_logger
 from sprawl.errors import SprawlError, StorageFull
 
 # Kombu passes the same properties to every attempt. This one holds the message after a failure.
@@ -31,7 +31,7 @@ _RETRY_PAUSE_S: Final = 0.2
 # After waiting for space in vain, tasks fail at once for this long, so that the queue advances.
 _FAIL_FAST_S: Final = 300.0
 
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 @dataclass(slots=True)

@@ -1,6 +1,5 @@
 """Make ``Task.retry()`` wait for the broker. Celery drops a task whose retry it cannot publish."""
 
-import logging
 import mmap
 import time
 from collections.abc import Callable
@@ -9,6 +8,7 @@ from typing import Any, Final
 
 from kombu.exceptions import OperationalError
 
+from sprawl.client._logging import get_logger
 from sprawl.errors import SprawlError
 
 # How long any publish from a task waits, even during a shutdown.
@@ -17,7 +17,7 @@ _RECONNECT_PAUSE_S: Final = 1.0
 
 # Shared memory, because Celery does not tell its pool processes about a warm shutdown.
 _shutdown_flag: mmap.mmap | None = None
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 def install(app: Any, current_task_id: Callable[[], str | None]) -> None:

@@ -6,7 +6,6 @@ run on the client's event loop.
 """
 
 import asyncio
-import logging
 import math
 import time
 from collections import OrderedDict
@@ -22,6 +21,7 @@ import msgspec
 from sprawl.celery._outage import OutageDetector
 from sprawl.celery._source import Source
 from sprawl.client import LeasedMessage, Subscription, bounds, forking
+from sprawl.client._logging import get_logger
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.lease import Lease
@@ -46,7 +46,7 @@ _ACKS_MAX: Final = 20_000
 
 # Until when to suppress a redelivery, by subscription and message id.
 _acks: Final[OrderedDict[tuple[str, str], float]] = OrderedDict()
-_log: Final = logging.getLogger("sprawl.celery")
+_log: Final = get_logger("sprawl.celery")
 
 
 class SharedSubscription:

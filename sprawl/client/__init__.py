@@ -31,7 +31,7 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |
 | Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |
-| Event loops and processes | ``loop_state``, ``forking``, ``exit_flush`` |
+| Event loops and processes | ``loop_state``, ``forking``, ``exit_flush``, ``_logging`` |
 | Compatibility aliases | ``lane``, ``pem``, ``verdicts`` |
 """
 

@@ -1,7 +1,6 @@
 """A worker's state for one subscription: its buffered messages and its pending acks."""
 
 import asyncio
-import logging
 import math
 import time
 from collections import deque
@@ -10,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from sprawl.client import bounds
+from sprawl.client._logging import get_logger
 from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage
@@ -17,7 +17,7 @@ from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import Subscriptions
 from sprawl.errors import SprawlError
 
-_log: Final = logging.getLogger("sprawl.client.worker")
+_log: Final = get_logger("sprawl.client.worker")
 
 _UNCONFIRMED_MAX: Final = 10_000
 _CONFIG_REFRESH_S: Final = 10.0

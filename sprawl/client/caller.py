@@ -6,7 +6,6 @@ an unknown outcome, so does the final error.
 """
 
 import asyncio
-import logging
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
@@ -18,6 +17,7 @@ import msgspec
 
 from sprawl.client import bounds, forking
 from sprawl.client._health import HealthMonitor
+from sprawl.client._logging import get_logger
 from sprawl.client._stale_connection import StaleConnection
 from sprawl.client.address import Address, parse_all
 from sprawl.client.credentials import Credentials
@@ -35,7 +35,7 @@ from sprawl.errors import BadAnswer, Closed, NotFound, SprawlError
 
 _T = TypeVar("_T")
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 
 
 class Caller:

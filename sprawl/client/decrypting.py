@@ -1,17 +1,17 @@
 """Decrypt pages of messages so that one failure does not affect the other messages."""
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
+from sprawl.client._logging import get_logger
 from sprawl.client.encryption import Encryption
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.message import Message
 from sprawl.errors import DecryptionFailed
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 
 
 class EncryptedPage:

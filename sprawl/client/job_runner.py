@@ -1,11 +1,11 @@
 """Run a worker's handler for one message, with its timeout, its span and its reply."""
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, GeneratorType
 from typing import Final
 
+from sprawl.client._logging import get_logger
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage, reason_of, rejection_of
 from sprawl.client.replies import Replies
@@ -14,7 +14,7 @@ from sprawl.errors import InvalidRequest, SprawlError
 
 AsyncHandler = Callable[[LeasedMessage], Awaitable[object]]
 
-_log: Final = logging.getLogger("sprawl.client.worker")
+_log: Final = get_logger("sprawl.client.worker")
 
 
 class JobRunner:

@@ -4,12 +4,13 @@ They are logged instead of issued with ``warnings.warn``, because under ``-W err
 a request that succeeded into an exception.
 """
 
-import logging
 from typing import Final
+
+from sprawl.client._logging import get_logger
 
 _REMEMBERED_MAX: Final = 256
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 
 
 class NodeWarnings:

@@ -1,6 +1,5 @@
 """Retry through an outage and report it, so that a waiting consumer does not look idle."""
 
-import logging
 import math
 import sys
 import time
@@ -8,10 +7,11 @@ from dataclasses import replace
 from typing import Final
 
 from sprawl.client import bounds
+from sprawl.client._logging import get_logger
 from sprawl.client.retry import Retry
 from sprawl.errors import InvalidRequest, SprawlError
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 _INTERVAL_S: Final = 10.0
 
 

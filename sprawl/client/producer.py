@@ -5,7 +5,6 @@ pending. A failure is set on the message's ``Delivery``, and is raised by ``flus
 """
 
 import asyncio
-import logging
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -18,6 +17,7 @@ from msgspec import UNSET
 
 from sprawl import limits
 from sprawl.client import bounds, forking
+from sprawl.client._logging import get_logger
 from sprawl.client._threads import running_loop, submit
 from sprawl.client._values import TextLike
 from sprawl.client.backend import IS_NATIVE, Collector, Delivery
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 OnFull = Literal["block", "raise", "drop"]
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 _invalid: Final = partial(InvalidRequest, code="invalid_parameter")
 
 # Minimum time between two warnings about failed messages.

@@ -6,7 +6,6 @@ read as JSON.
 """
 
 import asyncio
-import logging
 import math
 import re
 import sys
@@ -20,6 +19,7 @@ from urllib.parse import quote
 import msgspec
 
 from sprawl.client import bounds, forking
+from sprawl.client._logging import get_logger
 from sprawl.client._values import TextLike, encode_query, plain_text, topic_name
 from sprawl.client.caller import Caller
 from sprawl.client.codec import cursor_decode, decode_batches, topic_id_text
@@ -38,7 +38,7 @@ from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFou
 OnGap = Literal["raise", "skip"]
 
 WAIT_HINT: Final = "; pass wait_for_topic=True to wait until it is created"
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 
 # Longer cursors are sent in a header, because older nodes limit the request line to 8 KiB.
 _QUERY_CURSOR_LENGTH_MAX: Final = 4_000

@@ -4,7 +4,6 @@ import asyncio
 import base64
 import inspect
 import json
-import logging
 import math
 import os
 import re
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from sprawl.client import bounds
+from sprawl.client._logging import get_logger
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.text import clean_value
 
@@ -21,7 +21,7 @@ TokenFunction = Callable[[], str | Awaitable[str]]
 Token = str | os.PathLike[str] | TokenFunction
 """A token, the ``Path`` of a file that contains one, or a function that returns one."""
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 _FILE_BYTES_MAX: Final = 64 * 1024
 
 

@@ -6,7 +6,6 @@ get the rest.
 
 import asyncio
 import inspect
-import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -14,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client import bounds
+from sprawl.client._logging import get_logger
 from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client._threads import is_gevent_patched
 from sprawl.client._worker_source import Source, release
@@ -36,7 +36,7 @@ Handler = Callable[[Any], Any]
 WorkerTopics = Sequence[str] | Mapping[str, Sequence[str]]
 """The topics of a worker's only subscription, or the topics of each subscription by name."""
 
-_log: Final = logging.getLogger(__name__)
+_log: Final = get_logger(__name__)
 
 # Cancelling a pull could strand the messages in its response until their leases expire. A stopping
 # worker waits for its last pull instead, so pulls are short.

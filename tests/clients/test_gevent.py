@@ -48,6 +48,19 @@ PROGRAMS = {
         query_database()
         client.close()
     """,
+    "logging": """
+        import logging
+        from sprawl.client.outage_log import OutageLog
+        from sprawl.errors import Unavailable
+
+        emitted, handler = gevent.event.AsyncResult(), logging.Handler()
+        handler.emit = lambda record: emitted.set((gevent.get_hub(), record.getMessage()))
+        logging.getLogger("sprawl").addHandler(handler)
+        client.topics().put(name)
+        client._loop.soon(lambda: OutageLog("s").record_retry(Unavailable("down"), 2))
+        assert emitted.get(timeout=30) == (hub, "Subscription s: waiting for the broker: down")
+        client.close()
+    """,
     "worker": """
         def handle(message):
             query_database()
