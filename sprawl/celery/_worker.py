@@ -1,6 +1,7 @@
 """Integrate with the Celery worker, if this process is one. Kombu alone never imports Celery."""
 
 import sys
+import time
 import weakref
 from collections.abc import Callable
 from functools import cache, partial
@@ -25,7 +26,7 @@ def _install_hooks_once() -> None:
     from celery.worker.consumer import Connection, Gossip, Mingle
 
     worker_init.connect(_on_worker_init)
-    # With gevent, ``worker_init`` has already been sent. An embedded worker sends only that signal.
+    # With gevent, ``worker_init`` has already been sent. An embedded worker sends no later signal.
     celeryd_after_setup.connect(_on_worker_setup)
     # Workers exchange revoked task ids and heartbeats only on the transports in these sets.
     Mingle.compatible_transports.add("sprawl")
@@ -90,11 +91,18 @@ def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:
     def is_unfinished(request: Any) -> bool:
         return request.time_start is None or request in active_requests
 
-    # The prefork pool discards the tasks that it has not started. So does Celery 5.5 with gevent,
-    # when it kills the timers that wait for the pool.
-    discards = any(one.pool_cls.uses_semaphore or one.pool_cls.is_green for one in _workers)
+    time.sleep(0)  # Under gevent, this starts the tasks that the pool has just accepted.
+    discards = any(_discards_waiting_tasks(worker.pool_cls) for worker in _workers)
     return {
         request.message.delivery_tag: partial(is_unfinished, request)
         for request in tuple(active_requests if discards else reserved_requests)
         if request.message.channel is channel
     }
+
+
+def _discards_waiting_tasks(pool_class: Any) -> bool:
+    """Return whether a reconnect discards the tasks that wait for a free slot in the pool."""
+    from celery import VERSION
+
+    # The prefork pool always does. Older versions also kill the gevent timers that wait for a slot.
+    return bool(pool_class.uses_semaphore or (pool_class.is_green and VERSION < (5, 6, 1)))

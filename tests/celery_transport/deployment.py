@@ -96,8 +96,8 @@ class Deployment(ExitStack):
         path = self.folder / "runs"
         return path.read_text().splitlines() if path.exists() else []
 
-    def release(self):
-        (self.folder / "release").touch()
+    def release(self, file="release"):
+        (self.folder / file).touch()
 
 
 def result_of(result):

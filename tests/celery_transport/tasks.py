@@ -27,10 +27,10 @@ def record(label, _padding=""):
 
 
 @app.task(name="hold")
-def hold(label):
-    """Run until the file ``release`` exists."""
+def hold(label, file="release"):
+    """Run until ``file`` exists."""
     record(label)
-    while not Path("release").exists():
+    while not Path(file).exists():
         time.sleep(0.05)
     record(f"{label} done")
 

@@ -112,6 +112,33 @@ def test_a_running_task_survives_a_reconnect(tmp_path, nodes, pool):
         assert deployment.runs() == ["running", "running done"]
 
 
+@pytest.mark.parametrize("countdown", [None, 0.2], ids=["immediate", "countdown"])
+def test_a_task_that_waits_for_the_gevent_pool_runs_once(tmp_path, nodes, countdown):
+    """An immediate task blocks the consumer until the pool is free. A countdown blocks a timer."""
+    broker = SprawlBroker(nodes, 1)
+    with Deployment(tmp_path, broker.url) as deployment:
+        deployment.start_worker("w1", "-c1", "-P", "gevent")
+        deployment.send("hold", "first")
+        until(deployment.runs)
+        deployment.send("hold", "second", "release-second", countdown=countdown)
+        until(lambda: deployment.log("w1").count(" received") == 2)
+        time.sleep(3)  # The node stores leases periodically.
+        broker.kill()
+        if countdown is None:
+            until(lambda: "waiting for the broker" in deployment.log("w1"))
+            deployment.release()
+        until(lambda: "Cannot connect to" in deployment.log("w1"))
+        broker.start()
+        until(lambda: deployment.log("w1").count("Connected to") == 2)
+        time.sleep(3)  # A requeued task would be redelivered now.
+        deployment.release()
+        deployment.release("release-second")
+        with Client(broker.nodes[0].url) as client:
+            until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+        assert deployment.call("add", 1, 2) == 3
+        assert deployment.runs() == ["first", "first done", "second", "second done"]
+
+
 @pytest.mark.parametrize("pool", ["prefork", "gevent"])
 def test_a_retry_waits_for_the_broker_until_shutdown(tmp_path, nodes, pool):
     broker = SprawlBroker(nodes, 1)
