@@ -5,7 +5,6 @@ operating system thread releases it, so the loop's records are handled in the ap
 """
 
 import logging
-from functools import partial
 
 from sprawl.client._threads import is_gevent_patched, running_loop
 
@@ -25,5 +24,6 @@ def _defer_to_greenlet(record: logging.LogRecord) -> bool:
 
     if not isinstance(loop := running_loop(), GeventLoop):
         return True
-    loop.spawn(partial(logging.getLogger(record.name).handle, record))
+    # ``getLogger`` takes a gevent lock too.
+    loop.spawn(lambda: logging.getLogger(record.name).handle(record))
     return False

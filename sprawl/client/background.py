@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from sprawl.client import forking
+from sprawl.client._logging import get_logger
 from sprawl.client._threads import Latch, is_gevent_patched, native_lock, submit
 from sprawl.client.exit_flush import InlineExecutor
 from sprawl.errors import Closed
@@ -67,6 +68,7 @@ class BackgroundLoop:
             from sprawl.client._gevent import GeventLoop, start_native_thread
 
             loop = GeventLoop()
+            get_logger("asyncio")  # Adds the filter that defers this loop's own error reports.
             exited = Latch()
             start_native_thread(partial(_run, loop, self._keep_alive), exited.set)
             self._join_thread: Callable[[], None] = exited.wait

@@ -61,6 +61,17 @@ PROGRAMS = {
         assert emitted.get(timeout=30) == (hub, "Subscription s: waiting for the broker: down")
         client.close()
     """,
+    "asyncio-logging": """
+        import logging
+
+        emitted, handler = gevent.event.AsyncResult(), logging.Handler()
+        handler.emit = lambda record: emitted.set((gevent.get_hub(), record.exc_info[0]))
+        logging.getLogger("asyncio").addHandler(handler)
+        client.topics().put(name)
+        client._loop.soon(lambda: 1 / 0)
+        assert emitted.get(timeout=30) == (hub, ZeroDivisionError)
+        client.close()
+    """,
     "worker": """
         def handle(message):
             query_database()
