@@ -112,7 +112,7 @@ class Publisher:
 
     def _send_from_task(self, message: _Message, *, is_retry: bool) -> None:
         deadline_s = message.created_s + max(_retries.TASK_WAIT_S, self._session.outage_wait_s)
-        has_waited = False
+        has_waited = was_full = False
         while True:
             try:
                 self._send(message)
@@ -132,11 +132,12 @@ class Publisher:
                     if now_s >= deadline_s:
                         Publisher._fail_fast_until_s = now_s + _FAIL_FAST_S
                     raise OperationalError(str(error)) from error  # Kombu does not retry this.
+                was_full |= isinstance(error, StorageFull)
                 if not has_waited:
                     has_waited = True
                     _log.warning("A task is waiting to publish: %s", error)
             time.sleep(_RETRY_PAUSE_S)
-        if has_waited:
+        if was_full:
             # Let the other waiting tasks publish before this process takes more space. No space
             # is freed beyond the oldest unacknowledged task, so starving it would stop the queue.
             time.sleep(2 * _RETRY_PAUSE_S)

@@ -8,7 +8,7 @@ from celery.exceptions import Retry
 from kombu.exceptions import OperationalError
 
 from sprawl.celery import _publisher, _retries, _worker
-from sprawl.errors import StorageFull
+from sprawl.errors import StorageFull, Unavailable
 
 
 @pytest.fixture
@@ -38,6 +38,14 @@ def test_a_process_yields_to_the_other_waiting_tasks(publisher, monkeypatch):
         publish(publisher, name, task="task", id="id")
     poll_interval_s, pause_s = calls[1::2]
     assert calls[::2] == ["first", "first", "second"] and pause_s > poll_interval_s
+
+
+def test_a_process_does_not_yield_after_an_outage(publisher, monkeypatch):
+    pauses = []
+    monkeypatch.setattr(publisher, "_send", Mock(side_effect=[Unavailable("down"), None]))
+    monkeypatch.setattr(_publisher, "time", Mock(monotonic=time.monotonic, sleep=pauses.append))
+    publish(publisher, "first", task="task", id="id")
+    assert len(pauses) == 1
 
 
 def test_a_retry_state_is_dropped_but_a_result_is_not(publisher, monkeypatch):
