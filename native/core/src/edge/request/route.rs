@@ -104,7 +104,33 @@ pub const BATCH: &str = "application/x-sprawl-batch";
 /// Returns true if a `Content-Type` value has this media type, ignoring parameters.
 #[must_use]
 pub fn is_media_type(value: Option<&[u8]>, wanted: &str) -> bool {
-    let Some(value) = value else { return false };
-    let end = memchr::memchr(b';', value).unwrap_or(value.len());
-    value[..end].trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
+    // A publish tests several types, so this does not search the value for the end of its type.
+    let value = value.unwrap_or_default().trim_ascii_start();
+    value.split_at_checked(wanted.len()).is_some_and(|(name, rest)| {
+        matches!(rest.trim_ascii_start().first(), None | Some(b';'))
+            && name.eq_ignore_ascii_case(wanted.as_bytes())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_media_type_matches_without_case_whitespace_and_parameters() {
+        for value in ["application/x-ndjson", " Application/X-NDJSON\t", "application/x-ndjson ; a=b"] {
+            assert!(is_media_type(Some(value.as_bytes()), NDJSON), "{value}");
+        }
+        for value in [
+            "",
+            "application/x-nd",
+            "application/x-ndjson2",
+            "application/x-ndjson x",
+            "application/x-ndjsom; a=b",
+            "text/plain;application/x-ndjson",
+        ] {
+            assert!(!is_media_type(Some(value.as_bytes()), NDJSON), "{value}");
+        }
+        assert!(!is_media_type(None, NDJSON));
+    }
 }
