@@ -169,6 +169,9 @@ pub struct Problem {
 
 impl Problem {
     /// A problem without a location.
+    // Marks every rejection as unlikely. Otherwise the compiler stops inlining after a few checks.
+    #[cold]
+    #[inline(never)]
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         Self { code, detail: detail.into(), location: String::new(), cursor: String::new(), quota: None }
     }

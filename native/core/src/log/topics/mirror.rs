@@ -76,6 +76,7 @@ impl Topic {
     }
 
     #[cold]
+    #[inline(never)]
     fn read_only_error(&self) -> Problem {
         let name = self.name_str();
         let detail =
