@@ -166,21 +166,20 @@ impl Builder {
     ) -> Result<u32, BatchError> {
         let sizes = self.sizes(record, headers.clone())?;
         let (delta, at) = (self.next_delta, self.records.len());
-        // Longest: length 5, attributes 1, timestamp 10, offset 5, key length 5, value length 5.
-        let mut small = Small::<31>::new();
+        let mut small = Small::<PREFIX_LEN_MAX>::new();
         small.varint(sizes.body as i64);
         small.byte(0);
         small.varint(sizes.timestamp_delta);
         small.varint(i64::from(delta));
-        self.records.reserve(VARINT_32_LEN + sizes.body);
+        self.records.reserve(VARINT_32_LEN + sizes.body + PREFIX_LEN_MAX);
         small.varint(record.key.map_or(-1, |key| key.len() as i64));
         if let Some(key) = record.key {
-            self.records.extend_from_slice(small.as_slice());
+            small.append_to(&mut self.records);
             self.records.extend_from_slice(key);
             small = Small::new();
         }
         small.varint(record.value.map_or(-1, |value| value.len() as i64));
-        self.records.extend_from_slice(small.as_slice());
+        small.append_to(&mut self.records);
         self.records.extend_from_slice(record.value.unwrap_or_default());
         if sizes.headers_count == 0 {
             self.records.push(0);
@@ -369,6 +368,9 @@ impl Builder {
 
 /// Bytes of the longest 32-bit varint.
 const VARINT_32_LEN: usize = 5;
+/// Bytes of a record's numbers before its value: length 5, attributes 1, timestamp 10, offset 5,
+/// key length 5 and value length 5.
+const PREFIX_LEN_MAX: usize = 31;
 
 struct Sizes {
     timestamp_delta: i64,

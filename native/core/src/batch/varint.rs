@@ -101,7 +101,9 @@ fn zigzag(value: i64) -> u64 {
 /// Bytes that `value` takes as a varint.
 #[inline(always)]
 pub(super) fn varint_len(value: i64) -> usize {
-    (70 - (zigzag(value) | 1).leading_zeros() as usize) / 7
+    // Equals `top_bit / 7 + 1` for every bit of a `u64`, without the division.
+    let top_bit = (zigzag(value) | 1).ilog2() as usize;
+    (top_bit * 9 + 73) / 64
 }
 
 /// Bytes of one record assembled on the stack before they are copied out at once.
@@ -136,6 +138,15 @@ impl<const N: usize> Small<N> {
     pub(crate) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
+
+    /// Appends the bytes to `out`, which should have capacity for `N` more. Copying the whole array
+    /// avoids a call to `memcpy`.
+    #[inline(always)]
+    pub(super) fn append_to(&self, out: &mut Vec<u8>) {
+        let end = out.len() + self.len;
+        out.extend_from_slice(&self.bytes);
+        out.truncate(end);
+    }
 }
 
 #[cfg(test)]
@@ -161,6 +172,19 @@ mod tests {
             let mut reader = Reader::new(&bytes);
             if reader.varlong().is_some() {
                 prop_assert!(reader.at <= bytes.len() && reader.at <= VARINT_LEN_MAX);
+            }
+        }
+    }
+
+    #[test]
+    fn the_length_is_right_on_both_sides_of_every_power_of_two() {
+        for value in (0..63).flat_map(|bit| [(1i64 << bit) - 1, 1 << bit]).chain([i64::MAX]) {
+            for value in [value, !value] {
+                let (mut small, mut out) = (Small::<VARINT_LEN_MAX>::new(), vec![7]);
+                small.varint(value);
+                small.append_to(&mut out);
+                assert_eq!(out[1..], *small.as_slice(), "{value}");
+                assert_eq!(out.len() - 1, varint_len(value), "{value}");
             }
         }
     }
