@@ -273,6 +273,8 @@ class UploadPlanner:
         self._read_back_mismatches: Final[dict[str, int]] = {}
         """The consecutive mismatches of each object key."""
         self._next_cleanup_ns: int | None = None
+        self._cleanup_ended_ns = 0
+        """When the latest search for orphans, or their deletion, ended."""
         self._late_object_cleanup_ns = 0
         self._next_multipart_cleanup_ns = 0
         self._error: str | None = None
@@ -477,6 +479,8 @@ class UploadPlanner:
     def _complete_cleanup(self, step: _CleanupStep, result: Result) -> None:
         is_current = self._cleanup_step is step
         self._cleanup_step, self._is_cleaning_up = None, False
+        if isinstance(step, List) or (isinstance(step, Delete) and step.keys):
+            self._cleanup_ended_ns = self._now_ns
         if isinstance(result, Failed):
             if is_current or self._is_coordinator:
                 self._handle_failure(result)
@@ -541,8 +545,11 @@ class UploadPlanner:
             self._cleanup_step = ListUploads()
             return
         waiting = self._windows_to_upload()
-        # A cleanup runs between uploads. A backlog delays it by at most one interval.
-        is_late = cleanup_ns is not None and now_ns >= cleanup_ns + JANITOR_INTERVAL_S * SECOND_NS
+        # A cleanup runs between uploads. A backlog delays it by at most one interval, which does not
+        # start during the previous cleanup, so that slow cleanups cannot starve the uploads.
+        is_late = cleanup_ns is not None and (
+            now_ns >= max(cleanup_ns, self._cleanup_ended_ns) + JANITOR_INTERVAL_S * SECOND_NS
+        )
         if waiting and self._is_due(waiting) and self._has_removed_orphans and not is_late:
             self._add_uploads(waiting, permit_windows_max)
         elif self.is_uploading:

@@ -487,6 +487,25 @@ def test_failed_cleanup_is_retried_within_minutes() -> None:
     assert world.bucket == {}
 
 
+def test_slow_cleanups_and_a_backlog_take_turns(monkeypatch):
+    monkeypatch.setattr("sprawl.cloud.plan.planner.UPLOADS_INTERVAL_S", 10**9)
+    planner, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START + DAY
+    for number in range(3):
+        planner.receive(Sealed(window(number)), now_ns)
+    now_ns += 2 * JANITOR_INTERVAL_S * SECOND
+    planner.receive(Tick(), now_ns)
+    for number in range(3):
+        assert planner.take() == List()
+        now_ns += 3 * JANITOR_INTERVAL_S * SECOND
+        planner.complete(List(), Listed((), frozenset()), now_ns)
+        assert planner.take() == Build(window(number))
+        now_ns += JANITOR_INTERVAL_S * SECOND
+        planner.complete(Build(window(number)), build_result(window(number)), now_ns)
+        while planner.is_uploading:
+            planner.complete(planner.take(), Done(), now_ns)
+        planner.complete(planner.take(), Done(), now_ns)  # The drop.
+
+
 def test_stale_uploads_are_aborted_despite_a_backlog() -> None:
     world = World(local=[window(number) for number in range(3)])
     node = Node(world, iter(()), START + DAY)
