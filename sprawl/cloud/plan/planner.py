@@ -404,6 +404,8 @@ class UploadPlanner:
             self._complete_drop(effect, result)
         elif isinstance(effect, _CleanupStep):
             self._complete_cleanup(effect, result)
+            if self._cleanup_step is None:
+                self._schedule_cleanup_after(effect)
         else:
             self._complete_upload_step(effect, result)
 
@@ -479,8 +481,6 @@ class UploadPlanner:
     def _complete_cleanup(self, step: _CleanupStep, result: Result) -> None:
         is_current = self._cleanup_step is step
         self._cleanup_step, self._is_cleaning_up = None, False
-        if isinstance(step, List) or (isinstance(step, Delete) and step.keys):
-            self._cleanup_ended_ns = self._now_ns
         if isinstance(result, Failed):
             if is_current or self._is_coordinator:
                 self._handle_failure(result)
@@ -501,6 +501,16 @@ class UploadPlanner:
             limit_ns = self._now_ns - UPLOAD_AGE_S * SECOND_NS
             left = tuple(upload for upload in result.uploads if upload.begun_ns < limit_ns)
             self._cleanup_step = Delete((), left) if left else None
+
+    def _schedule_cleanup_after(self, last_step: _CleanupStep) -> None:
+        """Start the interval when a cleanup ends, because no upload starts while one runs."""
+        now_ns = self._now_ns
+        if isinstance(last_step, List) or (isinstance(last_step, Delete) and last_step.keys):
+            self._cleanup_ended_ns = now_ns
+            periodic_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
+            self._next_cleanup_ns = min(self._next_cleanup_ns or periodic_ns, periodic_ns)
+        else:
+            self._next_multipart_cleanup_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
 
     def _handle_failure(self, failure: Failed) -> None:
         now_ns = self._now_ns
@@ -541,7 +551,6 @@ class UploadPlanner:
         cleanup_ns = self._next_cleanup_ns if self._is_coordinator else None
         if cleanup_ns is not None and now_ns >= self._next_multipart_cleanup_ns:
             # Unfinished uploads may be using up the space, so this runs even if uploads are failing.
-            self._next_multipart_cleanup_ns = now_ns + UPLOADS_INTERVAL_S * SECOND_NS
             self._cleanup_step = ListUploads()
             return
         waiting = self._windows_to_upload()
@@ -560,9 +569,9 @@ class UploadPlanner:
             # Another node has since uploaded the data that failed here.
             self._error, self._transient_since_ns = None, None
         elif cleanup_ns is not None and now_ns >= cleanup_ns:
-            self._next_cleanup_ns = now_ns + JANITOR_INTERVAL_S * SECOND_NS
-            if self._late_object_cleanup_ns > now_ns:
-                self._next_cleanup_ns = min(self._next_cleanup_ns, self._late_object_cleanup_ns)
+            # The next periodic cleanup is scheduled when this one ends.
+            late_ns = self._late_object_cleanup_ns
+            self._next_cleanup_ns = late_ns if late_ns > now_ns else sys.maxsize
             self._cleanup_step = List()
 
     def _add_uploads(self, waiting: list[LocalWindow], permit_windows_max: int | None) -> None:

@@ -499,11 +499,40 @@ def test_slow_cleanups_and_a_backlog_take_turns(monkeypatch):
         now_ns += 3 * JANITOR_INTERVAL_S * SECOND
         planner.complete(List(), Listed((), frozenset()), now_ns)
         assert planner.take() == Build(window(number))
-        now_ns += JANITOR_INTERVAL_S * SECOND
+        now_ns += 2 * JANITOR_INTERVAL_S * SECOND
         planner.complete(Build(window(number)), build_result(window(number)), now_ns)
         while planner.is_uploading:
             planner.complete(planner.take(), Done(), now_ns)
         planner.complete(planner.take(), Done(), now_ns)  # The drop.
+
+
+@pytest.mark.parametrize("slow_step", ["list", "delete", "list-uploads", "abort-uploads"])
+def test_the_interval_between_cleanups_starts_when_one_ends(monkeypatch, slow_step):
+    if slow_step.endswith("uploads"):
+        interval_ns, other_interval = UPLOADS_INTERVAL_S * SECOND, "JANITOR_INTERVAL_S"
+        upload = Upload("orphan", "id", START)
+        steps = [(ListUploads(), UploadsListed((upload,))), (Delete((), (upload,)), Done())]
+    else:
+        interval_ns, other_interval = JANITOR_INTERVAL_S * SECOND, "UPLOADS_INTERVAL_S"
+        key = build_result(window(0)).objects[0].key
+        listed = Listed((ObjectInfo(key, 1, "", START),), frozenset(), is_final=True)
+        steps = [(List(), listed), (Delete((key,), ()), Done())]
+    monkeypatch.setattr(f"sprawl.cloud.plan.planner.{other_interval}", 10**9)
+    planner, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START + 30 * DAY
+    planner.receive(Tick(), now_ns)
+    for _ in range(2):
+        assert planner.wakes_ns(now_ns) == now_ns + interval_ns
+        now_ns += interval_ns
+        planner.receive(Tick(), now_ns)
+        for step, result in steps:
+            effect = planner.take()
+            assert effect == step
+            if isinstance(step, Delete) != slow_step.startswith("list"):
+                now_ns += 3 * interval_ns
+            planner.complete(effect, result, now_ns)
+        assert planner.take() is None
+    planner.receive(Sealed(window(1)), now_ns)
+    assert planner.take() == Build(window(1))
 
 
 def test_stale_uploads_are_aborted_despite_a_backlog() -> None:
