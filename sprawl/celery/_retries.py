@@ -20,8 +20,8 @@ _shutdown_flag: mmap.mmap | None = None
 _log: Final = get_logger("sprawl.celery")
 
 
-def install(app: Any, current_task_id: Callable[[], str | None]) -> None:
-    """Prepare a worker's app, before the pool forks.
+def install(worker: Any, current_task_id: Callable[[], str | None]) -> None:
+    """Prepare a worker and its app, before the pool forks.
 
     The publisher waits once it has the message. Before that, Kombu may have to connect and declare
     the queue, which this wrapper repeats.
@@ -31,7 +31,11 @@ def install(app: Any, current_task_id: Callable[[], str | None]) -> None:
     global _shutdown_flag  # noqa: PLW0603
     _shutdown_flag = mmap.mmap(-1, 1)
     worker_shutting_down.connect(_on_shutdown)
-    original = app.send_task
+    original, original_close = worker.app.send_task, worker.signal_consumer_close
+
+    def signal_consumer_close() -> None:
+        _on_shutdown()  # An embedded worker does not send ``worker_shutting_down``.
+        original_close()
 
     @wraps(original)
     def send_task(*arguments: Any, **options: Any) -> Any:
@@ -50,7 +54,7 @@ def install(app: Any, current_task_id: Callable[[], str | None]) -> None:
                     _log.warning("A task is waiting to connect: %s", error)
             time.sleep(_RECONNECT_PAUSE_S)
 
-    app.send_task = send_task
+    worker.app.send_task, worker.signal_consumer_close = send_task, signal_consumer_close
 
 
 def is_abandoned(deadline_s: float) -> bool:

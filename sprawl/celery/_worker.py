@@ -23,15 +23,15 @@ def install_hooks() -> None:
 @cache
 def _install_hooks_once() -> None:
     from celery.signals import celeryd_after_setup, worker_init
-    from celery.worker.consumer import Connection, Gossip, Mingle
+    from celery.worker.consumer import Connection, Gossip, Mingle, Tasks
 
     worker_init.connect(_on_worker_init)
-    # With gevent, ``worker_init`` has already been sent. An embedded worker sends no later signal.
+    # With gevent, ``worker_init`` has already been sent.
     celeryd_after_setup.connect(_on_worker_setup)
     # Workers exchange revoked task ids and heartbeats only on the transports in these sets.
     Mingle.compatible_transports.add("sprawl")
     Gossip.compatible_transports.add("sprawl")
-    original_info = Connection.info
+    original_info, original_start = Connection.info, Tasks.start
 
     def info(step: Any, consumer: Any) -> Any:
         # Celery 5.5 includes the passwords of failover URLs in `inspect stats`.
@@ -40,12 +40,17 @@ def _install_hooks_once() -> None:
             broker["alternates"] = [maybe_sanitize_url(url) for url in broker["alternates"]]
         return stats
 
-    Connection.info = info
+    def start(step: Any, consumer: Any) -> Any:
+        # An embedded worker does not send ``celeryd_after_setup``.
+        _on_worker_setup(consumer.controller)
+        return original_start(step, consumer)
+
+    Connection.info, Tasks.start = info, start
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:
     _workers.add(sender)
-    _retries.install(sender.app, current_task_id)
+    _retries.install(sender, current_task_id)
 
 
 def _on_worker_setup(instance: Any, **_: Any) -> None:
@@ -84,25 +89,41 @@ def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:
     Returns:
         For each delivery tag, a function that returns whether the task is still unfinished.
     """
-    if not _workers or is_stopping():
+    worker = next((one for one in tuple(_workers) if _task_channel(one) is channel), None)
+    if worker is None or is_stopping():
         return {}
     from celery.worker.state import active_requests, reserved_requests
 
     def is_unfinished(request: Any) -> bool:
         return request.time_start is None or request in active_requests
 
-    time.sleep(0)  # Under gevent, this starts the tasks that the pool has just accepted.
-    discards = any(_discards_waiting_tasks(worker.pool_cls) for worker in _workers)
+    if worker.pool_cls.is_green:
+        _discard_waiting_tasks(worker)
+    # Celery discards the tasks that wait for the prefork pool. The threads pool runs them.
+    is_waiting_discarded = worker.pool_cls.is_green or worker.pool_cls.uses_semaphore
     return {
         request.message.delivery_tag: partial(is_unfinished, request)
-        for request in tuple(active_requests if discards else reserved_requests)
+        for request in tuple(active_requests if is_waiting_discarded else reserved_requests)
         if request.message.channel is channel
     }
 
 
-def _discards_waiting_tasks(pool_class: Any) -> bool:
-    """Return whether a reconnect discards the tasks that wait for a free slot in the pool."""
-    from celery import VERSION
+def _task_channel(worker: Any) -> object:
+    """Return the channel that delivers the worker's tasks, or None while it starts or stops."""
+    task_consumer = getattr(getattr(worker, "consumer", None), "task_consumer", None)
+    return None if task_consumer is None else task_consumer.channel
 
-    # The prefork pool always does. Older versions also kill the gevent timers that wait for a slot.
-    return bool(pool_class.uses_semaphore or (pool_class.is_green and VERSION < (5, 6, 1)))
+
+def _discard_waiting_tasks(worker: Any) -> None:
+    """Kill the gevent timers that hold a task for its ETA, its rate limit or a slot in the pool.
+
+    Celery kills only some of them, and only after the channel has closed.
+    """
+    while timers := [
+        timer
+        for timer in worker.timer.queue
+        if not timer.dead and getattr(timer.entry.fun, "__self__", None) is worker.consumer
+    ]:
+        for timer in timers:
+            timer.kill()
+    time.sleep(0)  # This starts the tasks that the pool has just accepted.

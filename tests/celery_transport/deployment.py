@@ -76,6 +76,12 @@ class Deployment(ExitStack):
 
     def start_worker(self, name="w1", *options):
         process = self.celery(name, "worker", "-n", f"{name}@test", "-c2", "-linfo", *options)
+        return self._until_ready(name, process)
+
+    def start_embedded_worker(self, name="w1"):
+        return self._until_ready(name, self.spawn(name, "-m", "tests.celery_transport.embedded"))
+
+    def _until_ready(self, name, process):
         until(lambda: " ready." in self.log(name) or process.poll() is not None, name)
         assert process.poll() is None
         return process

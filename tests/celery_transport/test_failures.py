@@ -94,11 +94,14 @@ def test_a_worker_reports_a_lost_quorum_and_still_stops(tmp_path, nodes):
         assert worker.wait(TIMEOUT_S) == 0
 
 
-@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent", "embedded"])
 def test_a_running_task_survives_a_reconnect(tmp_path, nodes, pool):
     broker = SprawlBroker(nodes, 1)
     with Deployment(tmp_path, broker.url) as deployment:
-        deployment.start_worker("w1", "-c3", "-P", pool)
+        if pool == "embedded":
+            deployment.start_embedded_worker()
+        else:
+            deployment.start_worker("w1", "-c3", "-P", pool)
         deployment.send("hold", "running")
         until(deployment.runs)
         time.sleep(3)  # The node stores leases periodically.
@@ -139,14 +142,56 @@ def test_a_task_that_waits_for_the_gevent_pool_runs_once(tmp_path, nodes, countd
         assert deployment.runs() == ["first", "first done", "second", "second done"]
 
 
-@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+SLOW_RECONNECT = """
+import time
+from celery.worker.consumer import Consumer
+
+def _on_close(consumer, original=Consumer.on_close):
+    time.sleep(10)
+    original(consumer)
+
+Consumer.on_close = _on_close
+"""
+
+
+def test_a_rate_limited_task_does_not_start_while_a_gevent_worker_reconnects(tmp_path, nodes):
+    """The task's turn comes after the channel closes, but before Celery discards its tasks."""
+    broker = SprawlBroker(nodes, 1)
+    annotations = {"hold": {"rate_limit": "6/m"}}
+    with Deployment(tmp_path, broker.url, task_annotations=annotations) as deployment:
+        with (tmp_path / "celeryconfig.py").open("a") as config:
+            config.write(SLOW_RECONNECT)
+        deployment.start_worker("w1", "-c4", "-P", "gevent")
+        deployment.send("hold", "first")
+        deployment.send("hold", "second")
+        until(lambda: deployment.log("w1").count(" received") == 2)
+        time.sleep(3)  # The node stores leases periodically.
+        broker.kill()
+        until(lambda: "Connection to broker lost" in deployment.log("w1"))
+        broker.start()
+        until(lambda: deployment.log("w1").count("Connected to") == 2)
+        until(lambda: deployment.log("w1").count(" received") == 3, "the redelivery")
+        until(lambda: "second" in deployment.runs())
+        deployment.release()
+        assert deployment.call("hold", "third") is None  # Follows a duplicate in the token bucket.
+        assert sorted(run for run in deployment.runs() if " " not in run) == [
+            "first",
+            "second",
+            "third",
+        ]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "gevent", "embedded"])
 def test_a_retry_waits_for_the_broker_until_shutdown(tmp_path, nodes, pool):
     broker = SprawlBroker(nodes, 1)
     settings = {"task_acks_late": False, "task_publish_retry_policy": {"max_retries": 1}}
     with Deployment(tmp_path, broker.url, **settings) as deployment:
         with (tmp_path / "celeryconfig.py").open("a") as config:
             config.write("from sprawl.celery import _retries\n_retries.TASK_WAIT_S = 0.5\n")
-        worker = deployment.start_worker("w1", "-c1", "--without-mingle", "-P", pool)
+        if pool == "embedded":
+            worker = deployment.start_embedded_worker()
+        else:
+            worker = deployment.start_worker("w1", "-c1", "--without-mingle", "-P", pool)
 
         def retry_during_outage(label):
             start = len(deployment.log("w1"))
