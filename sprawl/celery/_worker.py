@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kombu.utils.url import maybe_sanitize_url
 
-from sprawl.celery import _retries
+from sprawl.celery import _prefork, _retries
 
 _workers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
@@ -25,6 +25,7 @@ def _install_hooks_once() -> None:
     from celery.signals import celeryd_after_setup, worker_init
     from celery.worker.consumer import Connection, Gossip, Mingle, Tasks
 
+    _prefork.install()
     worker_init.connect(_on_worker_init)
     # With gevent, ``worker_init`` has already been sent.
     celeryd_after_setup.connect(_on_worker_setup)

@@ -1,6 +1,10 @@
 """Fixtures shared by the tests of the Celery transport."""
 
+import os
+import subprocess
+import sys
 import uuid
+from pathlib import Path
 
 import pytest
 from kombu import Connection
@@ -21,6 +25,24 @@ def cluster(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("nodes")
     for made in close_and_report(Nodes(folder, no_failover=True), folder):
         yield [made.start("n0")] if request.param == 1 else start_sharded(made, request.param)
+
+
+@pytest.fixture(scope="session")
+def oldest_celery(tmp_path_factory):
+    """A directory with the packages of the oldest supported Celery."""
+    folder = tmp_path_factory.mktemp("oldest-celery")
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--require-hashes"]
+    requirements = Path(__file__).with_name("oldest-celery.txt")
+    subprocess.run([*install, "--target", folder, "-r", requirements], check=True)
+    return folder
+
+
+@pytest.fixture(params=["installed", "oldest"])
+def each_celery(request, monkeypatch):
+    """Run the test's workers on the installed Celery, and on the oldest supported one."""
+    if request.param == "oldest":
+        folder = request.getfixturevalue("oldest_celery")
+        monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
 
 
 @pytest.fixture

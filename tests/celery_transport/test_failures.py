@@ -94,6 +94,7 @@ def test_a_worker_reports_a_lost_quorum_and_still_stops(tmp_path, nodes):
         assert worker.wait(TIMEOUT_S) == 0
 
 
+@pytest.mark.usefixtures("each_celery")
 @pytest.mark.parametrize("pool", ["prefork", "threads", "gevent", "embedded"])
 def test_a_running_task_survives_a_reconnect(tmp_path, nodes, pool):
     broker = SprawlBroker(nodes, 1)
@@ -115,6 +116,7 @@ def test_a_running_task_survives_a_reconnect(tmp_path, nodes, pool):
         assert deployment.runs() == ["running", "running done"]
 
 
+@pytest.mark.usefixtures("each_celery")
 @pytest.mark.parametrize("countdown", [None, 0.2], ids=["immediate", "countdown"])
 def test_a_task_that_waits_for_the_gevent_pool_runs_once(tmp_path, nodes, countdown):
     """An immediate task blocks the consumer until the pool is free. A countdown blocks a timer."""
