@@ -222,12 +222,14 @@ class Receiver:
     ) -> None:
         """Requeue these messages, and later the tasks that end without being settled."""
         for tag in finished_tags:
+            if tag in surviving and surviving[tag]():
+                continue
             if delivery := self._unacked.pop(tag, None):
                 self._requeued[tag] = delivery
                 self._send(delivery, REQUEUE)
         if self._unacked:
-            # The delay lets the ack of a finished task arrive first.
-            tags = [tag for tag, is_unfinished in surviving.items() if not is_unfinished()]
+            # Celery ends a task before it decides to acknowledge it, so check again after a delay.
+            tags = [tag for tag, will_settle in surviving.items() if not will_settle()]
             asyncio.get_running_loop().call_later(_POLL_S, self._requeue_finished, surviving, tags)
 
     def _open(self, source: Source) -> Coroutine[Any, Any, SharedSubscription]:

@@ -88,22 +88,23 @@ def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:
     """Find the tasks of a channel that the worker will finish even though it reconnects.
 
     Returns:
-        For each delivery tag, a function that returns whether the task is still unfinished.
+        For each delivery tag, a function that returns whether Celery will still settle the task.
     """
     worker = next((one for one in tuple(_workers) if _task_channel(one) is channel), None)
     if worker is None or is_stopping():
         return {}
     from celery.worker.state import active_requests, reserved_requests
 
-    def is_unfinished(request: Any) -> bool:
-        return request.time_start is None or request in active_requests
+    def will_settle(request: Any) -> bool:
+        # Celery sends an ack from the consumer's loop, which can be seconds after the task ends.
+        return request.time_start is None or request in active_requests or request.acknowledged
 
     if worker.pool_cls.is_green:
         _discard_waiting_tasks(worker)
     # Celery discards the tasks that wait for the prefork pool. The threads pool runs them.
     is_waiting_discarded = worker.pool_cls.is_green or worker.pool_cls.uses_semaphore
     return {
-        request.message.delivery_tag: partial(is_unfinished, request)
+        request.message.delivery_tag: partial(will_settle, request)
         for request in tuple(active_requests if is_waiting_discarded else reserved_requests)
         if request.message.channel is channel
     }

@@ -144,6 +144,37 @@ def test_a_task_that_waits_for_the_gevent_pool_runs_once(tmp_path, nodes, countd
         assert deployment.runs() == ["first", "first done", "second", "second done"]
 
 
+SLOW_ACKS = """
+import threading
+from kombu import Message
+
+def _ack_log_error(*arguments, original=Message.ack_log_error):
+    threading.Timer(4, original, arguments).start()
+
+Message.ack_log_error = _ack_log_error
+"""
+
+
+def test_a_task_that_survived_a_reconnect_stays_leased_until_its_ack(tmp_path, nodes):
+    """Celery leaves an ack to the consumer's loop, which may be idle for seconds."""
+    broker = SprawlBroker(nodes, 1)
+    with Deployment(tmp_path, broker.url) as deployment:
+        with (tmp_path / "celeryconfig.py").open("a") as config:
+            config.write(SLOW_ACKS)
+        deployment.start_worker("w1", "-P", "threads")
+        deployment.send("hold", "running")
+        until(deployment.runs)
+        time.sleep(3)  # The node stores leases periodically.
+        broker.kill()
+        until(lambda: "Cannot connect to" in deployment.log("w1"))
+        broker.start()
+        assert deployment.call("add", 1, 2) == 3
+        deployment.release()
+        with Client(broker.nodes[0].url) as client:
+            until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+        assert deployment.runs() == ["running", "running done"]
+
+
 SLOW_RECONNECT = """
 import time
 from celery.worker.consumer import Consumer
