@@ -7,6 +7,7 @@ monkey.patch_all()
 import signal  # noqa: E402
 
 import gevent  # noqa: E402
+from celery.worker import state  # noqa: E402
 
 from tests.celery_transport.tasks import app  # noqa: E402
 
@@ -18,5 +19,6 @@ worker = app.WorkController(
     without_mingle=True,
     ready_callback=lambda _: app.log.get_default_logger().info("The worker is ready."),
 )
-gevent.signal_handler(signal.SIGTERM, worker.stop)
+# Unlike ``worker.stop``, this also interrupts Celery's attempts to reconnect.
+gevent.signal_handler(signal.SIGTERM, setattr, state, "should_stop", 0)
 worker.start()
