@@ -24,7 +24,8 @@ def install() -> None:
         accepted = {job_id: job for job_id, job in pool._cache.items() if job.accepted()}
         original(pool)
         for job_id, job in accepted.items():
-            if not job.ready():
+            # Celery would acknowledge the exit of a task that it cancelled on losing the connection.
+            if not (job.ready() or job._terminated):
                 pool._cache[job_id] = job
                 if (process := job._write_to) is not None and process._is_alive():
                     pool._busy_workers.add(process.inqW_fd)

@@ -144,6 +144,25 @@ def test_a_task_that_waits_for_the_gevent_pool_runs_once(tmp_path, nodes, countd
         assert deployment.runs() == ["first", "first done", "second", "second done"]
 
 
+@pytest.mark.usefixtures("each_celery")
+def test_a_task_that_is_cancelled_on_connection_loss_runs_again(tmp_path, nodes):
+    broker = SprawlBroker(nodes, 1)
+    settings = {"worker_cancel_long_running_tasks_on_connection_loss": True}
+    with Deployment(tmp_path, broker.url, **settings) as deployment:
+        deployment.start_worker()
+        deployment.send("hold", "running")
+        until(deployment.runs)
+        time.sleep(3)  # The node stores leases periodically.
+        broker.kill()
+        until(lambda: "Cannot connect to" in deployment.log("w1"))
+        broker.start()
+        until(lambda: len(deployment.runs()) == 2, "the redelivery")
+        deployment.release()
+        with Client(broker.nodes[0].url) as client:
+            until(lambda: client.subscriptions().get(QUEUE).backlog == 0)
+        assert deployment.runs() == ["running", "running", "running done"]
+
+
 SLOW_ACKS = """
 import threading
 from kombu import Message
