@@ -81,6 +81,7 @@ class Feature(IntEnum):
     TIME_INDEX = 11  # The pages of the index of record timestamps.
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
     INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.
+    REPLY_FORWARDING = 11  # The operation `PutReply`.
 
 
 class FeatureSupport(Protocol):

@@ -38,6 +38,7 @@ from sprawl.broker.operations.requests.messages import (
     FindOffsets,
     PublishRecord,
     PublishRecords,
+    PutReply,
     ReadPartition,
 )
 from sprawl.broker.operations.requests.monitoring import (
@@ -79,6 +80,7 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.promotion import Promotion
 from sprawl.broker.replies import ReplyStore
+from sprawl.broker.reply_forwarder import ReplyForwarder
 from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.search.cloud_scan import CloudKeyScan
@@ -182,6 +184,7 @@ class LocalBroker:
             engine, view, peers, self._execute_operation, lambda: self.groups.is_routed_by_name
         )
         self.operations: Final = router
+        self._reply_forwarder: Final = ReplyForwarder(self.replies, engine, view, router)
         slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
         self.follower_commits: Final = slots.follower_commits
         self._user_coordinator: Final = UserCoordinator(self.delivery.users, slots, peers, spawn)
@@ -300,6 +303,7 @@ class LocalBroker:
             self._spawn("broker.group-expiry", group_expiry.run()),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
+            self._spawn("broker.replies", self._reply_forwarder.run()),
             self._spawn("broker.time-index", self.timestamps.run_indexing()),
             self._spawn("broker.record-time-retention", self.timestamps.run_retention()),
         ]
@@ -316,7 +320,8 @@ class LocalBroker:
         self.schedule_publisher.stop()
 
     async def wait_drained(self) -> None:
-        """Wait until the push deliveries in progress have ended and their acks are durable."""
+        """Forward held replies, and wait until pushes have ended and their acks are durable."""
+        await self._reply_forwarder.forward()
         await self.push.drain()
         await self.disk_waits.synced(self.engine.mark(), is_patient=True)
 
@@ -408,6 +413,8 @@ class LocalBroker:
                 result = await publish_records_local(
                     self.engine, self.disk_waits, operation, now_ns
                 )
+            case PutReply(topic, reply_id, reply, author):
+                self.replies.put(topic, reply_id, reply, author)
             case AppendTransaction():
                 result = await self._transaction_appender.append(operation)
             case AwaitStableOffsets():

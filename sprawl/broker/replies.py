@@ -16,6 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from sprawl._native import slot_of
 from sprawl.errors import RateLimited
 from sprawl.limits import REPLY_ABANDONED_S, REPLY_STORE_BYTES_MAX, REPLY_TTL_S
 from sprawl.metrics.limit_usage import Usage
@@ -26,6 +27,15 @@ _Key = tuple[str, str]
 
 # The approximate memory of one entry, apart from the reply.
 _ENTRY_BYTES: Final = 600
+
+
+class HeldReply(NamedTuple):
+    """The arguments with which a reply was stored."""
+
+    topic: str
+    reply_id: str
+    reply: bytes
+    author: str | None
 
 
 class _Entry(NamedTuple):
@@ -53,6 +63,8 @@ class _Backlogs:
     def __init__(self) -> None:
         self.bytes_count = 0
         self.by_owner: Final[dict[Owner, _Backlog]] = {}
+        self.by_slot: Final[dict[int, OrderedDict[_Key, None]]] = {}
+        self.is_not_empty: Final = asyncio.Event()
         # By the bit length of their size.
         self._by_size_class: Final[dict[int, OrderedDict[_Backlog, None]]] = {}
 
@@ -63,11 +75,19 @@ class _Backlogs:
         backlog = self.by_owner.get(entry.owner) or _Backlog(entry.owner)
         backlog.keys[key] = None
         self._resize(backlog, entry.size)
+        self.by_slot.setdefault(slot_of(key[0], 0), OrderedDict())[key] = None
+        self.is_not_empty.set()
 
     def remove(self, key: _Key, entry: _Entry) -> None:
         backlog = self.by_owner[entry.owner]
         del backlog.keys[key]
         self._resize(backlog, -entry.size)
+        slot = slot_of(key[0], 0)
+        del self.by_slot[slot][key]
+        if not self.by_slot[slot]:
+            del self.by_slot[slot]
+        if not self.by_slot:
+            self.is_not_empty.clear()
 
     def _resize(self, backlog: _Backlog, added_bytes: int) -> None:
         if old_class := backlog.bytes_count.bit_length():
@@ -95,6 +115,7 @@ class ReplyStore:
         # Oldest first.
         self._replies: OrderedDict[_Key, _Entry] = OrderedDict()
         self._unreceived = _Backlogs()
+        self.has_unreceived: Final = self._unreceived.is_not_empty
         # A received reply is kept while there is space, in case the response was lost.
         self._received: OrderedDict[_Key, None] = OrderedDict()
         self._waiters: dict[_Key, set[asyncio.Future[bytes]]] = {}
@@ -151,6 +172,24 @@ class ReplyStore:
             self._received[key] = None
             self._unreceived.remove(key, entry)
         return entry.reply
+
+    def unreceived_slots(self) -> list[int]:
+        """Return the slots that have unreceived replies."""
+        self._expire()
+        return list(self._unreceived.by_slot)
+
+    def newest_unreceived(self, slot: int) -> HeldReply | None:
+        """Return the reply of a slot that its requester is most likely to ask for, if any."""
+        if (keys := self._unreceived.by_slot.get(slot)) is None:
+            return None
+        key = next(reversed(keys))
+        _, reply, owner = self._replies[key]
+        return HeldReply(*key, reply, owner.name if owner.kind == "credential" else None)
+
+    def discard(self, topic: str, reply_id: str) -> None:
+        """Remove a reply, if it is stored."""
+        if (topic, reply_id) in self._replies:
+            self._remove((topic, reply_id))
 
     def usage(self) -> Usage:
         """Return the bytes of the replies that were not received, and their largest owner."""

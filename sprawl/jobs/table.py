@@ -49,6 +49,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.group-lag": Job(RETRY, "measures the lag of consumer groups"),
     "broker.mirrors": Job(RETRY, "samples the state of mirror topics"),
     "broker.record-time-retention": Job(RETRY, "applies age limits by record timestamp"),
+    "broker.replies": Job(RETRY, "forwards held replies to new leaders"),
     "broker.revocations": Job(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
     "broker.time-index": Job(RETRY, "indexes record timestamps"),
     "broker.topic-quotas": Job(RETRY, "measures the usage of storage quotas"),

@@ -15,7 +15,7 @@ import orjson
 from kio.index import load_request_schema
 from msgspec import structs
 
-from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets
+from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.requests.users import (
     GetUsersVersion,
@@ -221,6 +221,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         FindAppendTimes([(TopicPartition(77, 1, 9), 5)]),
         FindOffsets([(TopicPartition(77, 1, 9), 1_700_000_000_000)]),
         ReservePartitions("orders", 12),
+        PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)
     return {"operation": _named(requests, bodies)}

@@ -5,6 +5,7 @@ import hashlib
 
 import pytest
 
+from sprawl._native import slot_of
 from sprawl.broker.replies import ReplyStore
 from sprawl.errors import RateLimited
 from sprawl.limits import REPLY_ABANDONED_S, REPLY_TTL_S
@@ -84,3 +85,19 @@ async def test_a_reply_after_a_wait_that_timed_out_is_stored():
     replies.put("t", 0)
     assert replies.store.usage()[0] > len(REPLY)
     assert await replies.receive("t", 0) == [0]
+
+
+async def test_only_unreceived_replies_are_listed_for_forwarding():
+    replies, slot = Replies(), slot_of("t", 0)
+    store = replies.store
+    replies.put("t", 0)
+    replies.put("t", 1, 2, author="shop")
+    assert await replies.receive("t", 2) == [2]
+    assert (store.unreceived_slots(), store.has_unreceived.is_set()) == ([slot], True)
+    newest = store.newest_unreceived(slot)
+    assert newest == ("t", hashlib.sha256(b"t1").hexdigest(), REPLY, "shop")
+    store.discard("t", newest.reply_id)
+    assert store.newest_unreceived(slot).author is None
+    replies.now_s = REPLY_TTL_S
+    assert (store.unreceived_slots(), store.has_unreceived.is_set()) == ([], False)
+    assert store.newest_unreceived(slot) is None

@@ -50,6 +50,17 @@ class PublishRecord(Operation[None], tag=6, frozen=True):
         return partition_of(self.key, count, str(known["config"]["partitioner"]))
 
 
+class PutReply(Operation[None], tag=45, frozen=True):
+    """Store a reply that the slot's previous leader held. ``author`` is the worker's credential."""
+
+    is_write: ClassVar[bool] = True
+    feature: ClassVar[Feature] = Feature.REPLY_FORWARDING
+    topic: str
+    reply_id: str
+    reply: bytes
+    author: str | None
+
+
 class PublishRecords(Operation[list[RecordFailure]], tag=40, frozen=True):
     """Durably append the records of a batch, each deduplicated by its own idempotency key.
 

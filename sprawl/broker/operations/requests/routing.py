@@ -8,6 +8,7 @@ from sprawl.broker.operations.requests.messages import (
     FindOffsets,
     PublishRecord,
     PublishRecords,
+    PutReply,
     ReadPartition,
 )
 from sprawl.broker.operations.requests.monitoring import (
@@ -76,6 +77,7 @@ AnyOperation = (
     | ReservePartitions
     | PublishRecord
     | PublishRecords
+    | PutReply
     | ReadPartition
     | ExplainDelivery
     | DescribeBacklog
@@ -101,7 +103,7 @@ AnyOperation = (
 def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
     """Return the slot whose leader runs an operation, according to the metadata in ``engine``."""
     match operation:
-        case PutTopic(topic) | DeleteTopic(topic) | PurgeTopic(topic):
+        case PutTopic(topic) | DeleteTopic(topic) | PurgeTopic(topic) | PutReply(topic):
             return slot_of(topic, 0)
         case (
             DescribeTopic(topic, partition)
