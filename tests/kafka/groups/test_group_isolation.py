@@ -10,7 +10,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal
 from tests.kafka.groups import client as api
-from tests.support.kafka.deployment import deploy, eventually, unique
+from tests.support.kafka.deployment import deploy, eventually, unique, wait_for_balance
 from tests.support.kafka.wire import LIST_OFFSETS
 
 ORDERS = ("orders.*",)
@@ -35,6 +35,8 @@ def shared(request, tmp_path_factory):
     with deploy(folder, request.param, authFile=auth, clusterSecretFile=secret) as sprawl:
         sprawl.auth, sprawl.tokens = auth, tokens
         sprawl.http.headers.update(bearer(sprawl, "root"))
+        if request.param > 1:
+            wait_for_balance(sprawl)  # The clients here do not follow a coordinator that moves.
         for topic in ("orders.eu", "secret.pay"):
             create(sprawl, topic)
         # The first group moves all groups to the leaders of their own slots.

@@ -173,14 +173,15 @@ class Deployment:
 
 
 def wait_for_balance(sprawl):
-    """Wait until every node leads slots and has its replicas, so that any one can fail."""
+    """Wait until every node leads its slots and has its replicas, so that any one can fail."""
 
     def is_balanced(node):
         members = sprawl.get("/v1/cluster", node)["members"]
         return (
             len(members) == len(sprawl.nodes)
             and sum(one["voter"] for one in members) >= 3
-            and all(one["leads"] and not one["incoming"] for one in members)
+            and all(one["leads"] >= max(1, one["preferred_leads"]) for one in members)
+            and not any(one["incoming"] for one in members)
         )
 
     until(lambda: all(map(is_balanced, sprawl.nodes)), timeout_s=180, interval_s=1)
