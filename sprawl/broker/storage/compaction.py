@@ -144,12 +144,26 @@ class Compactions:
                 await asyncio.sleep(_POLL_S)
         while not await self._poll_bucket(compaction):  # noqa: ASYNC110 # polls the coordinator
             await asyncio.sleep(_POLL_S)
+        if compaction.bucket is not None and self._peers is not None:
+            await self._seal_members(compaction.id)
         if compaction.bucket is not None and self._tiers.bucket_warnings is not None:
             compaction.bucket.warnings = await self._tiers.bucket_warnings()
         is_complete = all(node.state == "completed" for node in compaction.nodes) and (
             compaction.bucket is None or compaction.bucket.state == "completed"
         )
         compaction.state = "completed" if is_complete else "incomplete"
+
+    async def _seal_members(self, compaction_id: str) -> None:
+        """Make the followers apply the new manifests, so that a failover exposes no erased record.
+
+        They do so when they seal a window, as in the first phase. Another id repeats that phase.
+        """
+        request = PhaseRequest(f"{compaction_id}-seal", Phase.RETENTION)
+        while True:
+            polls = (self._poll_member(member, request) for member in self._view.cluster.members)
+            if all(is_done for _, is_done in filter(None, await asyncio.gather(*polls))):
+                return
+            await asyncio.sleep(_POLL_S)
 
     async def _poll_members(self, compaction: Compaction, phase: Phase) -> bool:
         """Return True once every reachable member has completed ``phase``."""
