@@ -113,7 +113,13 @@ async def test_expiry_yields_to_the_event_loop_between_ranges(
     await _until(storage, lambda: any(storage.tier.store.state.items(b"released:")))
     assert cloud.catalogue.segments_count == 1
     storage.now_ns += RELEASED_GRACE_S * SECOND
-    await _until(storage, lambda: cloud.catalogue.segments_count == 0)
+
+    def is_deleted() -> bool:
+        # The first cleanup may end after that step, and the next is due an hour later.
+        storage.now_ns += 3_600 * SECOND
+        return cloud.catalogue.segments_count == 0
+
+    await _until(storage, is_deleted)
     assert len(set(engine.turns)) == len(engine.turns) == len(topics)
     assert [storage.held(topic)["low_offset"] for topic in topics] == [10, 10, 10]
     moving.cancel()
