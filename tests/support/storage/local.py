@@ -80,6 +80,7 @@ class Storage:
     disk_bytes_max: int = 0
     cloud_age_s: float | None = None
     node_id: str = "n"
+    window_bytes: int = 1 << 20
     engine: Engine = field(init=False)
     tier: DiskTier = field(init=False)
     marks: "asyncio.Queue[int]" = field(default_factory=asyncio.Queue)
@@ -94,7 +95,8 @@ class Storage:
         self.tier = open_tier(
             LogLocation(self.directory, starts),
             TierLimits(
-                memory_bytes_max=1 << 22,
+                # The tier derives the window size from this limit.
+                memory_bytes_max=4 * self.window_bytes,
                 memory_age_s=3_600,
                 disk_bytes_max=self.disk_bytes_max,
                 cloud_age_s=self.cloud_age_s,

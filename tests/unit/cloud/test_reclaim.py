@@ -23,7 +23,8 @@ pytestmark = [pytest.mark.medium, pytest.mark.parametrize("kind", ["folder"])]
 @pytest.fixture
 async def storage(tmp_path):
     (tmp_path / "data").mkdir()
-    storage = Storage(tmp_path / "data", 1, cloud_age_s=3_600)
+    # A busy topic has over 1 MiB in one window, so no seal may fall inside its messages.
+    storage = Storage(tmp_path / "data", 1, cloud_age_s=3_600, window_bytes=2 << 20)
     storage.open()
     yield storage
     await storage.tier.stop()
