@@ -6,7 +6,7 @@ from tests.support.api.backlogs import Broker, jobs_of
 from tests.support.api.backups import move_to, sprawlctl
 from tests.support.api.calls import ask, call
 from tests.support.cloud.queries import settings_of
-from tests.support.nodes.sharded import leader_first, start_sharded
+from tests.support.nodes.sharded import leader_first, partition_row, start_sharded
 
 pytestmark = [pytest.mark.long, pytest.mark.no_failover]
 
@@ -17,13 +17,14 @@ def segment_bytes(node):
 
 
 def test_every_replica_uses_the_rewritten_segment(nodes, tmp_path):
-    cluster = leader_first(start_sharded(nodes, 3, **settings_of(tmp_path / "objects")), "t")
+    cluster = leader_first(start_sharded(nodes, 4, **settings_of(tmp_path / "objects")), "t")
     leader = cluster[0]
     call(leader, "PUT", "topics/t", cleanup_policy="compact")
     Broker(leader, "t", "t", leader.kill).publish(jobs_of(["k"], 5))
     move_to("cloud", leader, "t")
     before = segment_bytes(leader)
     sprawlctl("tier", "compact", "-n", leader.url)
-    after = [segment_bytes(node) for node in cluster]
+    replicas = partition_row(leader, "t")["replicas"]
+    after = [segment_bytes(node) for node in cluster if node.name in replicas]
     assert after == [after[0]] * 3
     assert 0 < after[0] < before

@@ -145,7 +145,7 @@ class Compactions:
         while not await self._poll_bucket(compaction):  # noqa: ASYNC110 # polls the coordinator
             await asyncio.sleep(_POLL_S)
         if compaction.bucket is not None and self._peers is not None:
-            await self._seal_members(compaction.id)
+            await self._seal_members(compaction)
         if compaction.bucket is not None and self._tiers.bucket_warnings is not None:
             compaction.bucket.warnings = await self._tiers.bucket_warnings()
         is_complete = all(node.state == "completed" for node in compaction.nodes) and (
@@ -153,25 +153,37 @@ class Compactions:
         )
         compaction.state = "completed" if is_complete else "incomplete"
 
-    async def _seal_members(self, compaction_id: str) -> None:
+    async def _seal_members(self, compaction: Compaction) -> None:
         """Make the followers apply the new manifests, so that a failover exposes no erased record.
 
         They do so when they seal a window, as in the first phase. Another id repeats that phase.
+        This is needed even if no segment was rewritten, because an earlier pass may have done that.
         """
-        request = PhaseRequest(f"{compaction_id}-seal", Phase.RETENTION)
+        request, erased = PhaseRequest(f"{compaction.id}-seal", Phase.RETENTION), compaction.nodes
         while True:
-            polls = (self._poll_member(member, request) for member in self._view.cluster.members)
-            if all(is_done for _, is_done in filter(None, await asyncio.gather(*polls))):
+            results = await self._poll_all(request)
+            unsealed = {
+                node.node_id: node
+                for node, is_done in results
+                if not is_done or node.state != "running"
+            }
+            compaction.nodes = [
+                unsealed.get(node.node_id, node) if node.state == "completed" else node
+                for node in erased
+            ]
+            if all(is_done for _, is_done in results):
                 return
             await asyncio.sleep(_POLL_S)
 
     async def _poll_members(self, compaction: Compaction, phase: Phase) -> bool:
         """Return True once every reachable member has completed ``phase``."""
-        request = PhaseRequest(compaction.id, phase)
-        polls = (self._poll_member(member, request) for member in self._view.cluster.members)
-        results = list(filter(None, await asyncio.gather(*polls)))
+        results = await self._poll_all(PhaseRequest(compaction.id, phase))
         compaction.nodes = [node for node, _ in results]
         return all(is_done for _, is_done in results)
+
+    async def _poll_all(self, request: PhaseRequest) -> list[tuple[NodeCompaction, bool]]:
+        polls = (self._poll_member(member, request) for member in self._view.cluster.members)
+        return list(filter(None, await asyncio.gather(*polls)))
 
     async def _poll_member(
         self, member: MemberView, request: PhaseRequest
@@ -193,8 +205,10 @@ class Compactions:
             return None
         node.remaining_bytes, node.warnings = progress.remaining_bytes, progress.warnings
         node.detail = progress.detail or "; ".join(progress.errors)
-        if progress.is_done and request.phase == Phase.ERASURE:
-            node.state = "incomplete" if progress.errors else "completed"
+        if progress.is_done and progress.errors:
+            node.state = "incomplete"
+        elif progress.is_done and request.phase == Phase.ERASURE:
+            node.state = "completed"
         return node, progress.is_done
 
     async def _poll_bucket(self, compaction: Compaction) -> bool:

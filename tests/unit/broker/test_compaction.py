@@ -1,0 +1,96 @@
+"""A full compaction reports a member that does not apply the bucket's new manifests."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from sprawl.broker.storage import compaction
+from sprawl.broker.storage.compaction import Compactions
+from sprawl.broker.tiers import Tiers
+from sprawl.cloud.cleanup.progress import PassProgress
+from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.errors import DiskFailed, Unavailable
+from tests.support.polling import async_until
+
+
+class Log:
+    remaining_bytes = 0
+
+    def __init__(self, member):
+        self.errors, self.warnings, self._member = [], [], member
+
+    async def apply_retention(self):
+        if self._member.log_error is not None:
+            raise self._member.log_error
+
+    async def erase(self):
+        self.warnings = ["topic t may keep older values"]
+
+
+class Cluster:
+    """Node a drives the compaction. Node b gets ``faults`` when the bucket is rewritten."""
+
+    def __init__(self, **faults):
+        self._faults = faults
+        self.a, self.b = map(self._new_member, "ab")
+
+    def _new_member(self, node_id):
+        member = SimpleNamespace(log_error=None, link_error=None)
+        members = (MemberView(node_id=name, host=name, port=1, http_port=2) for name in "ab")
+        cluster = ClusterView(members=tuple(members), leader_id="a")
+        member.compactions = Compactions(
+            SimpleNamespace(node_id=node_id, cluster=cluster),
+            Tiers(new_compaction=lambda: Log(member), compact_bucket=self._compact_bucket),
+            self,
+            lambda _name, work: asyncio.create_task(work),
+        )
+        return member
+
+    async def _compact_bucket(self, _compaction_id):
+        vars(self.b).update(self._faults)
+        return PassProgress(is_done=True, rewritten_segments=1)
+
+    async def propagate_metadata(self):
+        pass
+
+    async def poll_compaction(self, _node_id, body):
+        if self.b.link_error is not None:
+            raise self.b.link_error
+        return self.b.compactions.serve(body)
+
+
+@pytest.fixture(autouse=True)
+def short_timers(monkeypatch):
+    monkeypatch.setattr(compaction, "_POLL_S", 0.001)
+    monkeypatch.setattr(compaction, "_UNREACHABLE_AFTER_S", 0.01)
+
+
+def rows(progress):
+    return [(node.state, node.detail) for node in progress.nodes]
+
+
+@pytest.mark.parametrize(
+    ("faults", "row"),
+    [
+        ({"link_error": Unavailable("no link")}, ("unreachable", "no link")),
+        ({"log_error": DiskFailed("fsync failed")}, ("incomplete", "fsync failed")),
+    ],
+)
+async def test_a_member_that_fails_after_the_bucket_pass_is_reported(faults, row):
+    progress = Cluster(**faults).a.compactions.start()
+    await async_until(lambda: progress.state != "running")
+    assert (progress.state, rows(progress)) == ("incomplete", [("completed", ""), row])
+
+
+async def test_a_member_that_waits_after_the_bucket_pass_says_why():
+    cluster = Cluster(log_error=Unavailable("waiting for the leaders"))
+    progress = cluster.a.compactions.start()
+    waiting = [("completed", ""), ("running", "waiting for the leaders")]
+    await async_until(lambda: rows(progress) == waiting)
+    assert progress.state == "running"
+
+    cluster.b.log_error = None
+    await async_until(lambda: progress.state != "running")
+    assert (progress.state, rows(progress)) == ("completed", [("completed", "")] * 2)
+    assert all(node.warnings == ["topic t may keep older values"] for node in progress.nodes)
