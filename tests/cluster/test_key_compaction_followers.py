@@ -5,7 +5,7 @@ import pytest
 from tests.support.api.backlogs import Broker, jobs_of
 from tests.support.api.backups import move_to, sprawlctl
 from tests.support.api.calls import ask, call
-from tests.support.cloud.queries import settings_of
+from tests.support.cloud.queries import rows_of, settings_of
 from tests.support.nodes.sharded import leader_first, partition_row, start_sharded
 
 pytestmark = [pytest.mark.long, pytest.mark.no_failover]
@@ -22,9 +22,9 @@ def test_every_replica_uses_the_rewritten_segment(nodes, tmp_path):
     call(leader, "PUT", "topics/t", cleanup_policy="compact")
     Broker(leader, "t", "t", leader.kill).publish(jobs_of(["k"], 5))
     move_to("cloud", leader, "t")
-    before = segment_bytes(leader)
     sprawlctl("tier", "compact", "-n", leader.url)
     replicas = partition_row(leader, "t")["replicas"]
     after = [segment_bytes(node) for node in cluster if node.name in replicas]
     assert after == [after[0]] * 3
-    assert 0 < after[0] < before
+    assert after[0] > 0
+    assert rows_of(tmp_path / "objects", "select count(*) from messages") == [(1,)]

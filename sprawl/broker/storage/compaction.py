@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 import time
+from collections.abc import Container
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -156,21 +157,24 @@ class Compactions:
     async def _seal_members(self, compaction: Compaction) -> None:
         """Make the followers apply the new manifests, so that a failover exposes no erased record.
 
-        They do so when they seal a window, as in the first phase. Another id repeats that phase.
-        This is needed even if no segment was rewritten, because an earlier pass may have done that.
+        They do so when they seal a window. The first phase seals and then waits for replication, so
+        it runs twice. This is needed even if only an earlier pass has rewritten segments.
         """
-        request, erased = PhaseRequest(f"{compaction.id}-seal", Phase.RETENTION), compaction.nodes
+        for step in ("replicate", "seal"):
+            await self._repeat_first_phase(compaction, f"{compaction.id}-{step}")
+
+    async def _repeat_first_phase(self, compaction: Compaction, job_id: str) -> None:
+        """Run the first phase again on the members that have not failed, and report new failures."""
+        nodes = {node.node_id: node for node in compaction.nodes}
+        failed = {node_id for node_id, node in nodes.items() if node.state != "completed"}
         while True:
-            results = await self._poll_all(request)
-            unsealed = {
+            results = await self._poll_all(PhaseRequest(job_id, Phase.RETENTION), skipped=failed)
+            changed = {
                 node.node_id: node
                 for node, is_done in results
                 if not is_done or node.state != "running"
             }
-            compaction.nodes = [
-                unsealed.get(node.node_id, node) if node.state == "completed" else node
-                for node in erased
-            ]
+            compaction.nodes = list((nodes | changed).values())
             if all(is_done for _, is_done in results):
                 return
             await asyncio.sleep(_POLL_S)
@@ -181,8 +185,11 @@ class Compactions:
         compaction.nodes = [node for node, _ in results]
         return all(is_done for _, is_done in results)
 
-    async def _poll_all(self, request: PhaseRequest) -> list[tuple[NodeCompaction, bool]]:
-        polls = (self._poll_member(member, request) for member in self._view.cluster.members)
+    async def _poll_all(
+        self, request: PhaseRequest, skipped: Container[str] = ()
+    ) -> list[tuple[NodeCompaction, bool]]:
+        members = (member for member in self._view.cluster.members if member.node_id not in skipped)
+        polls = (self._poll_member(member, request) for member in members)
         return list(filter(None, await asyncio.gather(*polls)))
 
     async def _poll_member(

@@ -23,6 +23,7 @@ class Log:
     async def apply_retention(self):
         if self._member.log_error is not None:
             raise self._member.log_error
+        self._member.has_applied = self._member.has_received
 
     async def erase(self):
         self.warnings = ["topic t may keep older values"]
@@ -32,11 +33,11 @@ class Cluster:
     """Node a drives the compaction. Node b gets ``faults`` when the bucket is rewritten."""
 
     def __init__(self, **faults):
-        self._faults = faults
+        self._faults, self._is_rewritten = faults, False
         self.a, self.b = map(self._new_member, "ab")
 
     def _new_member(self, node_id):
-        member = SimpleNamespace(log_error=None, link_error=None)
+        member = SimpleNamespace(log_error=None, link_error=None, has_received=False)
         members = (MemberView(node_id=name, host=name, port=1, http_port=2) for name in "ab")
         cluster = ClusterView(members=tuple(members), leader_id="a")
         member.compactions = Compactions(
@@ -49,10 +50,13 @@ class Cluster:
 
     async def _compact_bucket(self, _compaction_id):
         vars(self.b).update(self._faults)
+        self._is_rewritten = True
         return PassProgress(is_done=True, rewritten_segments=1)
 
     async def propagate_metadata(self):
-        pass
+        # Replication is slower than the polls.
+        await asyncio.sleep(0.005)
+        self.b.has_received = self._is_rewritten
 
     async def poll_compaction(self, _node_id, body):
         if self.b.link_error is not None:
@@ -94,3 +98,18 @@ async def test_a_member_that_waits_after_the_bucket_pass_says_why():
     await async_until(lambda: progress.state != "running")
     assert (progress.state, rows(progress)) == ("completed", [("completed", "")] * 2)
     assert all(node.warnings == ["topic t may keep older values"] for node in progress.nodes)
+
+
+async def test_a_follower_applies_manifests_that_arrive_after_the_poll():
+    cluster = Cluster()
+    progress = cluster.a.compactions.start()
+    await async_until(lambda: progress.state != "running")
+    assert (progress.state, cluster.b.has_applied) == ("completed", True)
+
+
+async def test_a_member_that_missed_the_erasure_is_not_waited_for_when_it_returns():
+    cluster = Cluster(link_error=None, log_error=Unavailable("catching up"))
+    cluster.b.link_error = Unavailable("no link")
+    progress = cluster.a.compactions.start()
+    await async_until(lambda: progress.state != "running")
+    assert rows(progress) == [("completed", ""), ("unreachable", "no link")]
