@@ -9,6 +9,7 @@ from dataclasses import replace
 import httpx
 import pytest
 
+from sprawl.cluster.alone import is_alone
 from sprawl.model import first_start
 from sprawl.node.data.directory import open_directory
 from tests.support.api.calls import ask, payloads, publish, store
@@ -239,9 +240,8 @@ def test_a_wiped_seed_is_also_rejected_at_a_new_address(nodes: Nodes) -> None:
     assert publish(first, "t", "lost").status_code == 503
 
 
-@pytest.mark.long
-def test_a_wiped_node_does_not_resume_its_former_leadership(nodes: Nodes) -> None:
-    """The node replays Raft entries from when it was the only member and must not act on them."""
+def replace_first_node(nodes: Nodes, program: str) -> tuple[NodeProcess, list[NodeProcess]]:
+    """Wipe and remove the node that bootstrapped a cluster of three, then spawn it to rejoin."""
     first = nodes.start("one")
     others = [nodes.start(name, first) for name in ("two", "three")]
 
@@ -254,8 +254,15 @@ def test_a_wiped_node_does_not_resume_its_former_leadership(nodes: Nodes) -> Non
     shutil.rmtree(first.directory)
     until(lambda: remove(others[0], "one").status_code == 200)
     first.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{others[0].bind_port}"
-    first.program = "slow-replay"
+    first.program = program
     first.spawn()
+    return first, others
+
+
+@pytest.mark.long
+def test_a_wiped_node_does_not_resume_its_former_leadership(nodes: Nodes) -> None:
+    """The node replays Raft entries from when it was the only member and must not act on them."""
+    first, others = replace_first_node(nodes, "slow-replay")
     taken: list[str] = []
 
     def has_taken() -> bool:
@@ -266,6 +273,36 @@ def test_a_wiped_node_does_not_resume_its_former_leadership(nodes: Nodes) -> Non
 
     until(has_taken)
     assert not set(taken) - set(payloads(others[1], "t"))
+
+
+@pytest.mark.long
+def test_a_node_that_replays_its_former_bootstrap_is_not_stopped_by_a_caller(nodes: Nodes) -> None:
+    first, others = replace_first_node(nodes, "held-replay")
+    until((first.directory / "checked").exists)
+    (first.directory / "held").unlink()
+    until(lambda: stops(first) or first.is_ready())
+    assert not stops(first)
+    store(first, "t", "kept")
+    assert payloads(others[1], "t") == ["kept"]
+
+
+@pytest.mark.parametrize("has_seeds", [True, False])
+@pytest.mark.long
+def test_a_node_that_crashes_while_replaying_its_former_bootstrap_resumes(
+    nodes: Nodes, has_seeds: bool
+) -> None:
+    first, others = replace_first_node(nodes, "held-replay")
+    until((first.directory / "held").exists)
+    first.kill()
+    first.program = others[0].program
+    if not has_seeds:
+        del first.settings["SPRAWL_CLUSTER_SEEDS"]
+    first.start()
+    # With this marker, the next boot would accept publishes without its cluster.
+    assert not is_alone(first.directory)
+    assert first.log.read_text().count("Admitted to cluster") == 1
+    store(first, "t", "kept")
+    assert payloads(others[1], "t") == ["kept"]
 
 
 @pytest.mark.parametrize("has_new_id", [False, True])

@@ -86,6 +86,8 @@ PROGRAMS: Final = {
     "failing-jobs": ["-m", "tests.support.nodes.variants.failing_jobs"],
     # Applies one Raft entry per tick.
     "slow-replay": ["-m", "tests.support.nodes.variants.slow_replay"],
+    # Pauses the replay at the state in which its id was the only member.
+    "held-replay": ["-m", "tests.support.nodes.variants.held_replay"],
     # Crashes while resyncing from a stale disk.
     "resync-crash": ["-m", "tests.support.nodes.variants.resync_crash"],
     # Uses an unsupported peer protocol version.

@@ -7,7 +7,7 @@ from sprawl.cli.node import main
 from sprawl.cluster.control import consensus, control, wire
 
 
-class _SlowReplay(consensus.Consensus):
+class SlowReplay(consensus.Consensus):
     _waiting: ClassVar[deque[tuple[str, bytes]]] = deque()
 
     @property
@@ -32,5 +32,5 @@ class _SlowReplay(consensus.Consensus):
 
 
 if __name__ == "__main__":
-    control.Consensus = _SlowReplay  # type: ignore[attr-defined,misc]
+    control.Consensus = SlowReplay  # type: ignore[attr-defined,misc]
     raise SystemExit(main())
