@@ -21,7 +21,7 @@ from sprawl.cluster.control.commands import Member
 from sprawl.cluster.control.engine import Engine, Timing
 from sprawl.cluster.control.journal import Journal
 from sprawl.cluster.control.snapshot import load_snapshot
-from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state import ClusterState, lists_predecessor
 from sprawl.cluster.control.state_machine import Machine, Outcome, decode_state
 from sprawl.cluster.control.wire import Propose, Stalled, decode_frame, encode_frame
 from sprawl.errors import DiskFull, StartError
@@ -74,7 +74,8 @@ class Consensus:
     """A Raft node whose files are in ``folder``.
 
     ``voters`` is used only if there are no files yet. Pass ``(node_id,)`` to bootstrap a cluster,
-    or the voters of an existing cluster to wait until they add this node.
+    or the voters of an existing cluster to wait until they add this node. ``joined`` is this node's
+    member record, unless it bootstrapped the cluster.
     """
 
     def __init__(
@@ -86,8 +87,10 @@ class Consensus:
         rng: Random,
         now_ns: int,
         timing: Timing | None = None,
+        joined: Member | None = None,
     ) -> None:
         self._node_id = node_id
+        self._joined = joined
         self._machine = Machine()
         # The term of the latest leadership transfer, and the time of the tick that followed it.
         self._transfer_term = -1
@@ -326,6 +329,10 @@ class Consensus:
             outcome = self._machine.outcome(key)
             if outcome is not None:
                 self._complete_proposal(key, outcome)
+
+    def predates_join(self) -> bool:
+        """Return whether the state lists an earlier node with this node's id."""
+        return lists_predecessor(self._machine.state.members, self._joined)
 
     def _complete_proposal(self, key: bytes, outcome: Outcome) -> None:
         if self._pending.pop(key, None) is not None:

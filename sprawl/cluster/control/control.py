@@ -18,9 +18,15 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from sprawl.clock import Clock
-from sprawl.cluster.control.commands import KEY_BYTES, Command, CreateCluster, encode_request
+from sprawl.cluster.control.commands import (
+    KEY_BYTES,
+    Command,
+    CreateCluster,
+    Member,
+    encode_request,
+)
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output, supports_quiescence
-from sprawl.cluster.control.state import ClusterState
+from sprawl.cluster.control.state import ClusterState, lists_predecessor
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.control.watchdog import Watchdog
 from sprawl.cluster.control.wire import Stalled, encode_frame
@@ -49,6 +55,7 @@ class Control:
 
     With ``bootstrap``, a node without Raft state bootstraps a new cluster. Without it, the node
     waits until one of ``voters`` proposes its ``Join``. Existing state on disk overrides both.
+    ``joined`` is this node's member record, unless it bootstrapped the cluster.
 
     ``send(node_id, body)`` may drop frames, but must not duplicate or alter them. ``rng`` generates
     idempotency keys, so every start needs a new seed. ``on_change`` receives the latest state, and
@@ -67,6 +74,7 @@ class Control:
         on_failed: Callable[[SprawlError], None],
         bootstrap: Callable[[], Awaitable[CreateCluster]] | None = None,
         voters: Sequence[str] = (),
+        joined: Member | None = None,
     ) -> None:
         assert bootstrap is None or not voters, "a node either bootstraps or joins a cluster"
         self.state = ClusterState(node_id)
@@ -81,6 +89,7 @@ class Control:
         self._on_failed = on_failed
         self._bootstrap = bootstrap
         self._voters = (node_id,) if bootstrap is not None else tuple(voters)
+        self._joined = joined
         self._inbox: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
         self._outbox: deque[Output] = deque()
         self._live_peers: frozenset[str] = frozenset()
@@ -97,6 +106,11 @@ class Control:
         """Whether this node believes it is the Raft leader. Fence actions with ``state.term``."""
         return self.state.is_leader
 
+    @property
+    def predates_join(self) -> bool:
+        """Whether ``state`` lists an earlier node with this node's id."""
+        return lists_predecessor(self.state.members, self._joined)
+
     async def start(self, timeout_s: float = CONTROL_TIMEOUT_S) -> None:
         """Open the Raft files and start the thread. A sole voter is the leader on return.
 
@@ -107,7 +121,7 @@ class Control:
         self._thread.start()
         try:
             await self._opened
-            if self.state.voters == {self._node_id}:
+            if self.state.voters == {self._node_id} and not self.predates_join:
                 await self.wait(lambda state: state.is_leader, timeout_s)
                 if self._bootstrap is not None and not self.state.cluster_id:
                     outcome = await self.propose(await self._bootstrap(), timeout_s)
@@ -347,6 +361,7 @@ class Control:
             self._voters,
             rng=self._jitter_rng,
             now_ns=now_ns(),
+            joined=self._joined,
         )
         try:
             is_open, is_more = False, True

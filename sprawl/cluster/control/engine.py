@@ -83,6 +83,9 @@ class ReplicatedState(Protocol):
     def restore(self, state: bytes) -> None:
         """Replace the current state with one that has passed ``check``."""
 
+    def predates_join(self) -> bool:
+        """Return whether the state lists an earlier node with this node's id."""
+
 
 class Engine:
     """The Raft protocol for one member. Its clock advances only in ``receive`` and ``tick``."""
@@ -470,6 +473,9 @@ class Engine:
         self._raft._SyncObj__raftLeader = None  # noqa: SLF001
         others = {str(node.id) for node in self._raft.otherNodes}
         if not self._is_voter:
+            return False
+        if not others and self._applied.predates_join():
+            # The sole voter was an earlier node. No pre-vote would show that this log is behind.
             return False
         if not others or self._raft._SyncObj__transferInProgress:  # noqa: SLF001
             return True

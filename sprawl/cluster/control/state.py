@@ -13,8 +13,19 @@ from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Member, SigningKey
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.slot_index import EMPTY_INDEX, SlotIndex
+from sprawl.model import is_same_directory
 
 _NO_MEMBERS: Final[Mapping[str, Member]] = MappingProxyType({})
+
+
+def lists_predecessor(members: Mapping[str, Member], joined: Member | None) -> bool:
+    """Return True if ``members`` lists an earlier node with the id of one that joined the cluster.
+
+    That node is then replaying history. ``joined`` is None for the node that bootstrapped it.
+    """
+    if joined is None or (known := members.get(joined.node_id)) is None:
+        return False
+    return not is_same_directory(known.boot_count, joined.boot_count)
 
 
 @dataclass(frozen=True)

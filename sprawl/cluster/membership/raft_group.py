@@ -10,7 +10,7 @@ from msgspec import structs
 
 from sprawl import portable
 from sprawl.clock import Clock
-from sprawl.cluster.alone import JOIN_RESPONSE_NAME, has_joined, is_alone
+from sprawl.cluster.alone import JOIN_RESPONSE_NAME, is_alone
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import SECRET_BYTES, Command, CreateCluster, SigningKey
 from sprawl.cluster.control.state_machine import Outcome
@@ -23,7 +23,6 @@ from sprawl.cluster.membership.raft_liveness import RaftLiveness
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.store.filesystem import sync_folder
-from sprawl.model import is_same_directory
 
 
 def no_cluster_error() -> Unavailable:
@@ -81,11 +80,7 @@ class RaftGroup:
         A node that joined may be replaying entries in which an earlier node with its id was the
         only member.
         """
-        node, members = self._node, self.state.members
-        if members.keys() != {node.node_id}:
-            return False
-        is_this_node = is_same_directory(members[node.node_id].boot_count, node.boot_count)
-        return is_this_node or not has_joined(node.directory)
+        return self.state.members.keys() == {self._node.node_id} and not self.control.predates_join
 
     async def propose(self, command: Command) -> Outcome:
         """Commit a command and return its outcome. Raises Unavailable or Timeout."""
@@ -136,6 +131,7 @@ class RaftGroup:
             on_failed=self._on_fatal,
             bootstrap=None if voters else self._bootstrap_command,
             voters=voters,
+            joined=self._node.member if joined else None,
         )
         try:
             await control.start()

@@ -66,12 +66,16 @@ class Cluster:
         self._frames: deque[tuple[str, str, bytes]] = deque()
         self._durable: dict[str, int] = {}
 
-    def start(self, node_id: str, voters: Iterable[str] = ()) -> Consensus:
+    def start(
+        self, node_id: str, voters: Iterable[str] = (), joined: Member | None = None
+    ) -> Consensus:
         folder = self.folder / node_id
         folder.mkdir(exist_ok=True)
         self.states[node_id] = ClusterState(node_id)
         rng = Random(self._rng.random())
-        node = Consensus(folder / "raft", node_id, tuple(voters), rng=rng, now_ns=self.now_ns)
+        node = Consensus(
+            folder / "raft", node_id, tuple(voters), rng=rng, now_ns=self.now_ns, joined=joined
+        )
         self.nodes[node_id] = node
         self._watch(node)
         self._watch_syncs(node_id, node)
