@@ -30,8 +30,11 @@ class Peers(Protocol):
     async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
         """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""
 
-    async def propagate_metadata(self) -> None:
-        """Wait briefly until the other nodes have this node's committed topic changes."""
+    async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
+        """Wait briefly until the other nodes have this node's committed topic changes.
+
+        If one node leads every slot, this waits only with ``includes_followers``.
+        """
 
     async def evict_memory(self) -> None:
         """Make all other nodes evict their memory tiers.

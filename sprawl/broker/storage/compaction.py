@@ -164,15 +164,17 @@ class Compactions:
             await self._repeat_first_phase(compaction, f"{compaction.id}-{step}")
 
     async def _repeat_first_phase(self, compaction: Compaction, job_id: str) -> None:
-        """Run the first phase again on the members that have not failed, and report new failures."""
+        """Run the first phase again on the reachable members, and report new failures."""
         nodes = {node.node_id: node for node in compaction.nodes}
-        failed = {node_id for node_id, node in nodes.items() if node.state != "completed"}
+        unreachable = {node_id for node_id, node in nodes.items() if node.state == "unreachable"}
+        # These members keep their first error.
+        failed = {node_id for node_id, node in nodes.items() if node.state == "incomplete"}
         while True:
-            results = await self._poll_all(PhaseRequest(job_id, Phase.RETENTION), skipped=failed)
+            results = await self._poll_all(PhaseRequest(job_id, Phase.RETENTION), unreachable)
             changed = {
                 node.node_id: node
                 for node, is_done in results
-                if not is_done or node.state != "running"
+                if not is_done or (node.state != "running" and node.node_id not in failed)
             }
             compaction.nodes = list((nodes | changed).values())
             if all(is_done for _, is_done in results):

@@ -101,7 +101,7 @@ class CompactionWorker:
                 if job.completed_phase < Phase.RETENTION:
                     await job.log.apply_retention()
                     if self._peers is not None:
-                        await self._peers.propagate_metadata()
+                        await self._peers.propagate_metadata(includes_followers=True)
                     job.completed_phase = Phase.RETENTION
                 if phase == Phase.ERASURE:
                     await job.log.erase()

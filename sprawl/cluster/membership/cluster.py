@@ -312,10 +312,10 @@ class Cluster:
         if self._replication is not None:
             await self._replication.leader_spread.spread(slots, unused)
 
-    async def propagate_metadata(self) -> None:
+    async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         if self._replication is not None:
-            await self._replication.propagate_metadata()
+            await self._replication.propagate_metadata(includes_followers=includes_followers)
 
     def caught_up_followers(self) -> Mapping[str, int]:
         """Return the native peer number of each follower that keeps up with this node."""

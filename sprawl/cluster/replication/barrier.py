@@ -48,10 +48,15 @@ class Barrier:
         """Whether a barrier is unconfirmed, so that commit positions must not be deferred."""
         return bool(self._waiters)
 
-    def start(self, done: Callable[[], None]) -> None:
-        """Call ``done`` once the other storage nodes have responded, or after a second."""
+    def start(self, done: Callable[[], None], *, includes_followers: bool = False) -> None:
+        """Call ``done`` once the other storage nodes have responded, or after a second.
+
+        If one node leads every slot, this waits only with ``includes_followers``.
+        """
         context = self._context
-        if not context.is_active or context.assignments.has_single_leader:
+        if not context.is_active or (
+            context.assignments.has_single_leader and not includes_followers
+        ):
             done()
             return
         self._barrier_number += 1

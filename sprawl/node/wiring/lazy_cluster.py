@@ -355,10 +355,10 @@ class LazyCluster:
         if self._cluster is not None:
             await self._cluster.spread_leaders(slots, unused)
 
-    async def propagate_metadata(self) -> None:
+    async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         if self._cluster is not None:
-            await self._cluster.propagate_metadata()
+            await self._cluster.propagate_metadata(includes_followers=includes_followers)
 
     async def evict_memory(self) -> None:
         """Ask all peers to evict their memory tiers."""

@@ -27,6 +27,7 @@ class Log:
 
     async def erase(self):
         self.warnings = ["topic t may keep older values"]
+        self.errors += self._member.erasure_errors
 
 
 class Cluster:
@@ -38,6 +39,7 @@ class Cluster:
 
     def _new_member(self, node_id):
         member = SimpleNamespace(log_error=None, link_error=None, has_received=False)
+        member.erasure_errors = []
         members = (MemberView(node_id=name, host=name, port=1, http_port=2) for name in "ab")
         cluster = ClusterView(members=tuple(members), leader_id="a")
         member.compactions = Compactions(
@@ -53,7 +55,10 @@ class Cluster:
         self._is_rewritten = True
         return PassProgress(is_done=True, rewritten_segments=1)
 
-    async def propagate_metadata(self):
+    async def propagate_metadata(self, *, includes_followers=False):
+        if not includes_followers:
+            # One node leads every slot.
+            return
         # Replication is slower than the polls.
         await asyncio.sleep(0.005)
         self.b.has_received = self._is_rewritten
@@ -105,6 +110,15 @@ async def test_a_follower_applies_manifests_that_arrive_after_the_poll():
     progress = cluster.a.compactions.start()
     await async_until(lambda: progress.state != "running")
     assert (progress.state, cluster.b.has_applied) == ("completed", True)
+
+
+async def test_a_member_that_could_not_erase_still_applies_the_manifests():
+    cluster = Cluster()
+    cluster.b.erasure_errors = ["a window is corrupt"]
+    progress = cluster.a.compactions.start()
+    await async_until(lambda: progress.state != "running")
+    assert rows(progress) == [("completed", ""), ("incomplete", "a window is corrupt")]
+    assert cluster.b.has_applied
 
 
 async def test_a_member_that_missed_the_erasure_is_not_waited_for_when_it_returns():

@@ -299,10 +299,10 @@ class Replication:
         self._replicator.leadership.move(slots, to)
         self._changed()
 
-    async def propagate_metadata(self) -> None:
+    async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         done = asyncio.Event()
-        self._replicator.barrier.start(done.set)
+        self._replicator.barrier.start(done.set, includes_followers=includes_followers)
         self._changed()
         await done.wait()
 

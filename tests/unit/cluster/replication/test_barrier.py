@@ -50,6 +50,20 @@ def test_response_to_an_earlier_barrier_does_not_release_a_later_one():
     assert second.called and not node.sent
 
 
+def test_a_single_leader_waits_for_its_followers_only_on_request():
+    node, topic_change, compaction = Node(), Mock(), Mock()
+    node.context.assignments = Assignments(
+        "a", storage_nodes=frozenset("abc"), has_single_leader=True
+    )
+    node.barrier.start(topic_change)
+    node.barrier.start(compaction, includes_followers=True)
+    node.barrier.flush(has_backlog=False)
+    node.deliver("b")
+    assert topic_change.called and not compaction.called
+    node.deliver("c")
+    assert compaction.called
+
+
 @pytest.mark.parametrize("change", [{"ticks": 10}, {"dead": {"c"}}, {"connected": {"b": 0}}])
 def test_silent_peer_does_not_block(change):
     node, done = Node(), Mock()
