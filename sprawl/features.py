@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from sprawl.errors import NotAvailable
 
-_RELEASE_BY_LEVEL: Final = {8: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.5.0"}
+_RELEASE_BY_LEVEL: Final = {8: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.5.0", 12: "0.6.0"}
 SUPPORTED_FEATURE_LEVEL: Final = max(_RELEASE_BY_LEVEL)
 """The level that this version advertises."""
 
@@ -82,6 +82,10 @@ class Feature(IntEnum):
     SEGMENT_MERGES = 11  # Replacement records, and the request `ListSequences`.
     INCREMENTAL_BACKUPS = 11  # The backup steps `offer` and `compare`, and backup format 3.
     REPLY_FORWARDING = 11  # The operation `PutReply`.
+
+    # Version 0.6.0. From here on, a node announces a level only once the upgrade is finalized.
+    JOB_IDS = 12  # Idempotency keys outlive their window, and are found after partitions are added.
+    JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.
 
 
 class FeatureSupport(Protocol):

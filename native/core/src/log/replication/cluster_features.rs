@@ -19,6 +19,8 @@ impl Feature {
     pub const HELD_RANGES: Self = Self(11);
     pub const MIRRORS: Self = Self(11);
     pub const STREAM_POSITIONS: Self = Self(11);
+    pub const JOB_IDS: Self = Self(12);
+    pub const JOB_STATE: Self = Self(12);
 }
 
 /// The features that the cluster's oldest member allows.
@@ -29,8 +31,9 @@ pub struct Features {
     pub is_quorum_enabled: bool,
     /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
-    /// The highest level that every member supports, or `None` without a cluster. From level 9 on it
-    /// never falls, because the cluster admits no member below it.
+    /// The lowest level of any member, or a standalone node's own. `None` allows every feature, for
+    /// a log outside a node. From level 9 on it never falls, because the cluster admits no member
+    /// below it.
     pub common_level: Option<u64>,
 }
 
@@ -49,7 +52,10 @@ impl Features {
         if self.supports(feature) {
             return Ok(());
         }
-        let detail = format!("{what} cannot be stored until every node of the cluster is upgraded");
+        let detail = format!(
+            "{what} cannot be stored until every node of the cluster is upgraded and the upgrade is finalized \
+             with `sprawlctl cluster upgrade`"
+        );
         Err(Problem::new(Code::NotAvailable, detail))
     }
 }
