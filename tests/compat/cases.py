@@ -11,7 +11,13 @@ from tests.support.cloud.queries import settings_of
 from tests.support.ports import free_port
 
 FROZEN = Path(__file__).with_name("frozen")
-RELEASES = {"0.1.0": "7a31de9f", "0.2.0": "2f444edf", "0.3.0": "b15e5b0a", "0.4.0": "35acd953"}
+RELEASES = {
+    "0.1.0": "7a31de9f",
+    "0.2.0": "2f444edf",
+    "0.3.0": "b15e5b0a",
+    "0.4.0": "35acd953",
+    "0.5.0": "65fdc33f",
+}
 """The git revision of each release."""
 DEADLINE_S = 3_600
 """The length of the frozen delays, retry waits, schedule intervals and transaction timeouts."""

@@ -1,6 +1,6 @@
 """Write ``frozen/VERSION`` by running a release.
 
-    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 35acd953)" TARGET...
+    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 65fdc33f)" TARGET...
 
 A target is the name of a case, ``names``, ``contexts``, ``keys``, ``scram`` or ``large-log``.
 
