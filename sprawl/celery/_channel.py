@@ -49,6 +49,7 @@ class Channel(StdChannel):
         self._topology = connection.topology
         self._publisher = connection.publisher
         self._loop = connection.session.loop
+        self._revocations = connection.session.revocations
         # By process id: a forked child must not settle or release its parent's messages.
         self._receivers: dict[int, Receiver] = {}
 
@@ -199,9 +200,14 @@ class Channel(StdChannel):
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
     ) -> str:
         def deliver(delivery: Delivery) -> bool:
-            if (message := self._decode(delivery, no_ack)) is not None:
+            if (message := self._decode(delivery, no_ack)) is None:
+                return False
+            if task_id := self._revoked_task_id(delivery, message):
+                with _worker.revoking(task_id):
+                    callback(message)
+            else:
                 callback(message)
-            return message is not None
+            return True
 
         self._require_open()
         consumer_tag = consumer_tag or str(uuid.uuid4())
@@ -250,6 +256,20 @@ class Channel(StdChannel):
             for consumer in list(receiver.consumers.values()):
                 if consumer.queue == queue:
                     self._loop.call(receiver.start(consumer, self._topology.sources(queue)))
+
+    def _revoked_task_id(self, delivery: Delivery, message: Any) -> str | None:
+        """Return the id of a task that this worker must discard, or None."""
+        if not _worker.is_task_channel(self):
+            return None
+        # With task protocol 1, only the correlation id is outside the body.
+        task_id = message.headers.get("id") or message.properties.get("correlation_id")
+        if not isinstance(task_id, str):
+            return None
+        # A task that arrives early may have been promoted by a revocation just now.
+        if not self._revocations.is_current or _envelope.due_time({"headers": message.headers}):
+            self._loop.call(self._revocations.refresh())
+        published_ms, expiry_s = delivery.message.timestamp_ms, _worker.revocation_expiry_s()
+        return task_id if self._revocations.applies_to(task_id, published_ms, expiry_s) else None
 
     def _decode(self, delivery: Delivery, no_ack: bool) -> Any:
         """Return the Kombu message, or settle the delivery and return None if there is none."""

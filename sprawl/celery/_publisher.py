@@ -9,7 +9,7 @@ import os
 import secrets
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from typing import Any, ClassVar, Final
@@ -17,26 +17,34 @@ from typing import Any, ClassVar, Final
 from kombu.entity import TRANSIENT_DELIVERY_MODE
 from kombu.exceptions import OperationalError
 
-from sprawl.celery import _envelope, _retries, _worker
+from sprawl.celery import _envelope, _retries, _revocations, _worker
 from sprawl.celery._outbox import Outbox
 from sprawl.celery._priorities import step_of
 from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
 from sprawl.client._logging import get_logger
-from sprawl.errors import SprawlError, StorageFull
+from sprawl.errors import Conflict, SprawlError, StorageFull
 
 # Kombu passes the same properties to every attempt. This one holds the message after a failure.
 _RETRY_PROPERTY: Final = "sprawl_retry"
 _RETRY_PAUSE_S: Final = 0.2
 # After waiting for space in vain, tasks fail at once for this long, so that the queue advances.
 _FAIL_FAST_S: Final = 300.0
+# The delay from which a revoked task is worth promoting.
+_LONG_DELAY_S: Final = 60.0
 
 _log: Final = get_logger("sprawl.celery")
 
 
 @dataclass(slots=True)
 class _Message:
-    """A message as it is sent on every attempt, so that the broker deduplicates retries."""
+    """A message as it is sent on every attempt, so that the broker deduplicates retries.
+
+    Attributes:
+        task_key: For a task with a long delay, an idempotency key that derives from its id.
+        conflicting_queues: The queues in which another message has ``task_key``.
+        revoked_ids: For a ``revoke`` command, its tasks.
+    """
 
     exchange: str
     routing_key: str
@@ -48,6 +56,9 @@ class _Message:
     is_transient: bool
     uses_reserve: bool
     created_s: float
+    task_key: str | None
+    revoked_ids: list[str]
+    conflicting_queues: set[str] = field(default_factory=set)
 
 
 class Publisher:
@@ -96,18 +107,25 @@ class Publisher:
     def _prepare(
         self, envelope: _envelope.Envelope, exchange: str, routing_key: str, uses_reserve: bool
     ) -> _Message:
-        properties = envelope["properties"]
+        properties, due = envelope["properties"], _envelope.due_time(envelope)
+        task_key = None
+        if due is not None and due.timestamp() > time.time() + _LONG_DELAY_S:
+            task_id = str(envelope["headers"].get("id"))
+            task_key = _revocations.task_key(self._session.namespace, task_id)
+        is_control = _envelope.kind_of(envelope) == "control"
         return _Message(
             exchange=exchange,
             routing_key=routing_key,
             data=_envelope.encode(envelope, exchange, routing_key),
             idempotency_key=secrets.token_hex(16),
-            due=_envelope.due_time(envelope),
+            due=due,
             ttl_s=_envelope.ttl_s(envelope),
             priority_step=step_of(properties.get("priority"), self._session.priority_steps),
             is_transient=properties.get("delivery_mode") == TRANSIENT_DELIVERY_MODE,
             uses_reserve=uses_reserve,
             created_s=time.monotonic(),
+            task_key=task_key,
+            revoked_ids=_revocations.revoked_ids(envelope) if is_control else [],
         )
 
     def _send_from_task(self, message: _Message, *, is_retry: bool) -> None:
@@ -155,7 +173,7 @@ class Publisher:
         """Publish from the calling thread, which is faster, if routing needs no request."""
         queues = self._topology.cached_route(message.exchange, message.routing_key)
         steps = {queue: self._cached_step(queue, message) for queue in queues or ()}
-        if not steps or None in steps.values():
+        if not steps or None in steps.values() or message.task_key or message.revoked_ids:
             self._session.loop.call(self._send_async(message))
             return
         for queue, step in steps.items():
@@ -163,11 +181,33 @@ class Publisher:
 
     async def _send_async(self, message: _Message) -> None:
         topology, route = self._topology, (message.exchange, message.routing_key)
+        revocations, revoked_ids = self._session.revocations, message.revoked_ids
+        has_revoked = bool(revoked_ids) and await revocations.store(revoked_ids)
         queues = topology.cached_route(*route)
         for queue in queues or await topology.route(*route, is_transient=message.is_transient):
             if (step := self._cached_step(queue, message)) is None:
                 step = await topology.durable.resolve_step(queue, message.priority_step)
-            await self._session.async_client.publish(**self._arguments(message, queue, step))
+            await self._send_to_queue(message, queue, step)
+        if has_revoked:
+            await revocations.promote(revoked_ids)
+
+    async def _send_to_queue(self, message: _Message, queue: str, step: int) -> None:
+        """Publish under the task's key if it is free. Celery allows several tasks with one id."""
+        client, arguments = self._session.async_client, self._arguments(message, queue, step)
+        if queue and message.task_key and queue not in message.conflicting_queues:
+            # The header makes an identical task a conflict rather than a duplicate.
+            headers = {"publish-id": message.idempotency_key}
+            try:
+                await client.publish(
+                    **(arguments | {"idempotency_key": message.task_key, "headers": headers})
+                )
+            except Conflict as error:
+                if error.code != "idempotency_conflict":
+                    raise
+                message.conflicting_queues.add(queue)
+            else:
+                return
+        await client.publish(**arguments)
 
     def _cached_step(self, queue: str, message: _Message) -> int | None:
         if not queue or not message.priority_step:

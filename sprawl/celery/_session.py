@@ -12,6 +12,7 @@ from kombu.utils.url import parse_url
 
 from sprawl.celery._outage import OutageDetector
 from sprawl.celery._priorities import parse_steps
+from sprawl.celery._revocations import Revocations
 from sprawl.celery._subscriptions import SubscriptionPool
 from sprawl.client.credentials import options_from_env
 from sprawl.client.sync import Client
@@ -29,6 +30,7 @@ _TLS_OPTIONS: Final = {"ca_certs": "ca_file", "certfile": "cert_file", "keyfile"
 
 # Celery opens many connections. Those with equal settings share a client and its thread.
 _pools: Final[WeakValueDictionary[frozenset[Any], SubscriptionPool]] = WeakValueDictionary()
+_revocations: Final[WeakValueDictionary[tuple[int, str], Revocations]] = WeakValueDictionary()
 
 
 class Session:
@@ -54,6 +56,9 @@ class Session:
         self.client: Final = self.subscriptions.client
         self.loop: Final = self.client._loop  # noqa: SLF001
         self.async_client: Final = self.client._client  # noqa: SLF001
+        self.revocations: Final = _revocations.setdefault(
+            (id(self.async_client), self.namespace), Revocations(self.async_client, self.namespace)
+        )
 
 
 def _create_pool(options: dict[str, Any]) -> SubscriptionPool:

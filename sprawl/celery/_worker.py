@@ -3,7 +3,8 @@
 import sys
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import cache, partial
 from typing import Any, Final
 
@@ -82,6 +83,31 @@ def is_handling_retry() -> bool:
     """Return True while the calling thread handles the exception that ``Task.retry`` raises."""
     exceptions = sys.modules.get("celery.exceptions")
     return exceptions is not None and isinstance(sys.exc_info()[1], exceptions.Retry)
+
+
+def is_task_channel(channel: object) -> bool:
+    """Return whether a channel delivers the tasks of a worker."""
+    return any(_task_channel(worker) is channel for worker in tuple(_workers))
+
+
+def revocation_expiry_s() -> float:
+    """Return the time for which a worker rejects new tasks with a revoked id."""
+    return float(sys.modules["celery.worker.state"].REVOKE_EXPIRES)
+
+
+@contextmanager
+def revoking(task_id: str) -> Iterator[None]:
+    """Make the worker discard the task that it receives in this block."""
+    from celery.worker.state import revoked
+
+    if task_id in revoked:
+        yield
+        return
+    revoked.add(task_id)
+    try:
+        yield
+    finally:
+        revoked.discard(task_id)  # The application may have reused the id since.
 
 
 def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:

@@ -57,6 +57,12 @@ def hold_and_retry(self, label):
     record(f"{label} retried")
 
 
+@app.task(name="retry_later", bind=True)
+def retry_later(self, label, countdown):
+    record(label)
+    raise self.retry(countdown=countdown)
+
+
 @app.task(name="crash", bind=True)
 def crash(self):
     if not self.request.delivery_info["redelivered"]:
