@@ -53,6 +53,17 @@ def _install_hooks_once() -> None:
 def _on_worker_init(sender: Any, **_: Any) -> None:
     _workers.add(sender)
     _retries.install(sender, current_task_id)
+    _remove_reconnect_limit(sender.app)
+
+
+def _remove_reconnect_limit(app: Any) -> None:
+    """Make the worker outlast any outage, unless the app has changed Celery's limit."""
+    from celery.app.defaults import DEFAULTS
+
+    setting = "broker_connection_max_retries"
+    uses_sprawl = app.connection_for_read().transport.driver_type == "sprawl"
+    if uses_sprawl and app.conf[setting] == DEFAULTS[setting]:
+        app.conf[setting] = None
 
 
 def _on_worker_setup(instance: Any, **_: Any) -> None:
