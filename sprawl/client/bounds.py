@@ -43,7 +43,7 @@ PRODUCER_TIMEOUT_S: Final = 120.0
 # Time for which a partition count is cached. Key ordering on the server relies on the maximum.
 PARTITIONS_AGE_S_MIN: Final = 1.0
 PARTITIONS_AGE_S_MAX: Final = 30.0
-# Time to flush producers when the client closes, its loop shuts down or the process exits.
+# Time to flush a producer when it or its client closes, its loop shuts down or the process exits.
 SHUTDOWN_FLUSH_S: Final = 10.0
 # Interval at which a reader checks whether a missing topic exists.
 DELETED_POLL_S: Final = 0.5

@@ -689,5 +689,5 @@ class Client:
         # Any publish_batch call still pending here was cancelled or will raise the failure itself.
         for (loop, _), batcher in self._batchers.copy().items():
             if loop is asyncio.get_running_loop():
-                await batcher.close()
+                await batcher.abort()
         await self._caller.aclose()

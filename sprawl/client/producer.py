@@ -26,7 +26,7 @@ from sprawl.client.caller import Caller
 from sprawl.client.codec import CODECS, headers_of
 from sprawl.client.delay import with_delay
 from sprawl.client.dispatcher import Dispatcher
-from sprawl.client.durations import Seconds, WholeSeconds
+from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.encryption import Encryption
 from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
 from sprawl.client.partitions import Partitions
@@ -49,8 +49,8 @@ _WARNING_INTERVAL_S: Final = 10.0
 class Producer(Collector[Batch]):
     """Collects messages into batches. Create one with ``Client.producer``.
 
-    Leaving an ``async with`` block flushes and closes the producer. If an exception leaves the
-    block, the producer is closed without a flush. A producer serves one event loop at a time.
+    Leaving an ``async with`` block flushes and closes the producer, also after an exception. Only
+    ``abort`` discards messages. A producer serves one event loop at a time.
 
     Attributes:
         dropped_count: Number of messages dropped because of ``on_full="drop"``.
@@ -134,7 +134,9 @@ class Producer(Collector[Batch]):
             if error is None:
                 await self.flush()
         finally:
-            await self.close()
+            # A failure is logged, so that it does not replace the block's exception.
+            with suppress(SprawlError):
+                await self.close()
 
     async def publish(
         self,
@@ -231,14 +233,38 @@ class Producer(Collector[Batch]):
             if error is not None:
                 raise error
 
-    async def close(self) -> None:
-        """Close the producer without flushing it.
+    async def close(self, timeout_s: Seconds | None = None) -> None:
+        """Reject further messages, and flush the pending ones for a limited time.
 
-        Pending messages fail with ``Closed`` and a warning is logged. Call ``flush`` first to
-        deliver them.
+        If this call is cancelled, the messages are still sent in the background.
+
+        Args:
+            timeout_s: Time after which pending messages fail with ``Closed``. The default is 10.
+
+        Raises:
+            SprawlError: The first failure of a message that was pending. It is also logged.
+        """
+        seconds = bounds.SHUTDOWN_FLUSH_S if timeout_s is None else to_seconds(timeout_s)
+        if not seconds >= 0:
+            raise _invalid(f"timeout_s must be at least 0, not {seconds}")
+        self._is_closed = True
+        self.send()
+        batches = list(self._sealed_batches)
+        await self._flush_within(seconds)
+        await self._fail_pending(f"close() timed out after {seconds:g} s")
+        for batch in batches:
+            if batch.error is not None:
+                raise batch.error
+
+    async def abort(self) -> None:
+        """Close the producer and discard its pending messages, which fail with ``Closed``.
+
+        A message that was already sent may still be stored. Its error has the outcome ``unknown``.
         """
         self._is_closed = True
-        await self._abort("the producer was closed")
+        earlier_error = self._first_error
+        await self._fail_pending("the producer was aborted", warns=False)
+        self._first_error = earlier_error  # Leaving the block must not raise for these messages.
 
     # Lifecycle hooks, called by the library.
 
@@ -251,11 +277,9 @@ class Producer(Collector[Batch]):
         if self._dispatcher is None or self._dispatcher.loop is not asyncio.get_running_loop():
             return
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s or bounds.SHUTDOWN_FLUSH_S):
-                    await self._complete_pending()
+            await self._flush_within(timeout_s or bounds.SHUTDOWN_FLUSH_S)
         finally:
-            await self._abort("the client shut down")
+            await self._fail_pending("the client shut down")
 
     def flush_at_exit(self, timeout_s: float) -> None:
         """Run ``release_loop`` on the producer's loop if that loop can still run."""
@@ -305,11 +329,17 @@ class Producer(Collector[Batch]):
             await batch.wait()
         return batches
 
-    async def _abort(self, cause: str) -> None:
+    async def _flush_within(self, timeout_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._complete_pending()
+
+    async def _fail_pending(self, cause: str, *, warns: bool = True) -> None:
         self.send()
         if self._sealed_batches:
             dispatcher = self._attach_to_running_loop()
-            self._warn_pending(cause)
+            if warns:
+                self._warn_pending(cause)
             await dispatcher.abort(Closed(f"{cause} before the message was acknowledged"))
         self._log_failures()
 

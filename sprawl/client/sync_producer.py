@@ -4,7 +4,7 @@ The calling thread validates and copies each message, then appends it to a list.
 woken once per list, which keeps the cost per message close to that of the asyncio producer.
 """
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -134,7 +134,9 @@ class Producer:
             if error is None:
                 self.flush()
         finally:
-            self.close()
+            # A failure is logged, so that it does not replace the block's exception.
+            with suppress(SprawlError):
+                self.close()
 
     def publish_nowait(
         self,
@@ -214,23 +216,44 @@ class Producer:
         async def flushed() -> None:
             self._submit_buffered()
             await self._producer.flush()
-            error, self._first_error = self._first_error, None
-            if error is not None:
-                raise error
+            self._raise_rejection()
 
         self._loop.call(flushed())
 
-    def close(self) -> None:
-        """Close without flushing. Pending messages fail with ``Closed`` and a warning is logged."""
+    def close(self, timeout_s: Seconds | None = None) -> None:
+        """Reject further messages, and flush the pending ones for a limited time.
 
-        async def closed() -> None:
+        Args:
+            timeout_s: Time after which pending messages fail with ``Closed``. The default is 10.
+
+        Raises:
+            SprawlError: The first failure of a message that was pending. It is also logged.
+        """
+        self._close_with(partial(self._producer.close, timeout_s))
+        self._raise_rejection()
+
+    def abort(self) -> None:
+        """Close the producer and discard its pending messages, which fail with ``Closed``.
+
+        A message that was already sent may still be stored. Its error has the outcome ``unknown``.
+        """
+        self._close_with(self._producer.abort)
+
+    def _raise_rejection(self) -> None:
+        """Raise the first error with which the asyncio producer has rejected a message."""
+        error, self._first_error = self._first_error, None
+        if error is not None:
+            raise error
+
+    def _close_with(self, close: Callable[[], Awaitable[None]]) -> None:
+        async def run() -> None:
             self._submit_buffered()
-            await self._producer.close()
+            await close()
 
         with self._lock:
             self._is_closed = True
-        with suppress(Closed):
-            self._loop.call(closed())
+        if not self._loop.is_stopped:  # Otherwise closing the client has flushed the producer.
+            self._loop.call(run())
 
     def flush_at_exit(self, timeout_s: float) -> None:
         """Send pending messages, and log a warning for any that remain after the timeout."""

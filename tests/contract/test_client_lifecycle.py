@@ -187,11 +187,7 @@ def test_failures_without_a_flush_are_logged(program, caplog):
     with sync.Client(program.url) as client:
         client.topics().put(program.topic, max_message_bytes=1)
         client.producer().publish(program.topic, "too long")
-        closed = client.producer(linger_ms=600_000)
-        closed.publish(program.topic, "x")
-        closed.close()
     assert "TooLarge" in caplog.text
-    assert "closed with 1 unacknowledged" in caplog.text
 
 
 def test_client_producer_and_reader_work_in_successive_loops(program):

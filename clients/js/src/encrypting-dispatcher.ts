@@ -22,6 +22,9 @@ export class EncryptingDispatcher extends Dispatcher {
       return {
         fields,
         record: toRecord(fields),
+        get isSettled() {
+          return delivery.isSettled;
+        },
         resolve: (receipt) => delivery.resolve(receipt),
         reject: (error) => delivery.reject(error),
       };

@@ -22,13 +22,15 @@ export interface ProducerOptions extends Pick<PublishOptions, "durability"> {
 
 /** The messages of one topic that were published within one linger time. */
 interface Batch {
-  readonly deliveries: Delivery[];
+  readonly messages: PendingMessage[];
+  send(): void;
   onResult(failure?: Failure): void;
 }
 
 class PendingMessage implements Delivery {
   readonly record: BatchRecord | undefined;
   readonly receipt: ObservedPromise<Receipt>;
+  isSettled = false;
   #resolve!: (receipt: Receipt) => void;
   #reject!: (error: unknown) => void;
 
@@ -44,11 +46,15 @@ class PendingMessage implements Delivery {
   }
 
   resolve(receipt: Receipt): void {
+    if (this.isSettled) return;
+    this.isSettled = true;
     this.#resolve(receipt);
     this.batch.onResult();
   }
 
   reject(error: unknown): void {
+    if (this.isSettled) return;
+    this.isSettled = true;
     this.receipt.suppressUnhandledRejection();
     this.#reject(error);
     this.batch.onResult({ error, receipt: this.receipt });
@@ -62,13 +68,17 @@ export class Producer {
   readonly #lingerMs: number;
   readonly #maxPending: number;
   readonly #openBatches = new Map<string, Batch>();
-  readonly #pendingBatches = new Set<Promise<void>>();
+  readonly #pendingBatches = new Map<Batch, Promise<void>>();
   readonly #registry: ProducerRegistry;
   readonly #onError: ProducerOptions["onError"];
   #flushesCount = 0;
   #pendingCount = 0;
   #firstError: unknown;
   #isClosed = false;
+  #isAborted = false;
+  /** When `close` was called, or a message was last acknowledged after that. */
+  #progressMs = 0;
+  #closeTimer?: ReturnType<typeof setTimeout>;
 
   /** @internal */
   constructor(dispatcher: Dispatcher, options: ProducerOptions, registry: ProducerRegistry) {
@@ -80,6 +90,11 @@ export class Producer {
     this.#maxPending = checkRange("maxPending", options.maxPending ?? 100_000, 1);
     this.#onError = options.onError;
     this.#registry = registry;
+  }
+
+  /** The number of accepted messages that have neither been acknowledged nor failed. */
+  get pendingCount(): number {
+    return this.#pendingCount;
   }
 
   /**
@@ -99,7 +114,7 @@ export class Producer {
     const fields = toFields(message, options);
     const batch = this.#openBatches.get(topic) ?? this.#openBatch(topic);
     const pending = new PendingMessage(fields, batch);
-    batch.deliveries.push(pending);
+    batch.messages.push(pending);
     this.#pendingCount++;
     return pending.receipt;
   }
@@ -107,7 +122,7 @@ export class Producer {
   /** Waits for the earlier messages. Rejects with the first failure since the last flush. */
   async flush(): Promise<void> {
     this.#flushesCount++;
-    await Promise.all(this.#pendingBatches);
+    await Promise.all(this.#pendingBatches.values());
     this.#flushesCount--;
     const error = this.#firstError;
     this.#firstError = undefined;
@@ -116,13 +131,47 @@ export class Producer {
     throw error;
   }
 
-  /** Flushes, and rejects further messages. */
+  /**
+   * Rejects further messages, and flushes. Once none has been acknowledged for the client's
+   * `timeoutMs`, the remaining messages fail with the code `closed`.
+   */
   close(): Promise<void> {
     this.#isClosed = true;
+    if (this.#pendingCount && !this.#closeTimer) {
+      for (const batch of this.#openBatches.values()) batch.send();
+      this.#progressMs = performance.now();
+      this.#checkProgress();
+    }
     return this.flush();
   }
 
+  /**
+   * Closes the producer and discards its pending messages, which fail with the code `closed`.
+   * A message that was already sent may still be stored. Its error has the outcome `unknown`.
+   */
+  abort(): void {
+    this.#isClosed = this.#isAborted = true;
+    this.#failPending("the producer was aborted before the message was acknowledged");
+  }
+
+  /** Fails the pending messages unless one has been acknowledged within the timeout. */
+  #checkProgress(): void {
+    const leftMs = this.#progressMs + this.#dispatcher.publisher.caller.timeoutMs - performance.now();
+    if (leftMs > 0) this.#closeTimer = setTimeout(() => this.#checkProgress(), leftMs);
+    else this.#failPending(`close() timed out with ${this.#pendingCount} unacknowledged message(s), which may be lost`);
+  }
+
+  #failPending(detail: string): void {
+    const unsent = new Set(this.#openBatches.values());
+    for (const batch of this.#pendingBatches.keys()) {
+      const error = new SprawlError({ code: "closed", detail, outcome: unsent.has(batch) ? "none" : "unknown" });
+      for (const message of batch.messages) message.reject(error);
+    }
+    this.#openBatches.clear();
+  }
+
   #onFailure(topic: string, failure: Failure): void {
+    if (this.#isAborted) return;
     this.#firstError ??= failure.error;
     if (failure.receipt.isObserved) return;
     if (this.#onError) callOnError(() => this.#onError!(failure.error, topic));
@@ -130,28 +179,34 @@ export class Producer {
   }
 
   #openBatch(topic: string): Batch {
-    let remaining: number;
+    let settledCount = 0;
     let complete: () => void;
     const done = new Promise<void>((resolve) => (complete = resolve));
     const batch: Batch = {
-      deliveries: [],
+      messages: [],
+      send: () => {
+        clearTimeout(lingerTimer);
+        this.#openBatches.delete(topic);
+        this.#dispatcher.submit(topic, this.#durability, batch.messages);
+      },
       onResult: (failure) => {
         if (failure) this.#onFailure(topic, failure);
+        else if (this.#isClosed) this.#progressMs = performance.now();
         this.#pendingCount--;
-        if (--remaining) return;
-        this.#pendingBatches.delete(done);
-        if (!this.#pendingCount) this.#registry.busy.delete(this);
+        if (++settledCount < batch.messages.length) return;
+        clearTimeout(lingerTimer);
+        this.#pendingBatches.delete(batch);
+        if (!this.#pendingCount) {
+          clearTimeout(this.#closeTimer);
+          this.#registry.setIdle(this);
+        }
         complete();
       },
     };
+    const lingerTimer = setTimeout(() => batch.send(), this.#lingerMs);
     this.#openBatches.set(topic, batch);
-    this.#pendingBatches.add(done);
-    this.#registry.busy.add(this);
-    setTimeout(() => {
-      this.#openBatches.delete(topic);
-      remaining = batch.deliveries.length;
-      this.#dispatcher.submit(topic, this.#durability, batch.deliveries.splice(0));
-    }, this.#lingerMs);
+    this.#pendingBatches.set(batch, done);
+    this.#registry.setBusy(this);
     return batch;
   }
 }

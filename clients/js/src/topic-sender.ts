@@ -13,6 +13,8 @@ export interface Delivery {
   readonly fields: MessageFields;
   /** Undefined if the message is invalid. */
   readonly record: BatchRecord | undefined;
+  /** True before the sender has a result if the producer has given the message up. */
+  readonly isSettled: boolean;
   resolve(receipt: Receipt): void;
   reject(error: unknown): void;
 }
@@ -75,10 +77,17 @@ export class TopicSender {
     this.#isRunning = false;
   }
 
+  /** Removes the messages of aborted producers, and returns the number of the others. */
+  #dropSettled(): number {
+    this.#queue = this.#queue.filter(({ isSettled }) => !isSettled);
+    return this.#queue.length;
+  }
+
   async #sendRound(): Promise<void> {
     const oldest = this.#queue.slice(0, BATCH_MESSAGES_MAX);
     const canSendBinary = this.publisher.caller.transport.sendBinary && !this.#usesJsonForQuota;
     const metadata = canSendBinary && oldest.some(needsSequence) && (await this.#metadata.get());
+    if (!this.#dropSettled()) return;
     if (!metadata) return void (await this.#sendJson(this.#queue.splice(0, oldest.length)));
 
     const countMax = metadata.partitionsCount * BATCH_MESSAGES_MAX;

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from sprawl import errors
-from sprawl.client import Client, Delivery, Producer
+from sprawl.client import Client, bounds
 from sprawl.client.routing import partition_of
 from tests.support.fakes.flaky_server import FlakyServer, problem
 
@@ -175,26 +175,41 @@ async def test_invalid_message_is_rejected_immediately(client: Client) -> None:
             producer.publish_nowait("t", b"x", idempotency_key="")
 
 
-async def test_exit_with_exception_abandons_unacknowledged_messages(
-    node: FlakyServer, client: Client
+async def test_a_failed_flush_does_not_replace_the_exception_of_the_block(
+    node: FlakyServer,
+    client: Client,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
+    monkeypatch.setattr(bounds, "SHUTDOWN_FLUSH_S", 0.05)
     node.script.append("hang")
-
-    async def leave(producer: Producer) -> None:
-        async with producer:
+    with pytest.raises(ZeroDivisionError):  # noqa: PT012
+        async with client.producer() as producer:
             delivery = producer.publish_nowait("t", b"a")
-            producer.send()
-            left.append(delivery)
             raise ZeroDivisionError
-
-    left: list[Delivery] = []
-    producer = client.producer()
-    with pytest.raises(ZeroDivisionError):
-        await leave(producer)
-    delivery = left[0]
     assert isinstance(delivery.exception(), errors.Closed)
+    assert "timed out after 0.05 s with 1 unacknowledged" in caplog.text
     with pytest.raises(errors.Closed):
         producer.publish_nowait("t", b"b")
+
+
+async def test_a_cancelled_close_keeps_sending(node: FlakyServer, client: Client) -> None:
+    producer = client.producer(linger_ms=600_000)
+    delivery = producer.publish_nowait("t", b"a")
+    closing = asyncio.create_task(producer.close())
+    await asyncio.sleep(0)
+    closing.cancel()
+    await delivery
+    assert closing.cancelled() and node.values("t") == [b"a"]
+
+
+async def test_leaving_the_block_after_an_abort_raises_nothing(
+    node: FlakyServer, client: Client
+) -> None:
+    async with client.producer() as producer:
+        delivery = producer.publish_nowait("t", b"a")
+        await producer.abort()
+    assert isinstance(delivery.exception(), errors.Closed) and not node.values("t")
 
 
 @pytest.mark.parametrize("compression", ["gzip", "snappy", "lz4", "zstd"])

@@ -102,8 +102,8 @@ def test_full_buffer_can_raise_or_drop(node: FlakyServer) -> None:
         raising.publish_nowait("t", b"a")
         with pytest.raises(errors.QueueFull):
             raising.publish_nowait("t", b"b")
-        raising.close()
-        dropping.close()
+        raising.abort()
+        dropping.abort()
         assert isinstance(first.exception(60), errors.Closed)
 
 

@@ -79,7 +79,7 @@ class LinePublisher:
         finally:
             for number in signals:
                 loop.remove_signal_handler(number)
-            await self._producer.close()
+            await self._producer.abort()
             self._printer.end()
             if self._resumable is not None:
                 self._resumable.close()
@@ -182,7 +182,7 @@ class LinePublisher:
             with suppress(SprawlError):  # Reported per line below.
                 await self._producer.flush()
         except asyncio.CancelledError:
-            await self._producer.close()
+            await self._producer.abort()
             self._report_deliveries(deliveries)
             raise
         self._report_deliveries(deliveries)
