@@ -17,7 +17,6 @@ const worker = client.worker("mailer", sendEmail, {
   concurrency: 8,
   timeoutMs: 60_000,
   settings: { max_attempts: 3 },
-  update: true,
 });
 
 const app = express().use(express.json());

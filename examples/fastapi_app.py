@@ -43,7 +43,6 @@ async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
         concurrency=8,
         timeout_s=timedelta(minutes=1),
         max_attempts=3,
-        update=True,
     )
     async with client, asyncio.TaskGroup() as tasks:
         tasks.create_task(worker.run(handle_signals=False))

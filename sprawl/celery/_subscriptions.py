@@ -94,7 +94,6 @@ class SharedSubscription:
             if _acks.get((self.name, message.id), 0) > self._pulled_s:
                 self.settle(message, ACK)
             else:
-                message.lease.hold_s = math.inf  # Only Celery's time limits end a task.
                 self._leases.add(message.lease)
                 messages.append(message)
         return messages

@@ -136,6 +136,15 @@ class Source:
         result.add_done_callback(partial(self._on_result, message))
         return result
 
+    def fail(
+        self, message: LeasedMessage, reason: str, *, is_final: bool
+    ) -> "asyncio.Future[Effect] | None":
+        """Nack a message, or dead-letter it if ``is_final``. Return None if it is already settled."""
+        if message.lease.is_settled:
+            return None
+        result = message.term(reason) if is_final else message.nack(reason=reason)
+        return self.track(message, result)
+
     def _ack_late(self, expired: list[LeasedMessage], redelivered_ids: set[str]) -> None:
         """Repeat the acks that a pull has rejected, because a pull accepts no late ones."""
         for message in expired:

@@ -64,14 +64,12 @@ FOLLOW_WAIT_S: Final = 15.0
 RECORD_OVERHEAD_BYTES: Final = 24
 # Messages per page (server limit).
 PAGE_MESSAGES_MAX: Final = 10_000
-# Time for which subscriptions retry an unreachable cluster.
+# Time for which a long poll is retried, except by workers and following readers.
 RECONNECT_S_MAX: Final = 300.0
 # Default number of messages per pull.
 PREFETCH: Final = 100
 # Ack ids per request (server limit).
 ACK_IDS_MAX: Final = 10_000
-# Time after which a lease is no longer extended, so that a stuck handler loses its message.
-HOLD_S_MAX: Final = 3_600.0
 # Time that a closing subscription waits for responses. Remaining leases expire on the server.
 DRAIN_S_MAX: Final = 5.0
 # Time that a stopping worker waits for its handlers. Kubernetes sends SIGKILL after 30 s.

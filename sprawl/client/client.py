@@ -449,7 +449,7 @@ class Client:
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
         worker_name: str | None = None,
-        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
+        outage_timeout_s: Seconds | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -494,7 +494,7 @@ class Client:
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
         worker_name: str | None = None,
-        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
+        outage_timeout_s: Seconds | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Worker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -510,9 +510,11 @@ class Client:
             concurrency: Maximum number of messages that are handled at once.
             max_prefetch: Maximum number of further messages to lease from each subscription. The
                 worker prefetches only what it expects to start within three round trips.
-            timeout_s: Time after which a running handler fails its attempt.
+            timeout_s: Time after which a running handler fails its attempt. The message stays
+                leased until the handler has ended.
             drain_timeout_s: Time that running handlers get to finish when the worker stops.
             update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
+                Otherwise the worker logs the difference and uses the stored settings.
             worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
             **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.

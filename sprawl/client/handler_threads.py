@@ -39,10 +39,12 @@ class HandlerThreads:
 
     Attributes:
         busy_count: Number of calls that have not returned, including those no longer awaited.
+        on_late_return: Called on the loop when a call returns that is no longer awaited.
     """
 
     def __init__(self, handler: Callable[[BlockingMessage], object]) -> None:
         self.busy_count = 0
+        self.on_late_return: Callable[[LeasedMessage], None] = lambda _: None
         self._handler = handler
         self._loop = asyncio.get_running_loop()
         self._calls: SimpleQueue[_Call | None] | GreenletQueue[_Call | None] = SimpleQueue()
@@ -53,7 +55,7 @@ class HandlerThreads:
             if isinstance(self._loop, _gevent.GeventLoop):
                 self._calls, self._spawn = _gevent.GreenletQueue(self._loop), self._loop.spawn
         self._loop_thread = threading.current_thread()
-        self._outcomes: deque[tuple[asyncio.Future[_Outcome], _Outcome]] = deque()
+        self._outcomes: deque[tuple[_Call, _Outcome]] = deque()
         self._poll_timer: asyncio.TimerHandle | None = None
         self._threads_count = 0
         self._is_wakeup_pending = False
@@ -65,6 +67,7 @@ class HandlerThreads:
             self._spawn(self._run_queued_calls)
             self._threads_count += 1
         future: asyncio.Future[_Outcome] = self._loop.create_future()
+        message.lease.is_in_thread = True
         self._calls.put((contextvars.copy_context(), message, future))
         self.busy_count += 1
         if self._poll_timer is None and self.busy_count > 1:
@@ -107,9 +110,12 @@ class HandlerThreads:
     def _collect_outcomes(self) -> None:
         self._is_wakeup_pending = False
         while self._outcomes:
-            future, outcome = self._outcomes.popleft()
+            (_, message, future), outcome = self._outcomes.popleft()
             self.busy_count -= 1
-            if not future.done():
+            message.lease.is_in_thread = False
+            if future.done():
+                self.on_late_return(message)
+            else:
                 future.set_result(outcome)
 
     def _run_queued_calls(self) -> None:
@@ -130,7 +136,7 @@ class HandlerThreads:
                 outcome = context.run(self._handler, to_blocking(message, self)), None
         except BaseException as error:  # noqa: BLE001 - handle() raises it
             outcome = None, error
-        self._outcomes.append((future, outcome))
+        self._outcomes.append((call, outcome))
         return True
 
 

@@ -82,7 +82,6 @@ class JobRunner:
             message.lease.is_overdue = True
             task.cancel()
 
-        message.lease.hold_s = timeout_s
         timer = asyncio.get_running_loop().call_later(timeout_s, expire)
         try:
             return await handler(message)

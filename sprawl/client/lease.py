@@ -9,7 +9,6 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
-from sprawl.client import bounds
 from sprawl.client._values import plain_text
 from sprawl.client.ack_batcher import AckBatcher, Effect
 from sprawl.client.durations import Seconds, to_seconds
@@ -24,15 +23,15 @@ class Lease:
     ``is_lost`` is set when a node reports that the lease has expired. ``is_confidential`` is set
     for a message that was end-to-end encrypted. ``is_interrupted`` is set when a stopping worker
     cancels the message's handler. ``seeks`` is the subscription's ``SeekCounter`` at delivery.
-    ``is_overdue`` is set when a worker cancels the handler at its timeout, and ``hold_s`` keeps the
-    lease until then. ``term_reason`` is set if the message was dead-lettered. ``result`` is that of
-    a worker's last ack, nack or term.
+    ``is_overdue`` is set when a worker cancels the handler at its timeout. ``is_in_thread`` is set
+    until a plain handler has returned. ``term_reason`` is set if the message was dead-lettered.
+    ``result`` is that of a worker's last ack, nack or term.
     """
 
     __slots__ = (
-        "__weakref__", "_acks", "ack_id", "hold_s", "is_confidential", "is_interrupted", "is_lost",
-        "is_nacked", "is_overdue", "is_settled", "result", "seeks", "since_s", "term_reason",
-        "until_s",
+        "__weakref__", "_acks", "ack_id", "is_confidential", "is_in_thread", "is_interrupted",
+        "is_lost", "is_nacked", "is_overdue", "is_settled", "result", "seeks", "since_s",
+        "term_reason", "until_s",
     )  # fmt: skip
 
     def __init__(
@@ -45,12 +44,12 @@ class Lease:
         self.is_settled = is_settled
         self.is_lost = False
         self.is_confidential = False
+        self.is_in_thread = False
         self.is_interrupted = False
         self.is_nacked = False
         self.is_overdue = False
         self.term_reason: str | None = None
         self.result: asyncio.Future[Effect] | None = None
-        self.hold_s = 0.0
         self.seeks = 0
 
     @property
@@ -58,9 +57,9 @@ class Lease:
         """Whether the lease belongs to another event loop or process."""
         return self._acks.is_foreign
 
-    def is_kept(self, now_s: float) -> bool:
-        """Return whether the lease should still be extended."""
-        return not self.is_settled and now_s - self.since_s < max(bounds.HOLD_S_MAX, self.hold_s)
+    def is_kept(self, now_s: float) -> bool:  # noqa: ARG002 - kept for compatibility
+        """Return whether the lease should still be extended. It has no time limit."""
+        return not self.is_settled
 
     def reason_for(self, error: BaseException) -> str:
         """Format a nack reason. Exception text can quote the payload, so omit it if confidential."""

@@ -6,7 +6,6 @@ import time
 from dataclasses import replace
 from typing import Final
 
-from sprawl.client import bounds
 from sprawl.client._logging import get_logger
 from sprawl.client.retry import Retry
 from sprawl.errors import InvalidRequest, SprawlError
@@ -29,9 +28,7 @@ class OutageLog:
             _log.warning("%s: waiting for the broker: %s", self._consumer, error.detail)
 
 
-def retry_during_outage(
-    retry: Retry, subscription: str, timeout_s: float | None = bounds.RECONNECT_S_MAX
-) -> Retry:
+def retry_during_outage(retry: Retry, subscription: str, timeout_s: float | None = None) -> Retry:
     """Return the retry limits of a consumer that waits for ``timeout_s``, or indefinitely."""
     if timeout_s is not None and not timeout_s > 0:
         detail = f"outage_timeout_s must be positive, or None to wait indefinitely, not {timeout_s}"

@@ -35,6 +35,7 @@ from sprawl.client.subscriptions import (
     Subscriptions,
     path_of,
 )
+from sprawl.client.worker_setup import declare_subscription
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
 
 
@@ -123,7 +124,7 @@ class Subscription:
 
         Raises:
             NotFound: The subscription does not exist.
-            Conflict: It exists with different settings.
+            Conflict: It exists with another ack mode. Other differences are only logged.
         """
         if self._is_open:
             self._acks.check_owner()
@@ -131,7 +132,7 @@ class Subscription:
         if self._topics is None:
             config = (await admin.get(self.name)).config
         else:
-            config = (await admin.put(self.name, topics=self._topics, **self._options)).config
+            config = await declare_subscription(admin, self.name, self._topics, self._options)
         return self.open_with(config)
 
     def open_with(self, config: SubscriptionConfig, *, for_worker: bool = False) -> Self:
@@ -207,7 +208,7 @@ class Subscription:
 
         Raises:
             NotFound: The subscription was deleted.
-            ConnectionFailed: No node was reachable for five minutes.
+            ConnectionFailed: No node was reachable for ``outage_timeout_s``.
             Closed: The subscription was not opened in this process and event loop.
         """
         if self._acks.loop is None:
@@ -364,7 +365,7 @@ class Subscription:
         now_s = asyncio.get_running_loop().time()
         until_s = now_s + self._lease_s
         held = self._leases.get(pulled.id)
-        if held is not None and held.is_kept(now_s) and held.seeks == self._seek_counter.value:
+        if held is not None and not held.is_settled and held.seeks == self._seek_counter.value:
             held.renew(pulled.ack_id, until_s)
             return None
         lease = self._leases[pulled.id] = Lease(
@@ -385,7 +386,7 @@ class Subscription:
     def _extend_due(self) -> "list[asyncio.Future[Effect]]":
         """Extend due leases. Separate from the loop, whose locals would keep leases referenced."""
         now_s = asyncio.get_running_loop().time()
-        kept = [lease for lease in self._leases.values() if lease.is_kept(now_s)]
+        kept = [lease for lease in self._leases.values() if not lease.is_settled]
         if not any(lease.until_s - now_s < self._lease_s * 0.75 for lease in kept):
             return []
         # Include leases that are nearly due, so that they stay in one request.

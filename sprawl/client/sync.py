@@ -376,7 +376,7 @@ class Client:
         topics: Sequence[str] | None = None,
         prefetch: int = bounds.PREFETCH,
         worker_name: str | None = None,
-        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
+        outage_timeout_s: Seconds | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Subscription:
         """Create a consumer for a subscription (a work queue).
@@ -421,7 +421,7 @@ class Client:
         drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
         update: bool = False,
         worker_name: str | None = None,
-        outage_timeout_s: Seconds | None = bounds.RECONNECT_S_MAX,
+        outage_timeout_s: Seconds | None = None,
         **options: Unpack[SubscriptionOptions],
     ) -> BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.

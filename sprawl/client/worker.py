@@ -18,7 +18,7 @@ from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client._threads import is_gevent_patched
 from sprawl.client._worker_source import Source, release
 from sprawl.client.job_runner import AsyncHandler, JobRunner
-from sprawl.client.lease import LeasedMessage
+from sprawl.client.lease import Lease, LeasedMessage
 from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
@@ -96,6 +96,8 @@ class Worker:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_task: asyncio.Task[Any] | None = None
         self._running: dict[asyncio.Task[None], LeasedMessage] = {}
+        # Attempts that have timed out in a thread that still runs, each with the call that fails it.
+        self._overdue: dict[Lease, Callable[[], object]] = {}
         self._changed = asyncio.Event()
         self._puller: Puller | None = None
         self._threads: HandlerThreads | None = None
@@ -116,7 +118,6 @@ class Worker:
 
         Raises:
             NotFound: The subscription does not exist or was deleted.
-            Conflict: It exists with settings that differ from the given ones, and ``update`` is off.
             Timeout: Too many threads are stuck in handlers that have timed out.
             ConnectionFailed: No node was reachable for ``outage_timeout_s``.
             InvalidRequest: The worker is already running, or the ack mode is not ``explicit``.
@@ -144,6 +145,7 @@ class Worker:
                     from sprawl.client.handler_threads import HandlerThreads
 
                     threads = self._threads = HandlerThreads(handler)
+                    threads.on_late_return = self._on_late_return
                     stack.callback(threads.close)
                     handler = threads.handle
                 await self._consume(sources, handler)
@@ -198,7 +200,7 @@ class Worker:
             await self._wait_until(lambda: self._is_stopping or puller.done())
             self._puller.stop()
             await asyncio.gather(
-                self._drain(lambda: not self._running, self._drain_timeout_s),
+                self._drain(lambda: not self._running and not self._overdue, self._drain_timeout_s),
                 self._drain(puller.done, bounds.DRAIN_S_MAX),
             )
         finally:
@@ -222,6 +224,8 @@ class Worker:
                 # A handler may not have started, or may ignore its cancellation.
                 for message in unfinished:
                     release(message)
+                while self._overdue:
+                    self._overdue.popitem()[1]()
         if not puller.cancelled():
             puller.result()
         if self._fatal_error is not None:
@@ -297,11 +301,21 @@ class Worker:
         if lease.is_settled or (failure is None and self._puller.defer_ack(source, message)):
             return
         if failure is None:
-            result = message.ack()
-        else:
-            # The requester has been told of the failure, so a retry must not succeed unnoticed.
-            result = message.term(failure) if is_request else message.nack(reason=failure)
-        await asyncio.wait([source.track(message, result)])
+            await asyncio.wait([source.track(message, message.ack())])
+            return
+        # A requester has been told of the failure, so a retry must not succeed unnoticed.
+        fail = partial(source.fail, message, failure, is_final=is_request)
+        if lease.is_in_thread:
+            # The next attempt, and the next message with this key, must wait for the thread.
+            self._overdue[lease] = fail
+        elif (result := fail()) is not None:
+            await asyncio.wait([result])
+
+    def _on_late_return(self, message: LeasedMessage) -> None:
+        """Fail a timed-out attempt whose thread has ended."""
+        if (fail := self._overdue.pop(message.lease, None)) is not None:
+            fail()
+            self._changed.set()
 
     def _check_stuck_threads(self) -> None:
         """Stop the worker before handlers that never return exhaust the process."""

@@ -1,9 +1,14 @@
-"""Create or update a worker's subscription from the settings that the application gave."""
+"""Create or update a consumer's subscription from the settings that the application gave.
+
+The stored settings take precedence, so that an operator's edit does not stop the next deployment.
+"""
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
+from sprawl.client._logging import get_logger
 from sprawl.client.subscriptions import (
     SubscriptionConfig,
     SubscriptionOptions,
@@ -11,6 +16,8 @@ from sprawl.client.subscriptions import (
     normalize_options,
 )
 from sprawl.errors import Conflict, NotFound
+
+_log: Final = get_logger("sprawl.client.worker")
 
 
 async def ensure_subscription(
@@ -25,7 +32,6 @@ async def ensure_subscription(
 
     Raises:
         NotFound: It does not exist, and there are no ``topics``.
-        Conflict: A given setting differs from the stored one, and ``update`` is false.
     """
     try:
         config = (await admin.get(name)).config
@@ -35,20 +41,51 @@ async def ensure_subscription(
         options = {"from_": "earliest", **options}
         try:
             return (await admin.put(name, topics=topics, **options)).config
-        except Conflict:
-            if not update:
+        except Conflict as error:
+            if error.code != "subscription_conflict":
                 raise
         config = (await admin.get(name)).config  # Another worker has just created it.
     differences = _find_differences(config, topics, options)
-    if update and differences.keys() - {"from_"}:
-        return (await admin.edit(name, topics=topics, **options)).config
-    if differences and not update:
-        raise Conflict(
-            f"subscription {name} exists with other settings: {'; '.join(differences.values())}. "
-            "Pass update=True to worker() to apply the new ones",
-            code="subscription_conflict",
+    if not update:
+        _warn_of_differences(name, differences)
+    elif differences.keys() - {"from_"}:
+        _log.warning(
+            "Subscription %s: overwriting its settings because of update=True: %s",
+            name,
+            "; ".join(text for field, text in differences.items() if field != "from_"),
         )
+        return (await admin.edit(name, topics=topics, **options)).config
     return config
+
+
+async def declare_subscription(
+    admin: Subscriptions, name: str, topics: Sequence[str], options: SubscriptionOptions
+) -> SubscriptionConfig:
+    """Create a subscription for ``Client.subscription``, or return its stored settings.
+
+    Raises:
+        Conflict: It has another ack mode, for which the application's code is not written.
+    """
+    try:
+        return (await admin.put(name, topics=topics, **options)).config
+    except Conflict as error:
+        if error.code != "subscription_conflict":
+            raise
+        config = (await admin.get(name)).config
+        if config.ack != options.get("ack", "explicit"):
+            raise
+    _warn_of_differences(name, _find_differences(config, topics, options))
+    return config
+
+
+def _warn_of_differences(name: str, differences: dict[str, str]) -> None:
+    if differences:
+        _log.warning(
+            "Subscription %s: using its stored settings, which differ from the given ones: %s. "
+            "To change them, edit the subscription or pass update=True to worker()",
+            name,
+            "; ".join(differences.values()),
+        )
 
 
 def _find_differences(

@@ -37,6 +37,11 @@ const RETURNED = {
 export class Driver {
   constructor(Client) {
     this.Client = Client;
+    const warn = console.warn;
+    console.warn = (...parts) => {
+      this.warningLog?.push(parts.join(" "));
+      warn(...parts);
+    };
   }
 
   async execute(method, args) {
@@ -59,11 +64,14 @@ export class Driver {
     const options = { token: tokens ? token : undefined, timeoutMs: timeoutMs ?? undefined };
     this.client = new this.Client(urls, options);
     this.log = [];
+    this.warningLog = [];
+    this.hangsEnd = new Promise((resolve) => (this.end_hangs = resolve));
     this.stopFollowing = new AbortController();
   }
 
   async close() {
     this.stopFollowing.abort();
+    this.end_hangs();
     await this.client.close();
     await this.task;
     if (this.realNow) Date.now = this.realNow;
@@ -162,6 +170,7 @@ export class Driver {
   }
 
   start_worker(name, { concurrency, max_prefetch, timeout_s, drain_timeout_s, outage_timeout_s, update, worker_name, ...settings }) {
+    delete settings.may_hang;
     const handler = async (job) => {
       const [action, argument] = job.text.split(" ");
       this.log.push(["start", job.text, job.attempt]);
@@ -173,6 +182,7 @@ export class Driver {
           job.signal.onabort = () => reject(clearTimeout(timer));
         });
       }
+      if (action === "hang") await this.hangsEnd;
       if (action === "block") {
         for (const endMs = performance.now() + argument * 1000; performance.now() < endMs; );
       }
@@ -193,6 +203,10 @@ export class Driver {
       onError() {},
     });
     this.task = this.worker.run().catch((error) => this.log.push(["error", error.code]));
+  }
+
+  warnings() {
+    return this.warningLog.join("\n");
   }
 
   async stop_worker() {

@@ -74,7 +74,8 @@ class PythonDriver:
     The worker's handler obeys the payload: ``fail N`` raises on the first N attempts, ``term``
     dead-letters the message, and ``sleep S`` takes S seconds. ``block S`` also stops the client for
     that time, ``nack S`` asks for a retry after S seconds, and ``throw KIND`` and ``return KIND``
-    produce a value that is difficult to encode.
+    produce a value that is difficult to encode. With the option ``may_hang``, ``hang`` ignores its
+    timeout and runs until ``end_hangs``.
     """
 
     async def execute(self, method, arguments):
@@ -95,8 +96,13 @@ class PythonDriver:
         options = {} if timeout_ms is None else {"timeout_s": timeout_ms / 1000}
         self.client = Client(urls, token=tokens and token, **options)
         self.log, self.task, self.worker = [], None, None
+        self.hangs_end = threading.Event()
+        self.warning_log = logging.StreamHandler(io.StringIO())
+        logging.getLogger("sprawl.client").addHandler(self.warning_log)
 
     async def close(self):
+        self.hangs_end.set()
+        logging.getLogger("sprawl.client").removeHandler(self.warning_log)
         if self.worker:
             await self.stop_worker()
         await self.client.close()
@@ -128,14 +134,9 @@ class PythonDriver:
         return await getattr(self.client, method.lower())(path, body)
 
     async def publish_and_close(self, topic, message):
-        handler, logger = logging.StreamHandler(io.StringIO()), logging.getLogger("sprawl.client")
-        logger.addHandler(handler)
-        try:
-            self.client.producer().publish_nowait(topic, **_fields(message))
-            await self.client.close()
-        finally:
-            logger.removeHandler(handler)
-        return handler.stream.getvalue()
+        self.client.producer().publish_nowait(topic, **_fields(message))
+        await self.client.close()
+        return await self.warnings()
 
     async def start_producer(self, topic, count, keys):
         async def produce():
@@ -194,6 +195,11 @@ class PythonDriver:
                 raise _error_of(argument)
             return _result_of(argument) if action == "return" else {"echo": message.text}
 
+        def handle_in_thread(message):
+            self.log.append(["start", message.text, message.attempt])
+            if message.text == "hang":
+                self.hangs_end.wait(120)
+
         async def run():
             try:
                 await self.worker.run(handle_signals=False)
@@ -201,8 +207,15 @@ class PythonDriver:
                 self.log.append(["error", error.code])
 
         topics = [name] if isinstance(name, str) else None
-        self.worker = self.client.worker(name, handle, topics=topics, **options)
+        handler = handle_in_thread if options.pop("may_hang", False) else handle
+        self.worker = self.client.worker(name, handler, topics=topics, **options)
         self.task = asyncio.create_task(run())
+
+    async def end_hangs(self):
+        self.hangs_end.set()
+
+    async def warnings(self):
+        return self.warning_log.stream.getvalue()
 
     async def stop_worker(self):
         self.worker.stop()

@@ -206,6 +206,64 @@ def test_a_job_that_times_out_fails_and_frees_its_capacity(client, admin, name):
     assert letter.headers["dead-letter-reason"].startswith("TimeoutError: the handler did not")
 
 
+def wait_for_extensions(admin, name):
+    """Wait until the only lease has been extended twice."""
+    expiries = set()
+
+    def is_extended():
+        (job,) = admin.subscriptions().messages(name, state="leased")
+        expiries.add(job.until)
+        return len(expiries) > 2
+
+    wait_for(is_extended, "two lease extensions")
+
+
+@pytest.mark.medium
+def test_a_handler_that_ignores_its_timeout_keeps_its_job_and_its_key(client, admin, name):
+    for text, key in (("hang", "a"), ("same key", "a"), ("other key", "b")):
+        admin.publish(name, text, key=key)
+    client.start_worker(name, {"may_hang": True, "timeout_s": 0.5, "lease_s": 3, "max_attempts": 1})
+    wait_for(lambda: started(client)[1:], "the other key")
+    wait_for(lambda: admin.subscriptions().get(name).backlog == 2, "its ack")
+    wait_for_extensions(admin, name)
+    assert started(client) == [["hang", 1], ["other key", 1]]
+    client.end_hangs()
+    wait_until_settled(admin, name)
+    (letter,) = admin.dead_letters(name).list()
+    assert letter.headers["dead-letter-reason"].startswith("TimeoutError")
+    assert started(client)[2:] == [["same key", 1]]
+
+
+@pytest.mark.medium
+def test_a_timeout_uses_an_attempt_although_the_worker_stops_first(client, admin, name):
+    admin.publish_batch(name, ["hang", "ok"])
+    options = {"may_hang": True, "timeout_s": 0.5, "drain_timeout_s": 0.05, "max_attempts": 1}
+    client.start_worker(name, options)
+    wait_for(lambda: started(client)[1:], "the second job")
+    client.stop_worker()
+    (letter,) = wait_for(lambda: list(admin.dead_letters(name).list()), "a dead letter")
+    assert letter.text == "hang"
+
+
+@pytest.mark.medium
+def test_a_worker_stops_if_too_many_handlers_are_stuck(client, admin, name):
+    admin.publish_batch(name, ["hang"] * 200)
+    options = {"may_hang": True, "timeout_s": 0.05, "drain_timeout_s": 0, "concurrency": 20}
+    client.start_worker(name, options)
+    wait_for(lambda: ["error", "timeout"] in client.events(), "the worker's error")
+
+
+@pytest.mark.medium
+def test_a_lease_is_extended_for_as_long_as_the_handler_runs(client, admin, name):
+    admin.publish(name, "hang")
+    client.start_worker(name, {"may_hang": True, "lease_s": 3})
+    wait_for(lambda: started(client), "the job")
+    client.advance_clock(86_400)
+    wait_for_extensions(admin, name)
+    wait_for_extensions(admin, name)
+    assert started(client) == [["hang", 1]]
+
+
 @pytest.mark.long
 def test_a_stopping_worker_extends_the_lease_and_finishes(client, admin, name):
     admin.publish(name, "sleep 7")
@@ -226,13 +284,18 @@ def test_the_drain_timeout_releases_jobs_without_using_an_attempt(client, admin,
         assert [message.attempt for message in jobs.fetch(10, 0)] == [1, 1, 1]
 
 
-def test_changed_settings_need_update(client, admin, name):
+def test_a_worker_keeps_edited_settings_unless_it_may_update_them(client, admin, name):
     admin.subscriptions().put(name, topics=[name], max_attempts=2, lease_s=7, headers={"a": "b"})
     admin.publish(name, "ok", headers={"a": "b"})
     client.start_worker(name, {"max_attempts": 5})
-    assert wait_for(client.events, "an error") == [["error", "subscription_conflict"]]
-    client.start_worker(name, {"max_attempts": 5, "update": True})
     wait_for(lambda: started(client), "a job")
+    client.stop_worker()
+    assert "max_attempts is 2, not 5" in client.warnings()
+    assert admin.subscriptions().get(name).config.max_attempts == 2
+    admin.publish(name, "ok", headers={"a": "b"})
+    client.start_worker(name, {"max_attempts": 5, "update": True})
+    wait_for(lambda: started(client)[1:], "another job")
+    assert "overwriting its settings" in client.warnings()
     config = admin.subscriptions().get(name).config
     assert (config.max_attempts, config.lease_s, config.filter) == (5, 7, {"headers": {"a": "b"}})
 
@@ -242,9 +305,6 @@ def test_changed_settings_need_update(client, admin, name):
 )
 def test_a_worker_turns_fair_delivery_on_and_off(client, admin, name, stored, wanted):
     admin.subscriptions().put(name, topics=[name], order="none", **stored)
-    client.start_worker(name, wanted)
-    assert wait_for(client.events, "an error") == [["error", "subscription_conflict"]]
-    # After the update, the same settings no longer conflict.
     for count, options in enumerate((wanted | {"update": True}, wanted), 1):
         client.start_worker(name, options)
         admin.publish(name, "ok")
@@ -252,6 +312,7 @@ def test_a_worker_turns_fair_delivery_on_and_off(client, admin, name, stored, wa
         client.stop_worker()
     config = admin.subscriptions().get(name).config
     assert {field: getattr(config, field) for field in wanted} == wanted
+    assert "using its stored settings" not in client.warnings()
 
 
 def test_a_fair_worker_serves_a_small_tenant_before_a_large_backlog(client, admin, name):
@@ -377,12 +438,15 @@ def test_a_valid_token_is_used_while_its_renewal_is_slow(driver, node, security,
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("timeout_s", "event"), [(None, "start"), (600, "error")])
+@pytest.mark.parametrize(
+    ("options", "event"),
+    [({}, "start"), ({"outage_timeout_s": None}, "start"), ({"outage_timeout_s": 600}, "error")],
+)
 def test_a_worker_waits_for_its_outage_timeout(
-    driver, relay, admin, security, name, timeout_s, event
+    driver, relay, admin, security, name, options, event
 ):
     with connected(driver, [relay.url], [security[1]]):
-        driver.start_worker(name, {"outage_timeout_s": timeout_s, "lease_s": 3})
+        driver.start_worker(name, options | {"lease_s": 3})
         admin.publish(name, "before")
         wait_for(driver.events, "the first job")
         wait_until_settled(admin, name)
@@ -392,7 +456,7 @@ def test_a_worker_waits_for_its_outage_timeout(
         count = relay.rejected_count
         wait_for(lambda: relay.rejected_count > count + 1 or driver.events()[1:], "more retries")
         admin.publish(name, "during")
-        relay.is_down = timeout_s is not None
+        relay.is_down = event == "error"
         assert wait_for(lambda: driver.events()[1:], "an event")[0][0] == event
 
 

@@ -125,7 +125,9 @@ async def test_stuck_threads_are_replaced_up_to_a_limit(client, name, monkeypatc
         release.wait(60)
 
     with pytest.raises(Timeout, match="still running"):
-        await client.worker(name, handle, topics=[name], timeout_s=0.1, retry=[600]).run()
+        await client.worker(
+            name, handle, topics=[name], timeout_s=0.1, drain_timeout_s=0, retry=[600]
+        ).run()
     release.set()
     await async_until(lambda: sorted(handled) == [0, 1, 2, 3], "four handlers")
 
@@ -134,11 +136,21 @@ async def test_edit_keeps_the_other_settings_and_the_position(client, name):
     subscriptions = client.subscriptions()
     await subscriptions.put(name, topics=[name], retry=[timedelta(minutes=1)], max_attempts=2)
     await client.publish(name, "job")
-    with pytest.raises(Conflict, match=r"max_attempts is 2, not 3.*update=True"):
-        await client.worker(name, print, topics=[name], max_attempts=3).run()
     details = await subscriptions.edit(name, lease_s=timedelta(seconds=9))
     config = details.config
     assert (config.lease_s, config.retry, config.max_attempts, details.backlog) == (9, [60], 2, 1)
+
+
+async def test_a_consumer_opens_an_edited_subscription_unless_its_ack_mode_differs(
+    client, name, caplog
+):
+    await client.subscriptions().put(name, topics=[name], max_attempts=2, lease_s=9)
+    await client.publish(name, "job")
+    async with client.subscription(name, topics=[name], max_attempts=3) as jobs:
+        assert (await anext(jobs)).text == "job"
+    assert "max_attempts is 2, not 3" in caplog.text
+    with pytest.raises(Conflict):
+        await client.subscription(name, topics=[name], ack="none").__aenter__()
 
 
 class Order(BaseModel):

@@ -14,7 +14,7 @@ from sprawl.client import Client, sync
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.client.worker import Worker
-from sprawl.errors import Conflict, InvalidRequest, NotFound
+from sprawl.errors import InvalidRequest, NotFound
 from sprawl.testing import Cluster, Node
 from tests.support.polling import async_until
 from tests.support.ports import free_port
@@ -313,16 +313,15 @@ async def test_signal_ends_the_process(node, client, name, arguments, expected):
     assert (await client.subscriptions().get(name)).backlog == len(expected)
 
 
-async def test_existing_subscription_keeps_the_settings_that_are_not_given(client, name):
+async def test_existing_subscription_keeps_the_settings_that_are_not_given(client, name, caplog):
     async def delete(message):
         await client.subscriptions().delete(name)
 
     await client.subscriptions().put(name, topics=[name], max_attempts=4, retry=[2])
     await client.publish(name, "job")
-    with pytest.raises(Conflict, match="attempts"):
-        await client.worker(name, delete, topics=[name], max_attempts=5).run()
     with pytest.raises(NotFound):
         await client.worker(name, delete, topics=[name], retry=(2,)).run()
+    assert "stored settings" not in caplog.text
 
 
 async def test_undecryptable_message_is_a_failed_attempt(node, client, name):

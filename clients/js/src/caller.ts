@@ -23,7 +23,7 @@ const THROTTLED_MS = 600_000;
 // The errors with which Node.js fails before it has sent anything.
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"];
 
-/** The time for which workers retry an unreachable cluster. */
+/** The time for which a requester retries an unreachable cluster, and a reader a rejected token. */
 export const OUTAGE_MS_MAX = 300_000;
 
 export interface CallOptions {

@@ -14,8 +14,6 @@ export interface ConsumerContext {
   workerName: string;
   concurrency: number;
   maxPrefetch: number;
-  /** The time after which a lease is no longer extended, so that a stuck handler loses it. */
-  holdMsMax: number;
   outageTimeoutMs: number;
   onRetry: NonNullable<CallOptions["onRetry"]>;
   report(error: unknown): void;
@@ -161,13 +159,11 @@ export class Consumer {
 
   /** Sends the pending acks, and extends the other leases. */
   async extendLeases(): Promise<void> {
-    const { caller, holdMsMax } = this.#context;
+    const { caller } = this.#context;
     const { lease_s } = this.config;
     const options = { headers: this.#headers, timeoutMs: Math.max(lease_s * 500, 1000) };
     const extend = (body: object) => caller.call<Results>("POST", `${this.#path}:extend`, { ...options, body });
-    const ackIds = [...this.#leases.values()]
-      .filter((lease) => performance.now() - lease.sinceMs < holdMsMax)
-      .map((lease) => lease.ackId);
+    const ackIds = Array.from(this.#leases.values(), (lease) => lease.ackId);
     this.flushAcks();
     this.#extensionsCount++;
     try {
@@ -201,8 +197,13 @@ export class Consumer {
     clearInterval(this.#extender);
     this.#closed.abort();
     const unfinished = [...this.#leases.values()];
-    this.#release([...unfinished]);
-    for (const lease of unfinished) lease.controller.abort(new Error("the worker has stopped"));
+    this.#release(unfinished.filter((lease) => !lease.overdueSettlement));
+    for (const lease of unfinished) {
+      // A timeout uses an attempt, or a job that always hangs would never become a dead letter.
+      if (lease.overdueSettlement) this.finish(lease, lease.overdueSettlement);
+      lease.isReleased = true;
+      lease.controller.abort(new Error("the worker has stopped"));
+    }
   }
 
   /** Reloads the settings, because an edit can forbid prefetching. */

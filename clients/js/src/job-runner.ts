@@ -64,11 +64,12 @@ export class JobRunner {
     return new Promise((resolve, reject) => {
       const timer = setTimeout(() => {
         const error = new Error(`the handler did not return within ${timeoutMs} ms`);
+        lease.handlerEnd = ended;
         reject(Object.assign(error, { name: "TimeoutError" }));
         lease.controller.abort(error);
       }, timeoutMs);
       job.signal.addEventListener("abort", () => clearTimeout(timer));
-      (async () => handler(job))()
+      const ended = (async () => handler(job))()
         .then(resolve, reject)
         .finally(() => clearTimeout(timer));
     });

@@ -26,7 +26,11 @@ export class Lease {
   ackId: string;
   /** Whether the handler has returned, thrown or timed out. */
   hasEnded = false;
-  /** Whether the worker has returned the message without using an attempt. */
+  /** Set at the handler's timeout, and resolved when the handler ends. */
+  handlerEnd?: Promise<unknown>;
+  /** The result of an attempt that has timed out, which is sent when the handler ends. */
+  overdueSettlement?: Settlement;
+  /** Whether the worker has given the message up before its handler could end. */
   isReleased = false;
   /** When to release the message to other workers if its handler has not started. */
   startByMs = 0;

@@ -1,6 +1,7 @@
 import { segment } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
-import { hasCode, SprawlError } from "./errors.js";
+import { hasCode } from "./errors.js";
+import { warnOnce } from "./reporting.js";
 
 /** The settings of a subscription, with the names and units of the HTTP API. */
 export interface SubscriptionSettings {
@@ -33,7 +34,7 @@ export interface SubscriptionSetup {
   topics?: string[];
   /** `from` defaults to `earliest`. */
   settings?: SubscriptionSettings;
-  /** Apply `topics` and `settings` to an existing subscription if they differ. */
+  /** Apply `topics` and `settings` to an existing subscription if they differ. Otherwise the worker warns. */
   update?: boolean;
 }
 
@@ -66,25 +67,29 @@ export async function ensureSubscription(
     });
   });
   const actual: Record<string, unknown> = { ...OMITTED_DEFAULTS, ...config };
-  const differing = given
+  const differences = given
     .filter(([field, value]) => canonical(field, value) !== canonical(field, actual[field]))
-    .map(([field]) => field);
-  if (!differing.length) return config;
+    // A webhook's settings can contain credentials.
+    .map(([field, value]) =>
+      field === "push" ? "push differs" : `${field} is ${JSON.stringify(actual[field])}, not ${JSON.stringify(value)}`,
+    )
+    .join("; ");
+  if (!differences) return config;
+  if (!update) {
+    // An operator's edit must not stop the next deployment.
+    warnOnce(
+      `subscription ${name}: using its stored settings, which differ from the given ones: ${differences}. ` +
+        "To change them, edit the subscription or pass update: true to worker()",
+    );
+    return config;
+  }
+  warnOnce(`subscription ${name}: overwriting its settings because of update: true: ${differences}`);
   // Without `from`, the node chooses the default for the added topics.
   const from = config.from === "latest" ? undefined : config.from;
-  if (update) {
-    return call("PATCH", "", wanted).catch((error: unknown) => {
-      // A node before 0.5.0 needs all settings.
-      if (!hasCode(error, "method_not_allowed")) throw error;
-      return call("PUT", "?replace=true", { ...config, from, ...wanted });
-    });
-  }
-  throw new SprawlError({
-    code: "subscription_conflict",
-    status: 409,
-    detail:
-      `subscription ${name} exists with other settings: ${differing.join(", ")}. ` +
-      "Pass update: true to worker() to apply the new ones",
+  return call("PATCH", "", wanted).catch((error: unknown) => {
+    // A node before 0.5.0 needs all settings.
+    if (!hasCode(error, "method_not_allowed")) throw error;
+    return call("PUT", "?replace=true", { ...config, from, ...wanted });
   });
 }
 

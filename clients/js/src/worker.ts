@@ -1,11 +1,10 @@
 /** A worker's options, startup and shutdown. `Puller` leases messages, and `JobRunner` runs them. */
-import { OUTAGE_MS_MAX } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { Condition } from "./condition.js";
 import { Consumer } from "./consumer.js";
 import type { ConsumerContext } from "./consumer.js";
-import { checkRange, invalid } from "./errors.js";
-import type { Job } from "./job.js";
+import { checkRange, invalid, SprawlError } from "./errors.js";
+import type { Job, Lease, Settlement } from "./job.js";
 import { JobRunner } from "./job-runner.js";
 import type { Handler } from "./job-runner.js";
 import { checkCallback, checkOptions, typeName } from "./options.js";
@@ -23,11 +22,11 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   concurrency?: number;
   /** Maximum number of further messages to lease per subscription, for quick handlers. The default is 512. */
   maxPrefetch?: number;
-  /** Time after which a running handler fails its attempt. */
+  /** Time after which a running handler fails its attempt. The job stays leased until the handler ends. */
   timeoutMs?: number;
   /** Time that running handlers get to finish after `stop`. The default is 25,000. */
   drainTimeoutMs?: number;
-  /** Time to retry an unreachable cluster. The default is 300,000; `Infinity` waits indefinitely. */
+  /** Time to retry an unreachable cluster. The default is `Infinity`. */
   outageTimeoutMs?: number;
   /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
   workerName?: string;
@@ -41,7 +40,8 @@ const OPTIONS =
   "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
-const HOLD_MS_MAX = 3_600_000;
+// Handlers that may outlive their timeout before the worker stops. Each holds a lease.
+const OVERDUE_HANDLERS_MAX = 100;
 
 /** Calls a handler for each message of its subscriptions. Create one with `Client.worker`. */
 export class Worker {
@@ -58,6 +58,8 @@ export class Worker {
   readonly #stopping = new AbortController();
   #puller?: Puller;
   #runningCount = 0;
+  /** Handlers that are still running after their timeout. They do not count towards `concurrency`. */
+  #overdueCount = 0;
   #requestsCount = 0;
   #run?: Promise<void>;
   #failure?: { error: unknown };
@@ -96,8 +98,7 @@ export class Worker {
       workerName,
       concurrency: this.#concurrency,
       maxPrefetch: Math.floor(checkRange("maxPrefetch", options.maxPrefetch ?? 512, 0)),
-      holdMsMax: Math.max(HOLD_MS_MAX, timeoutMs ?? 0),
-      outageTimeoutMs: checkRange("outageTimeoutMs", options.outageTimeoutMs ?? OUTAGE_MS_MAX, 1, Infinity),
+      outageTimeoutMs: checkRange("outageTimeoutMs", options.outageTimeoutMs ?? Infinity, 1, Infinity),
       report: this.#report,
       track: this.#track,
       onRetry: (error, failures) => {
@@ -110,7 +111,7 @@ export class Worker {
   /**
    * Processes messages until `stop`. It waits up to `outageTimeoutMs` for an unreachable cluster.
    *
-   * Rejects after that, or if a subscription is missing, deleted or has other settings.
+   * Rejects after that, or if a subscription is missing or deleted, or if too many handlers are stuck.
    */
   run(): Promise<void> {
     return (this.#run ??= this.#consume().finally(() => {
@@ -145,23 +146,39 @@ export class Worker {
     this.#puller = new Puller(consumers, {
       freeCount: () => this.#concurrency - this.#runningCount,
       track: this.#track,
-      start: async (consumer, lease) => {
-        this.#runningCount++;
-        const beganMs = performance.now();
-        const settlement = await this.#runner.run(lease);
-        consumer.window.recordJob(performance.now() - beganMs);
-        this.#runningCount--;
-        if (!lease.isReleased) consumer.finish(lease, settlement);
-        this.#puller!.wake();
-        if (!this.#runningCount) this.#changed.notify();
-      },
+      start: (consumer, lease) => void this.#process(consumer, lease),
     });
     this.#track(this.#puller.run());
     await this.#changed.waitFor(() => signal.aborted);
-    await this.#changed.waitFor(() => !this.#runningCount, this.#drainTimeoutMs);
+    await this.#changed.waitFor(() => !this.#runningCount && !this.#overdueCount, this.#drainTimeoutMs);
     for (const consumer of consumers) consumer.close();
     await this.#changed.waitFor(() => !this.#requestsCount, SHUTDOWN_MS);
     if (this.#failure) throw this.#failure.error;
+  }
+
+  async #process(consumer: Consumer, lease: Lease): Promise<void> {
+    this.#runningCount++;
+    const beganMs = performance.now();
+    const settlement = await this.#runner.run(lease);
+    consumer.window.recordJob(performance.now() - beganMs);
+    this.#runningCount--;
+    if (lease.handlerEnd) await this.#waitForOverdue(lease, settlement);
+    if (!lease.isReleased) consumer.finish(lease, settlement);
+    this.#puller!.wake();
+    if (!this.#runningCount) this.#changed.notify();
+  }
+
+  /** Keeps the lease of a handler that has timed out, so that neither its job nor its key runs twice at once. */
+  async #waitForOverdue(lease: Lease, settlement: Settlement): Promise<void> {
+    lease.overdueSettlement = settlement;
+    if (++this.#overdueCount > this.#concurrency + OVERDUE_HANDLERS_MAX) {
+      const cause = `more than ${OVERDUE_HANDLERS_MAX} handlers are still running after their timeout`;
+      const detail = `worker ${this.name} stopped, because ${cause}; make them end when job.signal is aborted`;
+      this.#track(Promise.reject(new SprawlError({ code: "timeout", detail })));
+    }
+    this.#puller!.wake();
+    await lease.handlerEnd;
+    this.#overdueCount--;
   }
 
   async #ensureSubscriptions(): Promise<Map<string, SubscriptionConfig>> {

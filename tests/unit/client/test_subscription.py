@@ -163,20 +163,6 @@ async def test_leases_are_extended_while_their_messages_are_held(
         }
 
 
-async def test_hung_handler_loses_its_lease(
-    queue: FlakyQueue, client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await queue.add(1)
-    async with client.subscription("q") as jobs:
-        (hanging,) = await jobs.fetch(1)
-        now_s = asyncio.get_running_loop().time()
-        assert hanging.lease.is_kept(now_s + bounds.HOLD_S_MAX - 1)
-        monkeypatch.setattr(bounds, "HOLD_S_MAX", 0)
-        await queue.end_leases(gives_again=True)
-        (again,) = await jobs.fetch(1)
-        assert (again.text, again.attempt) == (hanging.text, 2)
-
-
 async def test_redelivery_of_held_message_is_handled_once(
     queue: FlakyQueue, client: Client
 ) -> None:

@@ -15,6 +15,7 @@ from sprawl.cli.ctl.common.options import Duration, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.messages.sub import Printer
 from sprawl.client import Client
+from sprawl.client.bounds import RECONNECT_S_MAX
 from sprawl.client.encryption import Encryption
 from sprawl.errors import DecryptionFailed
 
@@ -59,7 +60,10 @@ def pull(
     async def work() -> int:
         printer = Printer(output)
         decoder = MessageDecoder(encryption, requires_key=ack)
-        async with Client(nodes) as client, client.subscription(subscription) as jobs:
+        async with (
+            Client(nodes) as client,
+            client.subscription(subscription, outage_timeout_s=RECONNECT_S_MAX) as jobs,
+        ):
             if encryption is not None:
                 details = await client.subscriptions().get(subscription)
                 encryption.check_consumer(details.config.ack)

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sprawl.client import Client, Delivery, Message
+from sprawl.client.bounds import RECONNECT_S_MAX
 from sprawl.errors import SprawlError
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
@@ -269,7 +270,10 @@ class Workers(DeliveryChecker):
                 group.create_task(self._consume_jobs())
 
     async def _consume_jobs(self) -> None:
-        async with Client(self._nodes) as client, client.subscription(self._name) as jobs:
+        async with (
+            Client(self._nodes) as client,
+            client.subscription(self._name, outage_timeout_s=RECONNECT_S_MAX) as jobs,
+        ):
             while True:
                 page = await jobs.fetch(self._plan.batch)
                 self.record(page)
