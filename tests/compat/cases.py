@@ -56,12 +56,22 @@ class Case:
         """Whether the case has the state of ``queues.py``."""
         return self.has_deadlines and self.release != "0.3.0"
 
+    @property
+    def has_users(self):
+        """Whether the case has the state of ``users.py``, ``mirrors.py`` and ``time_index.py``.
+
+        Its bucket, if any, is merged, and its backup is incremental.
+        """
+        return self.has_queues and self.release != "0.4.0"
+
     def settings(self, folder):
         settings = {"SPRAWL_ENABLE_AI": "false", "SPRAWL_ADVERTISE_ADDR": "127.0.0.1"}
         # A diskless node discards its log after a reboot, so all runs report the same boot id.
         settings["COMPAT_BOOT_ID"] = "frozen"
         if self.release != "0.1.0":
             settings["SPRAWL_KAFKA_PORT"] = str(free_port())
+        if self.has_users:
+            settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
         if self.diskless:
             settings["SPRAWL_STORAGE_DISK_ENABLED"] = "false"
         return settings | (settings_of(folder / "objects") if self.cloud else {})
@@ -103,6 +113,10 @@ CASES = (
     Case("1-killed", 1, 7, killed=True, release="0.4.0"),
     Case("4-clean-cloud", 4, 7, cloud=True, backup=True, release="0.4.0"),
     Case("4-killed", 4, 7, killed=True, release="0.4.0"),
+    Case("1-clean-cloud", 1, 8, cloud=True, release="0.5.0"),
+    Case("1-killed", 1, 8, killed=True, release="0.5.0"),
+    Case("4-clean-cloud", 4, 8, cloud=True, backup=True, release="0.5.0"),
+    Case("4-killed", 4, 8, killed=True, release="0.5.0"),
 )
 
 

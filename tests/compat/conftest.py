@@ -9,5 +9,10 @@ from tests.support.programs.in_process_ctl import sprawlctl
 __all__ = ["compiled_client", "release", "sprawlctl"]
 
 pytest.register_assert_rewrite(
-    "tests.compat.jobs", "tests.compat.queues", "tests.compat.transactions"
+    "tests.compat.jobs",
+    "tests.compat.mirrors",
+    "tests.compat.queues",
+    "tests.compat.time_index",
+    "tests.compat.transactions",
+    "tests.compat.users",
 )

@@ -20,13 +20,16 @@ import tarfile
 import tempfile
 import time
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import httpx
 
+from sprawl.backup.log_archive import read_states
+from sprawl.cloud.store.layout import MERGED_BUILD_PREFIX
 from sprawl.log.store.log_store import FORMAT_STATE
 from sprawl.log.store.state_store import decode_counter, first_states
-from tests.compat import jobs, queues, transactions
+from tests.compat import jobs, mirrors, queues, time_index, transactions, users
 from tests.compat.cases import (
     CASES,
     DEADLINE_S,
@@ -44,6 +47,7 @@ from tests.compat.http_names import http_names, kafka_names, start_sampled_node
 from tests.compat.javascript_names import javascript_names
 from tests.compat.resource_names import resource_names
 from tests.support.api.compaction import compact, crash_during_compaction
+from tests.support.cloud.merging import merge_segments
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
@@ -65,20 +69,24 @@ def _start(case, nodes, folder, release):
     return nodes.all[0]
 
 
-def _grow(case, nodes, folder, release, count):
+def _grow(case, nodes, folder, release, count, headers=None, **settings):
     """Start nodes of 0.2.0 or later until there are ``count``."""
     for number in range(len(nodes.all), count):
-        node = nodes.make(f"n{number}", *nodes.all[:1], **case.settings(folder))
+        node = nodes.make(f"n{number}", *nodes.all[:1], **case.settings(folder), **settings)
         # The release's own test program compacts recent messages, and can crash while it does.
         node.root, node.program = release, "release-compacting"
         if case.has_deadlines:
             node.program = "release"
             node.settings["SPRAWL_TRANSACTION_MAX_TIMEOUT_S"] = str(DEADLINE_S)
         node.spawn()
-    if count > 1:
-        until_settled(nodes.all)
-    until(nodes.all[0].is_ready)
-    return nodes.all[0]
+    return _until_ready(nodes.all, headers)
+
+
+def _until_ready(nodes, headers=None):
+    if len(nodes) > 1:
+        until_settled(nodes, headers)
+    until(nodes[0].is_ready)
+    return nodes[0]
 
 
 def _run(release, *arguments, cwd=None, **variables):
@@ -86,6 +94,10 @@ def _run(release, *arguments, cwd=None, **variables):
     variables = os.environ | variables | {"PYTHONPATH": str(release)}
     command = [sys.executable, *map(str, arguments)]
     return subprocess.check_output(command, env=variables, cwd=cwd or release, text=True)
+
+
+def _ctl(release, *arguments):
+    return _run(release, "-m", "sprawl.cli.ctl", *arguments).strip()
 
 
 def _publish(node, phase):
@@ -109,13 +121,18 @@ def _consume(node):
     return [message["id"] for message in acked]
 
 
-def _move(node, tier):
-    for topic in TOPICS:
+def _move(node, tier, topics=TOPICS):
+    for topic in topics:
         call(node, "POST", "/store/tiers", {"topic": topic, "tier": tier})
 
 
 def _tier(node, index):
     return call(node, "GET", "/v1/tiers")["tiers"][index]
+
+
+def _upload(nodes, topics=TOPICS):
+    _move(nodes[0], "cloud", topics)
+    until(lambda: not any(_tier(one, at)["messages"] for one in nodes for at in (0, 1)))
 
 
 def _compact(node):
@@ -146,8 +163,7 @@ def _populate(case, nodes):
     if case.log_format == 3:
         _compact(node)
     elif case.cloud and case.hook != "mid-upload":
-        _move(node, "cloud")
-        until(lambda: not any(_tier(one, at)["messages"] for one in nodes for at in (0, 1)))
+        _upload(nodes)
     elif not case.diskless and case.level != 7:
         _move(node, "disk")
     acked = _consume(node)
@@ -211,9 +227,47 @@ def _compact_keys(nodes):
     return len(read(nodes[0], "state")[0]) == 4 * 30
 
 
+def _write_users(case, nodes, folder, release):
+    """Start the cluster with authentication, store users, and restart it without."""
+    auth_file = folder / "auth.conf"
+    admin = _ctl(release, "token", "create", "ops", "--admin", "--file", auth_file)
+    headers = {"Authorization": f"Bearer {admin}"}
+    first = _grow(
+        case, nodes, folder, release, case.nodes, headers, SPRAWL_AUTH_FILE=str(auth_file)
+    )
+    expected = {"admin": admin, "users": users.write(first, admin)}
+    _stop(replace(case, killed=False), nodes.all)
+    for node in nodes.all:
+        del node.settings["SPRAWL_AUTH_FILE"]
+        node.spawn()
+    _until_ready(nodes.all)
+    return expected
+
+
+def _has_time_index(node, release):
+    """Return whether the cluster has stored a page of a time index. A backup shows that."""
+    with tempfile.TemporaryDirectory() as backup:
+        _ctl(release, "backup", "create", backup, "-n", node.url, "--quiet")
+        states = read_states(Path(backup, "log/states"))
+        return any(time_index.is_page_state(name) for name, _ in states)
+
+
+def _merge(nodes, folder):
+    merge_segments(nodes)
+    return any(folder.glob(f"objects/*/sprawl/*/data/*/{MERGED_BUILD_PREFIX}*"))
+
+
 def _run_later_release(case, nodes, folder, release):
+    expected = _write_users(case, nodes, folder, release) if case.has_users else {}
     first = _grow(case, nodes, folder, release, case.nodes - (case.hook == "floors"))
-    expected = {"features": write_features(first)}
+    if case.has_users:
+        expected["mirrors"] = mirrors.write(first)
+        time_index.write(nodes.all)
+        until(lambda: _has_time_index(first, release))
+        if case.cloud:
+            # A merge needs more than one upload.
+            _upload(nodes.all, expected["mirrors"]["messages"])
+    expected["features"] = write_features(first)
     if case.has_deadlines:
         expected |= {"jobs": jobs.write(first), "transactions": transactions.write_ended(nodes.all)}
     if case.has_queues:
@@ -235,12 +289,20 @@ def _run_later_release(case, nodes, folder, release):
             lambda: all(first_states(node.directory, [b"floor:"])[0] for node in old),
             timeout_s=SETTLE_S,
         )
+    if case.has_users and case.cloud:
+        until(lambda: _merge(nodes.all, folder))
+    base = folder / "base"
+    if case.has_users and case.backup:
+        _ctl(release, "backup", "create", base, "-n", first.url)
     if case.has_deadlines:
         expected["transactions"] |= transactions.write_open(nodes.all)
     if case.backup:
-        _run(
-            release, "-m", "sprawl.cli.ctl", "backup", "create", folder / "backup", "-n", first.url
-        )
+        options = ("--base", base) if case.has_users else ()
+        _ctl(release, "backup", "create", folder / "backup", "-n", first.url, *options)
+    if base.exists():
+        for reused in ("log/entries-*", "objects/data/*/*"):
+            assert any(file.stat().st_nlink > 1 for file in base.glob(reused)), reused
+        shutil.rmtree(base)
     assert not case.cloud or any(folder.glob("objects/*/sprawl/*/_sprawl/owner/0*"))
     return expected
 

@@ -40,6 +40,14 @@ _JOB_REQUESTS = (
 )
 # Routes that 0.4.0 added.
 _QUEUE_READS = "/v1/subscriptions/s/workers /v1/subscriptions/s/messages /v1/cluster/moves"
+# Routes that 0.5.0 added.
+_MIRROR_REQUESTS = (
+    ("PUT", "/v1/topics/m", {"mirror": {"cluster_id": "east", "topic_id": "m"}}),
+    ("GET", "/v1/mirrors", None),
+    ("POST", "/v1/topics/m:promote", None),
+    ("PATCH", "/v1/subscriptions/s", {"max_attempts": 3}),
+    ("GET", "/v1/group-diagnoses", None),
+)
 _API_VERSIONS = 18
 
 
@@ -105,6 +113,8 @@ def http_names(node, version):
         requests += _JOB_REQUESTS
     if version not in ("0.1.0", "0.2.0", "0.3.0"):
         requests += (("GET", path, None) for path in _QUEUE_READS.split())
+    if version not in ("0.1.0", "0.2.0", "0.3.0", "0.4.0"):
+        requests += _MIRROR_REQUESTS
     for method, path, body in requests:
         response = call(node, method, path, body, headers={"Accept": "application/json"})
         yield from _fields(response, f"field {method} {path} ")

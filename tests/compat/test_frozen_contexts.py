@@ -1,4 +1,4 @@
-"""The contexts that the ``sprawlctl`` of 0.3.0 saved still work."""
+"""The contexts that the ``sprawlctl`` of earlier releases saved still work."""
 
 import json
 from contextlib import closing
@@ -10,10 +10,10 @@ from tests.compat.deployment import assert_matches, unpack
 from tests.support.nodes.cluster import Nodes
 
 
-@pytest.fixture
-def expected(tmp_path):
+@pytest.fixture(params=["0.3.0", "0.5.0"])
+def expected(request, tmp_path):
     """Unpack the contexts into the configuration directory of the ``sprawlctl`` fixture."""
-    return unpack(FROZEN / "0.3.0/contexts.tar.xz", tmp_path)
+    return unpack(FROZEN / request.param / "contexts.tar.xz", tmp_path)
 
 
 def test_contexts_keep_their_fields_and_the_selection(expected, sprawlctl):

@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
-from tests.compat import jobs, queues, transactions
+from tests.compat import jobs, mirrors, queues, time_index, transactions, users
 from tests.compat.cases import CASES, DEADLINE_S, call, local_messages, pull, read
 from tests.compat.deployment import (
     assert_matches,
@@ -21,6 +21,7 @@ from tests.compat.deployment import (
 )
 from tests.compat.features import check_features, check_messages
 from tests.compat.old_logs import file_contents
+from tests.support.api.backups import create_backup
 from tests.support.api.compaction import compact
 from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.queries import settings_of
@@ -31,7 +32,7 @@ from tests.support.polling import until
 
 
 def _is_short(case):
-    return case.nodes == 1 and case.name == "1-killed"
+    return case.name == "1-killed" and case.release in ("0.1.0", CASES[-1].release)
 
 
 def _parameters(cases):
@@ -105,6 +106,16 @@ def _until_imported(folder):
     until(lambda: not any(folder.rglob(file_name(ADOPTED_FILE_NUMBER))), timeout_s=SETTLE_S)
 
 
+def _check_users(nodes, expected, folder):
+    """Start stopped nodes with authentication, and check the users on the last one."""
+    for node in nodes:
+        node.settings["SPRAWL_AUTH_FILE"] = str(folder / "auth.conf")
+        node.spawn()
+    for node in nodes:
+        until(node.is_ready)
+    users.check(nodes[-1], expected["admin"], expected["users"])
+
+
 def _disk_faults(node):
     tiers = call(node, "GET", "/v1/tiers")["tiers"]
     names = ("lacking_slots", "shed_bytes", "damaged_count")
@@ -112,7 +123,7 @@ def _disk_faults(node):
 
 
 @pytest.mark.parametrize("case", _parameters(CASES))
-def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
+def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, tmp_path):
     start(nodes)
     for node in nodes:
         assert_readable(node, expected)
@@ -130,6 +141,10 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     if case.has_queues:
         queues.check_pending(node, expected["queues"])
         queues.check_idempotency_keys(node, expected["queues"])
+    if case.has_users:
+        mirrors.check_messages(node, expected["mirrors"])
+        mirrors.check_writes_continue(node)
+        time_index.check(nodes)
 
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
     if case.cloud:
@@ -163,6 +178,8 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes):
     for each in nodes:
         _until_imported(each.directory)
     assert [node.stop() for node in nodes] == [0] * case.nodes
+    if case.has_users:
+        _check_users(nodes, expected, tmp_path)
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
 
 
@@ -212,6 +229,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     node.directory.rename(tmp_path / "lost")
     del node.settings["SPRAWL_NODE_ID"]
     target = ("--path", node.directory, "--bindPort", node.bind_port)
+    run_offline(settings_of(tmp_path / "objects"), "tier", "verify")
     result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
     assert ("may be partially restored" in result.err) != case.has_queues
     node.start()
@@ -227,6 +245,11 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
         jobs.check_pending(node, expected["jobs"])
     if case.has_queues:
         queues.check_pending(node, expected["queues"])
+    if case.has_users:
+        mirrors.check_messages(node, expected["mirrors"])
+        time_index.check([node])
+        assert node.stop() == 0
+        _check_users([node], expected, tmp_path)
 
 
 @pytest.mark.long
@@ -258,4 +281,22 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
             queues.check_pending(node, expected["queues"])
             queues.check_idempotency_keys(node, expected["queues"])
         _until_imported(tmp_path / "new")
+        if case.has_users:
+            mirrors.check_messages(node, expected["mirrors"])
+            mirrors.check_writes_continue(node)
+            time_index.check([node])
+            assert node.stop() == 0
+            _check_users([node], expected, tmp_path)
     assert file_contents(tmp_path / "backup") == before
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", _parameters(one for one in CASES if one.backup and one.has_users))
+def test_incremental_backup_is_a_base_after_the_upgrade(expected, nodes, tmp_path, run_offline):
+    start(nodes)
+    assert_readable(nodes[0], expected)
+    backup = tmp_path / "next"
+    create_backup(nodes[0], backup, "--base", tmp_path / "backup")
+    for reused in ("log/entries-*", "objects/data/*/*"):
+        assert any(file.stat().st_nlink > 1 for file in backup.glob(reused)), reused
+    run_offline({}, "backup", "verify", backup)
