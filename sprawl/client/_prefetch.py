@@ -19,9 +19,15 @@ _DEFAULT_MAX_IN_FLIGHT: Final = 1_000
 
 
 class PrefetchWindow:
-    """Estimates the jobs of one subscription that a worker finishes in three round trips."""
+    """Estimates the jobs of one subscription that a worker finishes in three round trips.
+
+    Attributes:
+        refunds_attempts: Whether the node refunds the attempts of jobs that have not started.
+            Below feature level 12 it does not, so jobs with few attempts left are not prefetched.
+    """
 
     def __init__(self, config: SubscriptionConfig, concurrency: int, size_max: int) -> None:
+        self.refunds_attempts = False
         self._size_max = size_max
         self._concurrency = concurrency
         self._lease_s = config.lease_s
@@ -43,8 +49,10 @@ class PrefetchWindow:
     @property
     def size(self) -> int:
         """The number of messages to keep buffered or requested."""
+        if not self.refunds_attempts and (self._paused_pulls or self._max_attempts == 1):
+            return 0
         wanted = int(self._concurrency * self._horizon_s / max(self._job_s, 1e-6))
-        return 0 if self._paused_pulls else max(min(wanted, self._limit), 0)
+        return max(min(wanted, self._limit), 0)
 
     def hold_s(self, pull_s: float) -> float:
         """Return how long the messages of a pull that took ``pull_s`` may wait for a handler."""
@@ -67,8 +75,11 @@ class PrefetchWindow:
     def check_attempts(self, attempts: Iterable[int]) -> bool:
         """Return whether a pull's messages may be prefetched, and pause prefetching if not.
 
-        A message may not after half of its attempts, because each crash of a worker uses another.
+        Without refunds, a message may not after half of its attempts, because each crash of a
+        worker uses another.
         """
+        if self.refunds_attempts:
+            return True
         is_allowed = not 0 < self._max_attempts < 2 * max(attempts, default=0)
         self._paused_pulls = max(self._paused_pulls - 1, 0) if is_allowed else _PAUSE_PULLS
         return is_allowed
@@ -79,12 +90,11 @@ class PrefetchWindow:
 
 
 def _allows_prefetch(config: SubscriptionConfig) -> bool:
-    # A buffered message counts against these limits, and a crash would use its only attempt.
+    # A buffered message counts against these limits.
     # Fair delivery divides leases between keys, so each lease must be a running handler.
     return not (
         config.max_rate
         or config.fair
         or config.max_in_flight_per_key
         or config.max_in_flight < _DEFAULT_MAX_IN_FLIGHT
-        or config.max_attempts == 1
     )

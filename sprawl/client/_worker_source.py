@@ -6,7 +6,7 @@ import time
 from collections import deque
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl.client import bounds
 from sprawl.client._logging import get_logger
@@ -21,6 +21,20 @@ _log: Final = get_logger("sprawl.client.worker")
 
 _UNCONFIRMED_MAX: Final = 10_000
 _CONFIG_REFRESH_S: Final = 10.0
+
+
+class _Finished(NamedTuple):
+    """An attempt whose handler has run."""
+
+    attempt: int
+    term_reason: str | None
+    is_refundable: bool
+
+    def is_repeated_by(self, message: LeasedMessage) -> bool:
+        """Return whether a delivery results from this attempt's expiry, not from a seek."""
+        # A seek restarts the attempts. A refund repeats the number, and asks for a confirmed start.
+        is_refund = self.is_refundable and message.lease.has_confirm_start
+        return message.attempt > self.attempt or (is_refund and message.attempt == self.attempt)
 
 
 class Source:
@@ -50,8 +64,8 @@ class Source:
         # The subscription's ``revocation_count`` before the last pull, if that pull prefetched.
         self._prefetch_revocations: int | None = None
         self._prefetched = asyncio.Event()
-        # The attempt and term reason of each message whose ack or term is pending or came too late.
-        self._unconfirmed: dict[str, tuple[int, str | None]] = {}
+        # The messages whose ack or term is pending or came too late, by id.
+        self._unconfirmed: dict[str, _Finished] = {}
 
     @property
     def turns_count(self) -> int:
@@ -92,6 +106,7 @@ class Source:
             self._ack_late(expired, {message.id for message in messages})
             self.release_buffered()  # A seek may have revoked their leases too.
         self.buffer(messages, self.window.hold_s(pull_s) if hold_s is None else hold_s)
+        self.window.refunds_attempts = subscription.refunds_attempts
         may_prefetch = self.window.check_attempts([message.attempt for message in messages])
         if hold_s is None:
             self._prefetch_revocations, self.can_refill = revocations, len(messages) == count
@@ -158,7 +173,10 @@ class Source:
         """Record that a message is finished, although a node may deliver it again."""
         if len(self._unconfirmed) >= _UNCONFIRMED_MAX:
             del self._unconfirmed[next(iter(self._unconfirmed))]
-        self._unconfirmed[message.id] = message.attempt, message.lease.term_reason
+        lease = message.lease
+        self._unconfirmed[message.id] = _Finished(
+            message.attempt, lease.term_reason, lease.is_prefetched
+        )
 
     def _settle_repeats(self, messages: list[LeasedMessage]) -> list[LeasedMessage]:
         """Settle the redeliveries of finished messages, and return the other messages."""
@@ -166,9 +184,8 @@ class Source:
             return messages
         for message in messages:
             earlier = self._unconfirmed.pop(message.id, None)
-            # A seek or a redrive restarts the attempts, and the handler must run again.
-            if earlier is not None and message.attempt > earlier[0]:
-                reason = earlier[1]
+            if earlier is not None and earlier.is_repeated_by(message):
+                reason = earlier.term_reason
                 self.track(message, message.ack() if reason is None else message.term(reason))
         return [message for message in messages if not message.lease.is_settled]
 

@@ -20,18 +20,24 @@ from sprawl.limits import DELAY_S_MAX, LEASE_S_MAX, REASON_LENGTH_MAX
 class Lease:
     """A consumer's exclusive claim on one message. Times use the event loop's clock.
 
-    ``is_lost`` is set when a node reports that the lease has expired. ``is_confidential`` is set
-    for a message that was end-to-end encrypted. ``is_interrupted`` is set when a stopping worker
-    cancels the message's handler. ``seeks`` is the subscription's ``SeekCounter`` at delivery.
-    ``is_overdue`` is set when a worker cancels the handler at its timeout. ``is_in_thread`` is set
-    until a plain handler has returned. ``term_reason`` is set if the message was dead-lettered.
-    ``result`` is that of a worker's last ack, nack or term.
+    Attributes:
+        is_lost: A node has reported that the lease has expired.
+        is_confidential: The message was end-to-end encrypted.
+        is_started: The application has begun to process the message. Any thread may set this.
+        is_prefetched: The node knows of no start, so it refunds the attempt if the lease expires.
+        has_confirm_start: The node has to confirm the start before the message is processed.
+        is_interrupted: A stopping worker has cancelled the message's handler.
+        is_overdue: A worker has cancelled the handler at its timeout.
+        is_in_thread: A plain handler has not returned yet.
+        seeks: The subscription's ``SeekCounter`` at delivery.
+        term_reason: Set if the message was dead-lettered.
+        result: That of a worker's last ack, nack or term.
     """
 
     __slots__ = (
-        "__weakref__", "_acks", "ack_id", "is_confidential", "is_in_thread", "is_interrupted",
-        "is_lost", "is_nacked", "is_overdue", "is_settled", "result", "seeks", "since_s",
-        "term_reason", "until_s",
+        "__weakref__", "_acks", "ack_id", "has_confirm_start", "is_confidential", "is_in_thread",
+        "is_interrupted", "is_lost", "is_nacked", "is_overdue", "is_prefetched", "is_settled",
+        "is_started", "result", "seeks", "since_s", "term_reason", "until_s",
     )  # fmt: skip
 
     def __init__(
@@ -44,6 +50,9 @@ class Lease:
         self.is_settled = is_settled
         self.is_lost = False
         self.is_confidential = False
+        self.is_started = False
+        self.is_prefetched = False
+        self.has_confirm_start = False
         self.is_in_thread = False
         self.is_interrupted = False
         self.is_nacked = False
@@ -56,6 +65,11 @@ class Lease:
     def is_foreign(self) -> bool:
         """Whether the lease belongs to another event loop or process."""
         return self._acks.is_foreign
+
+    @property
+    def needs_confirmation(self) -> bool:
+        """Whether processing must wait for ``Subscription.confirm_start``."""
+        return self.has_confirm_start and self.is_prefetched
 
     def is_kept(self, now_s: float) -> bool:  # noqa: ARG002 - kept for compatibility
         """Return whether the lease should still be extended. It has no time limit."""
@@ -97,19 +111,32 @@ class Lease:
 
     def extend(self, lease_s: float) -> "asyncio.Future[Effect]":
         """Extend the lease to ``lease_s`` from now. The result is False if it has expired."""
+        return self._extend(self._acks, lease_s, starts=self.is_started and self.is_prefetched)
+
+    def start(self, batcher: AckBatcher, lease_s: float) -> "asyncio.Future[Effect]":
+        """Extend the lease through ``batcher``, and make the node count the attempt."""
+        return self._extend(batcher, lease_s, starts=True)
+
+    def _extend(
+        self, batcher: AckBatcher, lease_s: float, *, starts: bool
+    ) -> "asyncio.Future[Effect]":
         if self.is_settled:
             return _no_effect()
         self._acks.check_owner()
         until_s = asyncio.get_running_loop().time() + lease_s
-        extended = self._acks.say("extend", self.ack_id, lease_s=lease_s)
-        extended.add_done_callback(partial(self._on_extended, self.ack_id, until_s))
+        fields = {"started": True} if starts else {}  # Older nodes reject the field.
+        extended = batcher.say("extend", self.ack_id, lease_s=lease_s, **fields)
+        extended.add_done_callback(partial(self._on_extended, self.ack_id, until_s, starts=starts))
         return extended
 
-    def _on_extended(self, ack_id: str, until_s: float, done: "asyncio.Future[Effect]") -> None:
+    def _on_extended(
+        self, ack_id: str, until_s: float, done: "asyncio.Future[Effect]", *, starts: bool
+    ) -> None:
         if done.cancelled() or done.exception() is not None or ack_id != self.ack_id:
             return  # The outcome is unknown or concerns an earlier attempt.
         if done.result():
             self.until_s = until_s
+            self.is_prefetched = self.is_prefetched and not starts
         else:
             self.is_lost = True
 

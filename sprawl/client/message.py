@@ -100,7 +100,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         data: The payload, exactly as published.
         raw_headers: Headers as ordered pairs of bytes. Names can repeat; a null value is empty.
         ttl_s: The message's own TTL. Not set by a subscription.
-        idempotency_key: Its deduplication key. Set only when reading a single partition.
+        idempotency_key: Its deduplication key, which a redrive keeps.
         content_type: Media type of the payload, if any.
         is_tombstone: The value is null, which deletes the key. ``data`` is then empty.
         null_headers: Indexes of the ``raw_headers`` whose value is null. See ``header_list``.
@@ -187,6 +187,7 @@ class Wire(msgspec.Struct, frozen=True):
     ttl_s: int | None = None
     at: str | None = None
     expires: str | None = None
+    idempotency_key: str | None = None
 
 
 class Gap(msgspec.Struct, frozen=True, rename={"from_": "from"}):
@@ -245,6 +246,7 @@ def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
         "is_tombstone": wire.tombstone,
         "null_headers": _null_indexes(wire.header_list) if wire.header_list else (),
         "ttl_s": wire.ttl_s or None,
+        "idempotency_key": wire.idempotency_key,
         "due_ms": milliseconds(wire.at) if wire.at else None,
         "expires_ms": milliseconds(wire.expires) if wire.expires else None,
     }

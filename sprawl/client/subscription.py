@@ -4,9 +4,13 @@ A lease is extended while its message is buffered or referenced by the applicati
 redelivers a message that is still held, the existing lease continues and the application does not
 see the message twice. Prefetched messages are released when their leases may have been revoked:
 after a seek by this client, or when a node reports a stale ack id.
+
+A prefetched message uses no attempt until the node learns that it has started, usually from the
+next extension. If the node cannot afford to learn that late, it asks for a confirmed start.
 """
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -42,6 +46,7 @@ from sprawl.errors import BadAnswer, Closed, InvalidRequest
 class _PulledMessage(Wire, frozen=True, kw_only=True):
     attempt: int
     ack_id: str
+    confirm_start: bool = False
 
 
 class _Page(msgspec.Struct, frozen=True):
@@ -49,6 +54,9 @@ class _Page(msgspec.Struct, frozen=True):
     gaps: list[msgspec.Raw] = []
     topic: str | None = None
     results: list[str] = []
+    prefetched: bool = False
+    # Set by the client if the response took so long that its leases may have expired.
+    is_late: bool = False
 
 
 _PAGE_DECODER: Final = msgspec.json.Decoder(_Page)
@@ -68,6 +76,8 @@ class Subscription:
             returned, because they could not be decrypted.
         outage_retry: How pulls and acknowledgements are retried while no node is reachable.
         max_rate: The rate limit when the subscription was opened, or 0.
+        refunds_attempts: Whether the node refunds the attempts of prefetched messages that have
+            not started. This needs feature level 12, and is known after the first delivery.
     """
 
     def __init__(
@@ -106,6 +116,10 @@ class Subscription:
         self._path = path_of(name)
         self.outage_retry: Final = outage_retry or retry_during_outage(caller.retry, name)
         self._acks = AckBatcher(caller, self._path, self.outage_retry)
+        # Starts do not wait behind acks, and are not repeated for expired leases.
+        self._starts = AckBatcher(caller, self._path, self.outage_retry)
+        self.refunds_attempts = False
+        self._max_attempts = 0
         self._seek_counter = caller.seeks.counter(name)
         # The values of ``revocation_count`` when the pulls of the page and of ``_pull_task`` started.
         self._page_revocations = self._pull_revocations = 0
@@ -140,6 +154,7 @@ class Subscription:
         if self._encryption is not None:
             self._encryption.check_consumer(config.ack)
         self._lease_s, self.max_rate = config.lease_s, config.max_rate
+        self._max_attempts = config.max_attempts
         # Nodes before 0.3.0 do not name the topic in a response when there is only one.
         self._topic = config.topics[0]
         self._is_explicit = config.ack == "explicit"
@@ -147,7 +162,7 @@ class Subscription:
             self._prefetch = 0  # Pulling settles a message, so pull only on demand.
         self._is_open = True
         self._acks.is_for_worker = for_worker
-        self._acks.headers = consumer_headers(self._worker_name)
+        self._acks.headers = self._starts.headers = consumer_headers(self._worker_name)
         self._acks.loop = asyncio.get_running_loop()
         self._caller.state.resources.add(self)
         if self._is_explicit:
@@ -166,14 +181,16 @@ class Subscription:
             return  # A forked child must not release its parent's messages.
         try:
             await self.drain()
-            # The remaining leases belong to messages that the application has received.
-            received = list(self._leases.values())
+            leases = list(self._leases.values())
+            received = [lease for lease in leases if lease.is_started]
+            _nack_all([lease for lease in leases if not lease.is_started], untried=True)
             if received and error is not None and is_failure(error):
                 await self._release(received, reason=received[0].reason_for(error))
             else:
                 await self._release(received, delay_s=0)
         finally:
             self._acks.close()
+            self._starts.close()
             if self._extend_task is not None:
                 self._extend_task.cancel()
 
@@ -219,18 +236,59 @@ class Subscription:
                 await self._load_page()
             elif self._page_revocations != self.revocation_count:
                 await self._release_page()
-            elif not (message := self._page.popleft()).lease.is_lost:
+            elif await self._start_or_drop(message := self._page.popleft()):
                 return message
         raise StopAsyncIteration
 
+    async def _start_or_drop(self, message: LeasedMessage) -> bool:
+        """Return whether iteration may pass on a message that it has taken from the page."""
+        try:
+            may_start = await self.confirm_start(message)
+        except BaseException:
+            if self._is_open:
+                self._page.appendleft(message)
+            else:
+                _nack_all([message.lease], untried=True)
+            raise
+        if may_start and not self._is_open:
+            _nack_all([message.lease], untried=True)
+        return may_start and self._is_open
+
+    async def confirm_start(self, message: LeasedMessage) -> bool:
+        """Mark a prefetched message as started, with a request only if the node has asked for one.
+
+        Call this immediately before processing the message. Concurrent calls share a request.
+
+        Args:
+            message: A message from ``fetch`` with ``prefetch=True``.
+
+        Returns:
+            False if its lease has ended. The message must then not be processed.
+
+        Raises:
+            SprawlError: The request failed. The message must not be processed yet.
+        """
+        lease = message.lease
+        # A redelivery during the request replaces the lease, which needs its own confirmation.
+        while lease.needs_confirmation and not lease.is_lost and not lease.is_settled:
+            confirmation = lease.start(self._starts, self._lease_s)
+            # The lease records the result even if this call is cancelled.
+            await asyncio.wait([confirmation])
+            if not lease.is_settled:  # Closing the subscription releases it, and fails the request.
+                confirmation.result()
+        lease.is_started = not lease.is_lost and not (self._is_explicit and lease.is_settled)
+        return lease.is_started
+
     async def fetch(
-        self, count: int, wait_s: Seconds = bounds.FOLLOW_WAIT_S
+        self, count: int, wait_s: Seconds = bounds.FOLLOW_WAIT_S, *, prefetch: bool = False
     ) -> list[LeasedMessage]:
-        """Pull messages without prefetching.
+        """Pull messages, without pulling ahead.
 
         Args:
             count: Maximum number of messages.
             wait_s: Time to wait for the first message.
+            prefetch: The messages will wait in a buffer, and use no attempt until they start.
+                Call ``confirm_start`` before processing each one.
 
         Returns:
             The leased messages, or an empty list if none arrived in time.
@@ -248,7 +306,9 @@ class Subscription:
             # Nodes limit the wait, and respond early when they shut down.
             left_s = max(until_s - now(), 0)
             messages = await self._pull(
-                min(count, bounds.PAGE_MESSAGES_MAX), min(left_s, bounds.FOLLOW_WAIT_S)
+                min(count, bounds.PAGE_MESSAGES_MAX),
+                min(left_s, bounds.FOLLOW_WAIT_S),
+                prefetch=prefetch,
             )
             if messages or not left_s or not self._is_open:
                 return messages
@@ -258,7 +318,8 @@ class Subscription:
     ) -> tuple[list[LeasedMessage], list[LeasedMessage]]:
         """Acknowledge messages and pull up to ``count`` more in one request, without waiting.
 
-        Called by the worker. After an exception, the ``finished`` messages are still unsettled.
+        Called by the worker, whose pulls are all prefetches. After an exception,
+        the ``finished`` messages are still unsettled.
 
         Returns:
             The new messages, and those of ``finished`` whose leases had expired.
@@ -269,7 +330,9 @@ class Subscription:
         for message in finished:
             message.lease.is_settled = True
         try:
-            page = await self._request_page(count, 0, [one.lease.ack_id for one in finished])
+            page = await self._request_page(
+                count, 0, [one.lease.ack_id for one in finished], prefetch=True
+            )
         except BaseException:
             for message in finished:
                 message.lease.is_settled = False
@@ -283,7 +346,9 @@ class Subscription:
     def revocation_count(self) -> int:
         """A number that grows whenever prefetched messages may have lost their leases."""
         # Without explicit acks, a pulled message is settled and would not be delivered again.
-        return self._seek_counter.value + self._acks.stale_count if self._is_explicit else 0
+        if not self._is_explicit:
+            return 0
+        return self._seek_counter.value + self._acks.stale_count + self._starts.stale_count
 
     async def _load_page(self) -> None:
         """Wait for the current pull, buffer its messages and start the next one."""
@@ -298,7 +363,7 @@ class Subscription:
         self._pull_task = None
         self._page.extend(pulling.result())
         self._page_revocations = self._pull_revocations
-        if self._prefetch and self._page and self._page_revocations == self.revocation_count:
+        if self._prefetch_count and self._page and self._page_revocations == self.revocation_count:
             self._pull_ahead()
 
     async def _release_page(self) -> None:
@@ -306,25 +371,46 @@ class Subscription:
         left, self._page = self._page, deque()
         await self._release([message.lease for message in left], untried=True)
 
+    @property
+    def _prefetch_count(self) -> int:
+        # Without refunds, a crash would dead-letter the prefetched messages that have one attempt.
+        return self._prefetch if self.refunds_attempts or self._max_attempts != 1 else 0
+
     def _pull_ahead(self) -> None:
         self._pull_revocations = self.revocation_count
         self._pull_task = asyncio.get_running_loop().create_task(
-            self._pull(max(self._prefetch, 1), bounds.FOLLOW_WAIT_S), name=f"pull of {self.name}"
+            self._pull(max(self._prefetch_count, 1), bounds.FOLLOW_WAIT_S, prefetch=True),
+            name=f"pull of {self.name}",
         )
 
-    async def _pull(self, count: int, wait_s: float) -> list[LeasedMessage]:
-        return self._lease_messages(await self._request_page(count, wait_s))
+    async def _pull(self, count: int, wait_s: float, *, prefetch: bool) -> list[LeasedMessage]:
+        messages = self._lease_messages(
+            await self._request_page(count, wait_s, (), prefetch=prefetch)
+        )
+        if not prefetch:
+            for message in messages:
+                message.lease.is_started = True
+        return messages
 
-    async def _request_page(self, count: int, wait_s: float, ack_ids: Sequence[str] = ()) -> _Page:
+    async def _request_page(
+        self, count: int, wait_s: float, ack_ids: Sequence[str], *, prefetch: bool
+    ) -> _Page:
         # Pin the lease duration, in case the subscription's setting changes.
         fields: dict[str, object] = {"max": count, "wait_s": wait_s, "lease_s": self._lease_s}
         if ack_ids:
             fields["ack_ids"] = ack_ids
         body = msgspec.json.encode(fields)
+        headers = self._acks.headers
+        if self._is_explicit:
+            # A resent pull gets the leases of the first attempt, whose response may be lost.
+            headers += (("Pull-Id", self._caller.state.next_idempotency_key()),)
+            if prefetch:
+                headers += (("Prefetch", "true"),)
         # Without explicit acks, the messages in an abandoned response are never redelivered.
         request = Request(
-            "POST", f"{self._path}:pull", self._acks.headers, body, is_idempotent=self._is_explicit
+            "POST", f"{self._path}:pull", headers, body, is_idempotent=self._is_explicit
         )
+        began_s = time.monotonic()
         response = await self._caller.call_alone(
             request,
             retry=replace(self.outage_retry, timeout_s=self.outage_retry.timeout_s + wait_s),
@@ -334,8 +420,14 @@ class Subscription:
             page = _PAGE_DECODER.decode(response.body)
         except msgspec.DecodeError as error:
             raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
-        # After a lost response, a stale ack id may have been settled by the first attempt.
-        return msgspec.structs.replace(page, results=[]) if response.is_repeat else page
+        if prefetch and page.messages:
+            self.refunds_attempts = page.prefetched
+        return msgspec.structs.replace(
+            page,
+            # After a lost response, a stale ack id may have been settled by the first attempt.
+            results=[] if response.is_repeat else page.results,
+            is_late=time.monotonic() - began_s > self._lease_s / 2,
+        )
 
     def _lease_messages(self, page: _Page) -> list[LeasedMessage]:
         try:
@@ -344,7 +436,7 @@ class Subscription:
             messages = [
                 LeasedMessage(**members_of(wire, topic), attempt=wire.attempt, lease=lease)
                 for wire in page.messages
-                if (lease := self._track_lease(wire)) is not None
+                if (lease := self._track_lease(wire, page)) is not None
             ]
         except ValueError as error:
             raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
@@ -356,7 +448,7 @@ class Subscription:
 
     # Lease management.
 
-    def _track_lease(self, pulled: _PulledMessage) -> Lease | None:
+    def _track_lease(self, pulled: _PulledMessage, page: _Page) -> Lease | None:
         """Start tracking a pulled message's lease and return it.
 
         If the message is a redelivery of one that this consumer still holds, renew that lease and
@@ -366,13 +458,16 @@ class Subscription:
         until_s = now_s + self._lease_s
         held = self._leases.get(pulled.id)
         if held is not None and not held.is_settled and held.seeks == self._seek_counter.value:
-            held.renew(pulled.ack_id, until_s)
-            return None
-        lease = self._leases[pulled.id] = Lease(
-            self._acks, pulled.ack_id, now_s, until_s, is_settled=not self._is_explicit
-        )
-        lease.seeks = self._seek_counter.value
-        return lease
+            lease = held
+            lease.renew(pulled.ack_id, until_s)
+        else:
+            lease = self._leases[pulled.id] = Lease(
+                self._acks, pulled.ack_id, now_s, until_s, is_settled=not self._is_explicit
+            )
+            lease.seeks = self._seek_counter.value
+        lease.is_prefetched = page.prefetched
+        lease.has_confirm_start = pulled.confirm_start or (page.prefetched and page.is_late)
+        return None if lease is held else lease
 
     async def _extend_leases(self) -> None:
         """Extend leases before half of their duration has passed."""
@@ -398,7 +493,11 @@ class Subscription:
 
     async def _release(self, leases: Sequence[Lease], **fields: object) -> None:
         """Nack ``leases`` and wait for all pending acknowledgements."""
-        for lease in leases:
-            # Ignore a failed nack: the message is redelivered when its lease expires.
-            lease.settle("nack", **fields).add_done_callback(asyncio.Future.exception)
+        _nack_all(leases, **fields)
         await self._acks.flush(bounds.DRAIN_S_MAX)
+
+
+def _nack_all(leases: Sequence[Lease], **fields: object) -> None:
+    for lease in leases:
+        # Ignore a failed nack: the message is redelivered when its lease expires.
+        lease.settle("nack", **fields).add_done_callback(asyncio.Future.exception)

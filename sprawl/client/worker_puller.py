@@ -7,6 +7,9 @@ and further pulls refill the buffer in the background. Priorities apply when a m
 
 A long poll can return after another subscription has taken the capacity. Its messages are buffered
 briefly, because they have already counted against ``max_rate`` and would count again if released.
+
+Every pull is marked as a prefetch, so a message uses an attempt only once it may have started. The
+starts that a node has to confirm share one request, which is sent when they have free capacity.
 """
 
 import asyncio
@@ -17,6 +20,7 @@ from typing import Any, Final
 
 from sprawl.client import bounds
 from sprawl.client._worker_source import Source, release
+from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage
 
 _LINGER_S_MAX: Final = 0.05
@@ -45,6 +49,8 @@ class Puller:
         self._start = start
         self._wait_s = wait_s
         self._changed = asyncio.Event()
+        # The pending acks of messages with confirmed starts, which may have no attempt left.
+        self._urgent_acks: set[asyncio.Future[Effect]] = set()
         self.is_stopping = False
 
     def wake(self) -> None:
@@ -59,15 +65,23 @@ class Puller:
             source.release_buffered()
 
     async def wait_for_refills(self) -> None:
-        """Wait briefly for prefetches. Cancelling one would cost each of its messages an attempt."""
+        """Wait briefly for prefetches. Cancelling one would leave its messages leased."""
         if refills := [one.refill for one in self._sources if one.refill is not None]:
             await asyncio.wait(refills, timeout=_REFILL_WAIT_S)
 
     def defer_ack(self, source: Source, message: LeasedMessage) -> bool:
-        """Acknowledge a message with the next pull. Return False if none is about to be sent."""
-        if self.is_stopping or source.long_poll is not None:
+        """Acknowledge a message in the background. Return False if the caller has to do it."""
+        if self.is_stopping:
             return False
-        source.finished.append(message)
+        if message.lease.has_confirm_start:
+            # If the next handler crashed the worker first, this message could become a dead letter.
+            result = source.track(message, message.ack())
+            self._urgent_acks.add(result)
+            result.add_done_callback(self._urgent_acks.discard)
+        elif source.long_poll is None:
+            source.finished.append(message)  # The next pull carries the ack.
+        else:
+            return False
         return True
 
     async def run(self) -> None:
@@ -97,7 +111,7 @@ class Puller:
                     len(poll.result()) < source.long_poll_count and self._free_count() > 0
                 )
                 source.buffer(poll.result(), self._hold_s(source))
-                self._start_buffered(source, self._free_count())
+                await self._start_buffered(source, self._free_count())
                 self._changed.set()
             if (refill := source.refill) is not None and refill.done():
                 source.refill = None
@@ -124,14 +138,14 @@ class Puller:
         source.skipped_count = 0
         source.share = 1 / (bounds.PRIORITY_RATIO * source.rank) if is_turn else 1
         if source.buffered:
-            started_count = self._start_buffered(source, count)
+            started_count = await self._start_buffered(source, count)
             self._changed.set()
             await self._pull(source, count_max - started_count, is_turn=is_turn)
             return
         if source.is_empty and not source.finished:
             source.long_poll_count = self._free_count()
             source.long_poll = asyncio.create_task(
-                source.subscription.fetch(source.long_poll_count, self._wait_s),
+                source.subscription.fetch(source.long_poll_count, self._wait_s, prefetch=True),
                 name=f"pull of {source.subscription.name}",
             )
             source.long_poll.add_done_callback(lambda _: self._changed.set())
@@ -145,7 +159,7 @@ class Puller:
             await source.refill
             source.refill = None
             source.is_empty = not source.can_refill and len(source.buffered) < count
-        self._start_buffered(source, min(self._free_count(), count_max))
+        await self._start_buffered(source, min(self._free_count(), count_max))
         if self._free_count():
             if not source.is_empty and not source.is_prefetching:
                 await self._linger(count, (time.monotonic() - began_s) / 2)
@@ -188,15 +202,19 @@ class Puller:
                     self._changed.clear()
                     await self._changed.wait()
 
-    def _start_buffered(self, source: Source, count: int) -> int:
+    async def _start_buffered(self, source: Source, count: int) -> int:
         """Start up to ``count`` buffered messages, and return their number."""
         if self.is_stopping:
             source.release_buffered()
         started = source.take(count)
+        if started and (self._urgent_acks or any(one.lease.needs_confirmation for one in started)):
+            await self._confirm_starts(source, started)
         for message in started:
-            if message.lease.is_lost:
+            lease = message.lease
+            if lease.is_lost or lease.needs_confirmation or self.is_stopping:
                 release(message)
             else:
+                lease.is_started = True
                 self._start(source, message)
         for lower in self._sources[source.rank + 1 :]:
             if lower.long_poll is None:
@@ -205,6 +223,21 @@ class Puller:
             source.is_empty = False
         self._refill(source)
         return len(started)
+
+    async def _confirm_starts(self, source: Source, messages: list[LeasedMessage]) -> None:
+        """Wait for the confirmations that these messages need, and for the urgent acks."""
+        acks, confirm = list(self._urgent_acks), source.subscription.confirm_start
+        try:
+            await asyncio.gather(*(confirm(m) for m in messages if m.lease.needs_confirmation))
+            if acks:
+                await asyncio.wait(acks)
+        except BaseException:
+            for message in messages:
+                release(message)
+            raise
+        now_s = asyncio.get_running_loop().time()
+        for message in messages:  # The wait may have lasted as long as an outage.
+            message.lease.is_lost |= message.lease.until_s <= now_s
 
 
 def _flush_acks(sources: Sequence[Source]) -> None:

@@ -78,18 +78,20 @@ class Relay(ThreadingTCPServer):
         rejected_count: Number of connections that were closed because of ``is_down``.
         delay_s: Time for which data is held in each direction.
         pull_sizes: The ``max`` of each pull.
+        hides_prefetch: Rename the ``Prefetch`` header, so that the node acts like one before 0.6.0.
+        response_delays_s: Times for which the next responses that deliver messages are held.
     """
 
     request_queue_size = 128
     daemon_threads = True
-    is_frozen = is_down = False
+    is_frozen = is_down = hides_prefetch = False
     rejected_count = generation = delay_s = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _RelayHandler)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.target = ("127.0.0.1", int(target.rpartition(":")[2]))
-        self.pull_sizes = []
+        self.pull_sizes, self.response_delays_s = [], []
 
     def server_close(self):
         self.is_down = True
@@ -107,6 +109,10 @@ class _RelayHandler(BaseRequestHandler):
                         time.sleep(0.05)
                     elif data := source.recv(65_536):
                         relay.pull_sizes.extend(map(int, re.findall(rb'{"max":(\d+)', data)))
+                        if relay.hides_prefetch:
+                            data = data.replace(b"\r\nPrefetch:", b"\r\nIgnored:")
+                        if relay.response_delays_s and b'"ack_id":' in data:
+                            time.sleep(relay.response_delays_s.pop(0))
                         time.sleep(relay.delay_s)
                         peers[source].sendall(data)
                     else:

@@ -102,6 +102,7 @@ def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, re
     ],
 )
 def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
+    relay.hides_prefetch = "max_attempts" in settings
     name = create_queue(admin, ["quick"] * 1_000, **settings)
     client.start_worker(name, {"concurrency": 8} | options)
     wait_for(lambda: len(started(client)) >= 64, "64 jobs")
@@ -109,11 +110,11 @@ def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
 
 
 @pytest.mark.long
-def test_an_edit_to_one_attempt_stops_a_running_worker_from_prefetching(client, admin, relay):
+def test_an_edit_stops_a_running_worker_from_prefetching(client, admin, relay):
     name = create_queue(admin, ["sleep 0.005"] * 10_000)
     client.start_worker(name, {})
     wait_for(lambda: max(relay.pull_sizes, default=0) > 1, "a prefetch")
-    admin.subscriptions().edit(name, max_attempts=1)
+    admin.subscriptions().edit(name, max_in_flight=100)
     wait_for(lambda: relay.pull_sizes[-100:] == [1] * 100, "100 pulls without a prefetch")
 
 
@@ -145,6 +146,7 @@ await new Client(process.argv[1]).worker(process.argv[2], (job) => {
 def test_only_the_job_that_kills_its_workers_is_dead_lettered(
     request, admin, relay, language, max_attempts
 ):
+    relay.hides_prefetch = True
     name = create_queue(admin, ["job"] * 120, lease_s=1, max_attempts=max_attempts)
     command, folder = [sys.executable, "-c", PYTHON_CRASHING_WORKER], None
     if language == "node":
@@ -173,7 +175,8 @@ def test_only_the_job_that_kills_its_workers_is_dead_lettered(
     assert (max(relay.pull_sizes) > 1) == (max_attempts > 1)
 
 
-def test_jobs_past_half_of_their_attempts_are_not_prefetched(client, admin, relay):
+def test_without_refunds_jobs_past_half_of_their_attempts_are_not_prefetched(client, admin, relay):
+    relay.hides_prefetch = True
     name = create_queue(admin, ["retried"] * 60, max_attempts=3)
     path = f"/v1/subscriptions/{name}"
     leased = admin.post(f"{path}:pull", {"max": 60})["messages"]
@@ -237,8 +240,8 @@ async def test_a_cancelled_worker_returns_the_jobs_of_its_pending_prefetch(
 ):
     request_page, handled = Subscription._request_page, []
 
-    async def cancel_during_prefetch(self, count, *arguments):
-        page = await request_page(self, count, *arguments)
+    async def cancel_during_prefetch(self, count, *arguments, **options):
+        page = await request_page(self, count, *arguments, **options)
         if count > 4:
             task.cancel()
             await asyncio.sleep(0.05)

@@ -80,8 +80,8 @@ async def test_capacity_that_is_freed_during_a_pull_goes_to_the_highest_priority
 async def test_acks_of_a_cancelled_pull_are_not_reported_as_expired(client, monkeypatch, caplog):
     request_page = Subscription._request_page
 
-    async def cancel_after_ack(self, count, wait_s, ack_ids=()):
-        page = await request_page(self, count, wait_s, ack_ids)
+    async def cancel_after_ack(self, count, wait_s, ack_ids, **options):
+        page = await request_page(self, count, wait_s, ack_ids, **options)
         if ack_ids:
             task.cancel()
             await asyncio.Event().wait()

@@ -4,6 +4,7 @@ import { decryptAll } from "./encrypted-messages.js";
 import { describeError, SprawlError } from "./errors.js";
 import { ACK, Lease } from "./job.js";
 import type { Settlement, WireJob } from "./job.js";
+import { randomHex } from "./message.js";
 import { PrefetchWindow } from "./prefetch.js";
 import { subscriptionPath } from "./subscriptions.js";
 import type { SubscriptionConfig } from "./subscriptions.js";
@@ -28,6 +29,22 @@ interface Results {
 interface Page extends Results {
   messages: WireJob[];
   topic?: string;
+  prefetched?: boolean;
+}
+
+/** What the messages of one pull have in common. */
+interface Delivery {
+  topic: string;
+  holdMs: number;
+  isPrefetched: boolean;
+  isLate: boolean;
+}
+
+/** An attempt whose handler has run. */
+interface Finished {
+  attempt: number;
+  settlement: Settlement;
+  isRefundable: boolean;
 }
 
 const RELEASE: Settlement = { verb: "nack", fields: { untried: true } };
@@ -49,20 +66,26 @@ export class Consumer {
   /** Whether the last pull prefetched, and returned all that it asked for. */
   canRefill = false;
   isLongPolling = false;
+  /** The pending acks of messages with confirmed starts, which may have no attempt left. */
+  readonly urgentAcks = new Set<Promise<unknown>>();
   readonly #context: ConsumerContext;
   readonly #path: string;
   readonly #headers: Record<string, string>;
   /** The buffered and running messages, by id. */
   readonly #leases = new Map<string, Lease>();
   /** The acks and terms that no node has confirmed, by message id. */
-  readonly #unconfirmed = new Map<string, { attempt: number; settlement: Settlement }>();
+  readonly #unconfirmed = new Map<string, Finished>();
   /** Messages to acknowledge with the next pull. */
   readonly #finished: Lease[] = [];
+  /** Messages to acknowledge at the end of this microtask. */
+  readonly #urgent: Lease[] = [];
+  readonly #pullIdPrefix = randomHex(12);
   readonly #extender: ReturnType<typeof setInterval>;
   readonly #closed = new AbortController();
   #configLoadedMs = performance.now();
   #extensionsCount = 0;
   #hasPrefetched = false;
+  #pullsCount = 0;
   #isStopping = false;
 
   constructor(
@@ -114,7 +137,10 @@ export class Consumer {
     if (page.results?.includes("stale")) this.releaseBuffer();
     // A released message has used up its share of `max_rate`, so it is kept until the next is due.
     const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, max_rate ? 1000 / max_rate : 0);
-    for (const wire of page.messages) this.#accept(wire, topic, holdMs);
+    if (page.messages.length) this.window.refundsAttempts = !!page.prefetched;
+    // The leases in a late response may have expired, so their starts are confirmed too.
+    const delivery = { topic, holdMs, isPrefetched: !!page.prefetched, isLate: pullMs > lease_s * 500 };
+    for (const wire of page.messages) this.#accept(wire, delivery);
     this.#hasPrefetched = isPrefetch;
     this.canRefill = isPrefetch && page.messages.length === body.max;
     const mayPrefetch = this.window.checkAttempts(page.messages);
@@ -135,49 +161,101 @@ export class Consumer {
   take(): Lease | undefined {
     // No timer fires while handlers block the event loop.
     if (this.#hasPrefetched && this.buffer[0] && this.buffer[0].startByMs <= performance.now()) this.releaseBuffer();
-    return this.buffer.shift();
+    return this.buffer[0]?.needsConfirmation ? undefined : this.buffer.shift();
+  }
+
+  /** Returns whether any of the next `count` messages needs a confirmed start. */
+  needsConfirmation(count: number): boolean {
+    return this.buffer.slice(0, count).some((lease) => lease.needsConfirmation);
+  }
+
+  /** Confirms the starts that the next `count` messages need, and drops those whose leases have ended. */
+  async confirmStarts(count: number): Promise<void> {
+    const leases = this.buffer.slice(0, Math.min(count, REQUEST_MESSAGES_MAX));
+    const pending = leases.filter((lease) => lease.needsConfirmation);
+    if (!pending.length) return;
+    const { lease_s } = this.config;
+    const ackIds = pending.map((lease) => lease.ackId);
+    const beganMs = performance.now();
+    const { response } = await this.#send<Results>("extend", { lease_s, started: true }, pending);
+    const lost = new Set<Lease>();
+    pending.forEach((lease, index) => {
+      // A redelivery during the request replaces the lease, which needs its own confirmation.
+      if (lease.isReleased || lease.ackId !== ackIds[index]) return;
+      if (response.results?.[index] === "ok") lease.isPrefetched = false;
+      else lost.add(lease);
+    });
+    // The request does not count as waiting, or a slow node would never let a job start.
+    const startByMs = performance.now() + this.window.holdMs(performance.now() - beganMs);
+    for (const lease of leases) lease.startByMs = Math.max(lease.startByMs, startByMs);
+    if (!lost.size) return;
+    for (const lease of lost) this.#leases.delete(lease.wire.id);
+    this.buffer.push(...this.buffer.splice(0).filter((lease) => !lost.has(lease)));
   }
 
   /** Settles a message whose handler has ended. */
   finish(lease: Lease, settlement: Settlement): void {
     const { id, attempt } = lease.wire;
     this.#leases.delete(id);
-    if (settlement.verb !== "nack") this.#unconfirmed.set(id, { attempt, settlement });
+    if (settlement.verb !== "nack") this.#unconfirmed.set(id, { attempt, settlement, isRefundable: lease.isPrefetched });
     if (this.#unconfirmed.size > UNCONFIRMED_MAX) {
       this.#unconfirmed.delete(this.#unconfirmed.keys().next().value!);
     }
     if (settlement !== ACK) this.#settle(settlement, [lease]);
+    else if (lease.hasConfirmStart) this.#ackUrgently(lease);
     else if (this.#finished.push(lease) === 1 && (this.isLongPolling || this.#isStopping)) {
       // Handlers that finish together share the request.
       this.#context.track(Promise.resolve().then(() => this.flushAcks()));
     }
   }
 
+  /** If the next handler crashed the worker before this ack, the message could become a dead letter. */
+  #ackUrgently(lease: Lease): void {
+    if (this.#urgent.push(lease) > 1) return;
+    // Handlers that finish together share the request.
+    const request: Promise<unknown> = Promise.resolve()
+      .then(() => Promise.all(this.#settle(ACK, this.#urgent.splice(0))))
+      .then(() => this.urgentAcks.delete(request));
+    this.urgentAcks.add(request);
+    this.#context.track(request);
+  }
+
   flushAcks(): void {
     this.#settle(ACK, this.#finished.splice(0));
   }
 
-  /** Sends the pending acks, and extends the other leases. */
+  /** Sends the pending acks, extends the other leases, and reports which of them have started. */
   async extendLeases(): Promise<void> {
-    const { caller } = this.#context;
-    const { lease_s } = this.config;
-    const options = { headers: this.#headers, timeoutMs: Math.max(lease_s * 500, 1000) };
-    const extend = (body: object) => caller.call<Results>("POST", `${this.#path}:extend`, { ...options, body });
-    const ackIds = Array.from(this.#leases.values(), (lease) => lease.ackId);
+    const leases = [...this.#leases.values()];
+    const isNewStart = (lease: Lease) => lease.isStarted && lease.isPrefetched;
     this.flushAcks();
     this.#extensionsCount++;
-    try {
-      while (ackIds.length) {
-        const body = { ack_ids: ackIds.splice(0, REQUEST_MESSAGES_MAX), lease_s };
-        const { results } = await extend(body);
-        const stale = body.ack_ids.filter((_, index) => results?.[index] === "stale");
-        // An older node rejects `late`, which must not keep the other leases from being extended.
-        if (stale.length) await extend({ ack_ids: stale, lease_s, late: true }).catch(() => {});
-      }
-    } catch {
-      // The next round retries, and the pull reports an outage.
-    }
+    // The next round retries a failure, and the pull reports an outage.
+    await Promise.allSettled([
+      this.#extend(leases.filter(isNewStart), true),
+      this.#extend(leases.filter((lease) => !isNewStart(lease)), undefined),
+    ]);
     this.#extensionsCount--;
+  }
+
+  /** @param started Undefined unless the leases are prefetched, because older nodes reject the field. */
+  async #extend(leases: Lease[], started: true | undefined): Promise<void> {
+    const { lease_s } = this.config;
+    const options = { headers: this.#headers, timeoutMs: Math.max(lease_s * 500, 1000) };
+    // Returns the leases that have expired.
+    const send = async (batch: Lease[], late?: true) => {
+      const body = { ack_ids: batch.map((lease) => lease.ackId), lease_s, started, late };
+      const { results } = await this.#context.caller.call<Results>("POST", `${this.#path}:extend`, { ...options, body });
+      batch.forEach((lease, index) => {
+        if (started && results?.[index] === "ok" && lease.ackId === body.ack_ids[index]) lease.isPrefetched = false;
+      });
+      return batch.filter((_, index) => results?.[index] === "stale");
+    };
+    while (leases.length) {
+      const stale = await send(leases.splice(0, REQUEST_MESSAGES_MAX));
+      // An older node rejects `late`, which must not keep the other leases from being extended.
+      if (stale.length) await send(stale, true).catch(() => {});
+    }
   }
 
   releaseBuffer(): void {
@@ -218,16 +296,17 @@ export class Consumer {
     }
   }
 
-  #accept(wire: WireJob, topic: string, holdMs: number): void {
+  #accept(wire: WireJob, { topic, holdMs, isPrefetched, isLate }: Delivery): void {
+    // A message that is still held has come back because its lease expired.
     const held = this.#leases.get(wire.id);
-    if (held) {
-      held.ackId = wire.ack_id; // The lease expired, but the handler is still running.
-      return;
-    }
-    const lease = new Lease(wire, topic);
+    const lease = held ?? new Lease(wire, topic);
+    lease.ackId = wire.ack_id;
+    lease.isPrefetched = isPrefetched;
+    lease.hasConfirmStart = isPrefetched && (isLate || !!wire.confirm_start);
+    if (held) return;
     const earlier = this.#unconfirmed.get(wire.id);
-    // The handler has already run, but its result came too late. A seek restarts the attempts.
-    if (earlier && wire.attempt > earlier.attempt) return this.finish(lease, earlier.settlement);
+    // The handler has already run, but its result came too late.
+    if (earlier && isRedelivery(wire, earlier)) return this.finish(lease, earlier.settlement);
     if (earlier) this.#unconfirmed.delete(wire.id);
     this.#leases.set(wire.id, lease);
     lease.startByMs = lease.sinceMs + holdMs;
@@ -242,7 +321,8 @@ export class Consumer {
     this.#settle(RELEASE, leases);
   }
 
-  #settle({ verb, fields }: Settlement, leases: Lease[]): void {
+  #settle({ verb, fields }: Settlement, leases: Lease[]): Promise<unknown>[] {
+    const requests = [];
     while (leases.length) {
       const batch = leases.splice(0, REQUEST_MESSAGES_MAX);
       const onError = (error: unknown) => {
@@ -251,8 +331,11 @@ export class Consumer {
         // Nodes up to 0.3.0 reject a delay above 12 hours. The attempt fails with that error.
         this.#settle({ verb, fields: { reason: describeError(error).message } }, batch);
       };
-      this.#context.track(this.#post(verb, fields, batch).catch(onError));
+      const request = this.#post(verb, fields, batch).catch(onError);
+      this.#context.track(request);
+      requests.push(request);
     }
+    return requests;
   }
 
   /** Sends a pull or a settlement. Expired leases are settled again in the background. */
@@ -279,11 +362,17 @@ export class Consumer {
     }
   }
 
+  /** Every pull is marked as a prefetch, so a message uses an attempt only once it may have started. */
+  #pullHeaders(): Record<string, string> {
+    // A resent pull gets the leases of the first attempt, whose response may be lost.
+    return { ...this.#headers, Prefetch: "true", "Pull-Id": this.#pullIdPrefix + ++this.#pullsCount };
+  }
+
   async #send<T extends Results>(verb: string, fields: object | undefined, leases: Lease[]) {
     let isRepeat = false;
     const response = await this.#context.caller.call<T>("POST", `${this.#path}:${verb}`, {
       body: { ...fields, ack_ids: leases.length ? leases.map((lease) => lease.ackId) : undefined },
-      headers: this.#headers,
+      headers: verb === "pull" ? this.#pullHeaders() : this.#headers,
       waitMs: PULL_WAIT_S * 1000,
       timeoutMs: this.#context.outageTimeoutMs + PULL_WAIT_S * 1000,
       onRetry: (error, failures) => {
@@ -298,6 +387,12 @@ export class Consumer {
     });
     return { response, stale, isRepeat };
   }
+}
+
+/** Returns whether a delivery results from the expiry of an earlier attempt, not from a seek. */
+function isRedelivery({ attempt, confirm_start }: WireJob, earlier: Finished): boolean {
+  // A seek restarts the attempts. A refund repeats the number, and asks for a confirmed start.
+  return attempt > earlier.attempt || (earlier.isRefundable && !!confirm_start && attempt === earlier.attempt);
 }
 
 /** Returns whether an older node or a partly upgraded cluster may have caused an error. */

@@ -9,6 +9,7 @@ const DELAY_MS_MAX = 366 * 86_400_000;
 export interface WireJob extends WireMessage {
   attempt: number;
   ack_id: string;
+  confirm_start?: boolean;
 }
 
 /** The operation that settles a message, with the extra fields of its request. */
@@ -24,6 +25,11 @@ export class Lease {
   /** What the handler chose by calling `nack` or `term`. */
   choice?: Settlement;
   ackId: string;
+  isStarted = false;
+  /** Whether the node knows of no start, so that it refunds the attempt if the lease expires. */
+  isPrefetched = false;
+  /** Whether the node has to confirm the start before the handler runs. */
+  hasConfirmStart = false;
   /** Whether the handler has returned, thrown or timed out. */
   hasEnded = false;
   /** Set at the handler's timeout, and resolved when the handler ends. */
@@ -42,6 +48,10 @@ export class Lease {
     readonly topic: string,
   ) {
     this.ackId = wire.ack_id;
+  }
+
+  get needsConfirmation(): boolean {
+    return this.hasConfirmStart && this.isPrefetched;
   }
 
   /** Created on demand, because it costs more than the rest of a job. */

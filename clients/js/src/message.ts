@@ -14,6 +14,7 @@ export interface WireMessage {
   payload?: string | null;
   base64?: string;
   tombstone?: boolean;
+  idempotency_key?: string | null;
 }
 
 const encoder = new TextEncoder();
@@ -58,6 +59,11 @@ export class Message {
 
   get contentType(): string | undefined {
     return this.#wire.content_type ?? undefined;
+  }
+
+  /** The key with which the message was deduplicated. A redrive keeps it. */
+  get idempotencyKey(): string | undefined {
+    return this.#wire.idempotency_key ?? undefined;
   }
 
   /** Whether the value is null, which deletes the key from a compacted topic. */

@@ -15,6 +15,11 @@ const DEFAULT_MAX_IN_FLIGHT = 1_000;
 
 /** Estimates the jobs of one subscription that a worker finishes in three round trips. */
 export class PrefetchWindow {
+  /**
+   * Whether the node refunds the attempts of jobs that have not started. Below feature level 12 it
+   * does not, so jobs with few attempts left are not prefetched.
+   */
+  refundsAttempts = false;
   #sizeMax: number;
   readonly #concurrency: number;
   readonly #leaseMs: number;
@@ -43,8 +48,9 @@ export class PrefetchWindow {
 
   /** The number of messages to keep buffered or requested. */
   get size(): number {
+    if (!this.refundsAttempts && (this.#pausedPulls || this.#maxAttempts === 1)) return 0;
     const wanted = Math.floor((this.#concurrency * this.#horizonMs) / Math.max(this.#jobMs, 0.001));
-    return this.#pausedPulls ? 0 : Math.max(Math.min(wanted, this.#limit), 0);
+    return Math.max(Math.min(wanted, this.#limit), 0);
   }
 
   /** Returns how long the messages of a pull that took `pullMs` may wait for a handler. */
@@ -68,9 +74,10 @@ export class PrefetchWindow {
 
   /**
    * Returns whether a pull's messages may be prefetched, and pauses prefetching if not.
-   * A message may not after half of its attempts, because each crash of a worker uses another.
+   * Without refunds, a message may not after half of its attempts, because each crash uses another.
    */
   checkAttempts(messages: { attempt: number }[]): boolean {
+    if (this.refundsAttempts) return true;
     const isAllowed = messages.every(({ attempt }) => 2 * attempt <= this.#maxAttempts);
     this.#pausedPulls = isAllowed ? Math.max(this.#pausedPulls - 1, 0) : PAUSE_PULLS;
     return isAllowed;
@@ -85,7 +92,7 @@ export class PrefetchWindow {
 function allowsPrefetch(config: SubscriptionConfig): boolean {
   // Fair delivery divides leases between keys, so each lease must be a running handler.
   if (config.fair) return false;
-  const { max_rate, max_in_flight_per_key, max_in_flight = DEFAULT_MAX_IN_FLIGHT, max_attempts } = config;
-  // A buffered message counts against these limits, and a crash would use its only attempt.
-  return !(max_rate || max_in_flight_per_key || max_in_flight < DEFAULT_MAX_IN_FLIGHT || max_attempts === 1);
+  const { max_rate, max_in_flight_per_key, max_in_flight = DEFAULT_MAX_IN_FLIGHT } = config;
+  // A buffered message counts against these limits.
+  return !(max_rate || max_in_flight_per_key || max_in_flight < DEFAULT_MAX_IN_FLIGHT);
 }

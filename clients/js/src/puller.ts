@@ -144,10 +144,16 @@ export class Puller {
   }
 
   async #startHandlers(consumer: Consumer, countMax: number): Promise<number> {
+    const acks = this.#consumers.flatMap(({ urgentAcks }) => [...urgentAcks]);
+    if (consumer.buffer.length && (acks.length || consumer.needsConfirmation(countMax))) {
+      await Promise.all([consumer.confirmStarts(countMax), ...acks]);
+      this.#hasChanged = true; // Messages may have been dropped, or have arrived meanwhile.
+    }
     let count = 0;
     for (let sinceMs = performance.now(); count < countMax; count++) {
       const lease = consumer.take();
       if (!lease) break;
+      lease.isStarted = true;
       this.#executor.start(consumer, lease);
       if (performance.now() - sinceMs < this.#blockedMsMax) continue;
       // No timer fires while handlers block the event loop, so the leases would expire.
