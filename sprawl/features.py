@@ -1,9 +1,10 @@
-"""The features that depend on the versions of a cluster's members.
+"""The features that depend on the feature levels of a cluster's members.
 
 Check one with ``supports(Feature.X)``: on the cluster view or the engine for all members, or on a
 member for a request that only it receives. See "Feature levels" in docs/design/protocols.md.
 """
 
+import re
 from enum import IntEnum
 from typing import Final, Protocol
 
@@ -11,7 +12,9 @@ from sprawl.errors import NotAvailable
 
 _RELEASE_BY_LEVEL: Final = {8: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.5.0", 12: "0.6.0"}
 SUPPORTED_FEATURE_LEVEL: Final = max(_RELEASE_BY_LEVEL)
-"""The level that this version advertises."""
+"""The highest level of this version. A new cluster starts with it."""
+AUTOMATIC_LEVEL_MAX: Final = 11
+"""The highest level that a node announces before an admin finalizes its upgrade."""
 
 
 class Feature(IntEnum):
@@ -98,6 +101,33 @@ class FeatureSupport(Protocol):
 def require_feature(cluster: FeatureSupport, feature: Feature, what: str) -> None:
     """Raise NotAvailable, naming ``what``, while a member lacks a feature."""
     if not cluster.supports(feature):
-        raise NotAvailable(
-            f"{what} requires version {_RELEASE_BY_LEVEL[feature]} or later on every node"
-        )
+        raise NotAvailable(describe_requirement(feature, what))
+
+
+def describe_requirement(feature: Feature, what: str) -> str:
+    """Explain what an admin must do before ``what`` is available."""
+    return (
+        f"{what} requires version {_RELEASE_BY_LEVEL[feature]} or later on every node; upgrade "
+        "them, then finalize the upgrade with `sprawlctl cluster upgrade`"
+    )
+
+
+def common_level(cluster: FeatureSupport) -> int:
+    """Return the highest level that every member supports."""
+    return int(max(filter(cluster.supports, Feature)))
+
+
+def release_of(level: int) -> str | None:
+    """Return the release that introduced a level, or None if this version does not know it."""
+    return _RELEASE_BY_LEVEL.get(level)
+
+
+def level_of_release(version: str) -> int:
+    """Return the highest level of a release. An unknown later one exceeds this version's."""
+    series = _major_and_minor(version)
+    levels = (n for n, release in _RELEASE_BY_LEVEL.items() if _major_and_minor(release) >= series)
+    return min(levels, default=SUPPORTED_FEATURE_LEVEL + 1)
+
+
+def _major_and_minor(version: str) -> list[int]:
+    return [int(part) for part in re.findall(r"[0-9]{1,9}", version)[:2]]

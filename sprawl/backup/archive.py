@@ -26,7 +26,12 @@ from sprawl.limits import MIB, WINDOW_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.portable import fsync
 
-FORMAT: Final = 3
+FORMAT: Final = 4
+"""Format 3 with a record of its feature level, which is above 11."""
+
+INCREMENTAL_FORMAT: Final = 3
+"""The format of 0.5.0, and of later versions until their upgrade is finalized."""
+
 FULL_LOG_FORMAT: Final = 2
 """The format of 0.3.0 and 0.4.0. Its log has no summaries, so no later backup can reuse it."""
 
@@ -227,7 +232,7 @@ def _expected_files(manifest: Manifest) -> set[str]:
         for name, digest in manifest.files.items()
         if _ENTRIES_FILE.fullmatch(name) and digest.size_bytes <= WINDOW_BYTES_MAX
     ]
-    summaries = map(summary_name, entries) if manifest.format == FORMAT else ()
+    summaries = map(summary_name, entries) if manifest.format >= INCREMENTAL_FORMAT else ()
     return {*manifest.state_files, *entries, *summaries, *objects}
 
 

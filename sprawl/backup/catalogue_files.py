@@ -12,7 +12,7 @@ from sprawl._native import SegmentManifest
 from sprawl.backup import archive
 from sprawl.backup.archive import CATALOGUE_PREFIX, STATES_FILE, Digest
 from sprawl.backup.base import BaseBackup
-from sprawl.backup.log_archive import encode_state, read_states, write_states
+from sprawl.backup.state_files import encode_state, read_states, write_states
 from sprawl.cloud.store.layout import object_day
 from sprawl.cloud.tools.progress import NO_PROGRESS
 from sprawl.limits import MIB

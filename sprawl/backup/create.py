@@ -20,6 +20,7 @@ from sprawl.backup.base import BaseBackup
 from sprawl.backup.catalogue_files import split_catalogue
 from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
+from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.objects import ObjectCopy
 from sprawl.backup.protocol import Started
 from sprawl.backup.segment_trim import SegmentTrimmer
@@ -132,7 +133,7 @@ class _Backup:
             )
         objects = self._copy_objects(started, log, base)
         files = log.files | objects.files
-        if log.segments and log.format == archive.FORMAT:
+        if log.segments and log.format >= archive.INCREMENTAL_FORMAT:
             files |= split_catalogue(self._folder, base)
         return Manifest(
             format=log.format,
@@ -142,7 +143,7 @@ class _Backup:
             end_lsn=log.end_lsn,
             files=files,
             skipped=self._skipped_descriptions,
-            trimmed=objects.trimmed if log.format == archive.FORMAT else UNSET,
+            trimmed=objects.trimmed if log.format >= archive.INCREMENTAL_FORMAT else UNSET,
         )
 
     def _copy_slots(self, started: Started, base: BaseBackup | None) -> CopiedLog:
@@ -166,7 +167,10 @@ class _Backup:
             )
             segments = list_segments(manifest_states(store.state))
             open_build = Catalogue(store).open_build()
-        log_format = archive.FORMAT if started.can_compare else archive.FULL_LOG_FORMAT
+            log_format = archive.FULL_LOG_FORMAT
+            if started.can_compare:
+                has_level = store.state.get(LEVEL_STATE) is not None
+                log_format = archive.FORMAT if has_level else archive.INCREMENTAL_FORMAT
         return CopiedLog(log_format, files, end_lsn, segments, open_build)
 
     def _copy_objects(

@@ -141,7 +141,11 @@ class LeaderSession:
         if self._closed_gate is None:
             await self._pause_uploads()
         await disk.sealer.seal_until_now()
-        self._export = await disk.pool.run(partial(SlotExport, disk, self._engine, slots))
+        # A ``sprawlctl`` before 0.4.0, which does not pause, cannot copy the record of the level.
+        export = partial(
+            SlotExport, disk, self._engine, slots, has_level=self._closed_gate is not None
+        )
+        self._export = await disk.pool.run(export)
         self._slots, self._unreported_losses = slots, self._known_losses()
         return LedSlots(
             slots, time_state(disk.now_ns(), self._engine.downtime()), serves_ranges=True

@@ -1,18 +1,22 @@
-"""Write a log as the files of a backup, and load them into a new store.
+"""Load the log files of a backup into a new store.
 
 The files hold state records and log entries, but no index and nothing of how a node stores
 payloads. Each file of entries becomes one window. See docs/design/formats.md.
 """
 
-import struct
-from collections.abc import Iterable, Iterator
-from itertools import islice, starmap
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from sprawl._native import EntryMerger, build_window
-from sprawl.backup.archive import ENTRIES_PREFIX, FORMAT, STATES_FILE, Digest, Manifest, write_file
+from sprawl.backup.archive import (
+    ENTRIES_PREFIX,
+    INCREMENTAL_FORMAT,
+    Manifest,
+)
+from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.producer_fencing import fence_producers
+from sprawl.backup.state_files import read_states
 from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import STATES_PUT_MAX
@@ -28,19 +32,6 @@ from sprawl.log.store.log_store import LogStore
 CONSISTENT_CUT_STATE: Final = b"consistent-cut"
 """Marks a backup during whose cut no transaction committed. A restore deletes it."""
 
-# The lengths of a state record's key and value.
-_STATE_HEADER: Final = struct.Struct("<HI")
-
-
-def encode_state(key: bytes, value: bytes) -> bytes:
-    """Encode a state record for ``read_states``."""
-    return _STATE_HEADER.pack(len(key), len(value)) + key + value
-
-
-def write_states(folder: Path, states: Iterable[tuple[bytes, bytes]]) -> Digest:
-    """Write all state records below ``folder``, and return the file's digest."""
-    return write_file(folder / STATES_FILE, starmap(encode_state, states))
-
 
 def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progress) -> bool:
     """Fill an empty store from a verified backup. Raises ObjectDamaged or LogDamaged.
@@ -51,6 +42,7 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
     while page := dict(islice(states, STATES_PUT_MAX)):
         store.environment.grow_map_if_needed()
         store.state.put(page)
+    store.state.put({}, [LEVEL_STATE])
     progress.advance(sum(manifest.files[name].size_bytes for name in manifest.state_files))
     lsn = store.start_lsn()
     merger = EntryMerger({slot: last for slot, last, _ in last_deleted_sequences(store.state)})
@@ -58,7 +50,7 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
         if int(name.removeprefix(ENTRIES_PREFIX)) != lsn:
             break
         data = (backup / name).read_bytes()
-        if manifest.format == FORMAT:
+        if manifest.format >= INCREMENTAL_FORMAT:
             # A reused file has the slot sequences of the backup that wrote it.
             data = merger.renumber(data)
         _, index = build_window(lsn, [data], True)
@@ -74,16 +66,3 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
     store.state.put(states_aborting_open(store.state), [CONSISTENT_CUT_STATE])
     fence_producers(store)
     return is_consistent or not any(store.state.names(TRANSACTION_STATE))
-
-
-def read_states(file: Path) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the state records in a file. Raises ObjectDamaged."""
-    remaining_bytes = file.stat().st_size
-    with file.open("rb") as stream:
-        while remaining_bytes:
-            header = stream.read(_STATE_HEADER.size).ljust(_STATE_HEADER.size)
-            key_bytes, value_bytes = _STATE_HEADER.unpack(header)
-            remaining_bytes -= _STATE_HEADER.size + key_bytes + value_bytes
-            if remaining_bytes < 0:
-                raise ObjectDamaged(f"{file} is corrupt: its last record is incomplete")
-            yield stream.read(key_bytes), stream.read(value_bytes)

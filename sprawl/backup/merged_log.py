@@ -10,7 +10,7 @@ from msgspec import msgpack
 from sprawl._native import EntryMerger, StartOffsets, summarize_entries
 from sprawl.backup.archive import ENTRIES_PREFIX, STATES_FILE, Digest, summary_name, write_file
 from sprawl.backup.base import BaseBackup
-from sprawl.backup.log_archive import write_states
+from sprawl.backup.state_files import write_states
 from sprawl.limits import MIB, SLOTS_COUNT, WINDOW_BYTES
 from sprawl.log.checkpoint.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
 from sprawl.log.checkpoint.records import DEDUP_STATE, sequence_states, subscriptions_state

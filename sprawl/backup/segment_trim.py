@@ -11,7 +11,7 @@ from typing import Final
 
 from sprawl._native import Engine, SegmentManifest
 from sprawl.backup.archive import OBJECTS_PREFIX, STATES_FILE, Digest, write_file
-from sprawl.backup.log_archive import read_states, write_states
+from sprawl.backup.state_files import read_states, write_states
 from sprawl.cloud.store.layout import manifest_key
 from sprawl.limits import CHUNK_BYTES, MANIFEST_PART_BYTES, MIB, TOPICS_MAX
 from sprawl.log.catalogue.manifest_records import (

@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Final
 
 from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
+from sprawl.backup.feature_level import level_states
 from sprawl.backup.range_comparison import RangeComparison
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
@@ -69,7 +70,10 @@ class SlotExport:
     _range_reader: RangeReader
     _batch_reader: BatchReader
 
-    def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
+    def __init__(
+        self, disk: DiskTier, engine: Engine, slots: Sequence[int], *, has_level: bool = True
+    ) -> None:
+        self._has_level: Final = has_level
         self.comparison = RangeComparison(disk, ())
         self._starts = StartOffsets.from_dict({})
         self._disk: Final = disk
@@ -264,6 +268,9 @@ class SlotExport:
         return subscription_states(records) | horizon_changes({}, horizons)[0]
 
     def _all_states(self) -> Iterator[_State]:
+        if self._has_level:
+            # The level is read after ``freeze``, so it covers a finalization during the backup.
+            yield from level_states(self._engine).items()
         yield from self._progress.items()
         yield from self._transactions
         yield from self._topic_states()

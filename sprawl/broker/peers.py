@@ -80,6 +80,12 @@ class Peers(Protocol):
         Raises Conflict while a storage node is unreachable.
         """
 
+    async def finalize_upgrade(self, *, is_dry: bool) -> bool:
+        """Raise every member to this version's feature level. Return whether one was below it.
+
+        Raises Conflict if a member is older or draining, and Unavailable if one does not respond.
+        """
+
     async def leader_moves(self) -> Sequence[MoveRecord]:
         """Return the recent leader moves of load balancing, newest first."""
 

@@ -90,6 +90,8 @@ class Load(Struct, frozen=True, array_like=True):
         mtu_failures: The peers that the node has no link to because only small packets pass.
         has_stalled_commits: The node gave up its slots because it committed nothing.
         clock: None from version 0.4.0 and earlier.
+        version: The node's software. Empty from version 0.5.0 and earlier.
+        supported_feature_level: The highest level of that software. 0 without a ``version``.
     """
 
     uptime_s: Figure
@@ -132,6 +134,8 @@ class Load(Struct, frozen=True, array_like=True):
     mtu_failures: tuple[str, ...] = ()
     has_stalled_commits: bool = False
     clock: ClockReport | None = None
+    version: Annotated[str, Meta(max_length=64)] = ""
+    supported_feature_level: int = 0
 
 
 class Reports(NamedTuple):

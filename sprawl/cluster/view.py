@@ -38,12 +38,12 @@ class MemberView:
     host_label: str = ""
     is_decommissioned: bool = False
     feature_level: int = SUPPORTED_FEATURE_LEVEL
-    """The highest feature level that its version supports."""
+    """The level that it announces. Its software may support a higher one."""
     unreachable: frozenset[str] = frozenset()
     """The live peers to which it reports, through gossip, that it has no link."""
 
     def supports(self, feature: Feature) -> bool:
-        """Return whether the member's version has a feature."""
+        """Return whether the member has announced a feature."""
         return self.feature_level >= feature
 
 
@@ -113,6 +113,11 @@ class ClusterView:
     def broker_ids(self) -> dict[str, int]:
         """The broker id of each member."""
         return {node_id: self.broker_id(node_id) for node_id in self.node_ids}
+
+    @property
+    def feature_level(self) -> int:
+        """The lowest level that a member announces."""
+        return min(member.feature_level for member in self.members)
 
     def supports(self, feature: Feature) -> bool:
         """Return whether every member supports a feature."""

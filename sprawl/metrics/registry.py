@@ -204,6 +204,8 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "cloud_lag_seconds": ("age of the oldest sealed log window awaiting upload", "seconds"),
     "cloud_overdue_seconds": ("time by which the oldest pending upload is late", "seconds"),
     "cluster_members": ("members of the cluster", ""),
+    "cluster_feature_level": ("the lowest feature level that a member announces", ""),
+    "supported_feature_level": ("the highest feature level of this node's software", ""),
     "cluster_unavailable_members": ("members that are down or do not respond to this node", ""),
     "cluster_has_quorum": ("1 if this node is connected to a quorum", ""),
     "under_replicated_slots": ("slots of the cluster that lack an in-sync replica", ""),

@@ -53,6 +53,7 @@ class LiveView:
         self._cluster_id = directory.identity.cluster_id
         self.first_epoch = read_first_epoch(directory.path)
         self.initial_broker_ids = assign_broker_id(directory.identity.broker_ids, self.node_id)
+        self._directory = directory
         self.cluster = self.alone(leads=True)
         self._logged_term = 0
 
@@ -65,6 +66,7 @@ class LiveView:
             http_port=self.http_port,
             boot_count=self.boot_counter,
             is_voter=leads,
+            feature_level=self._directory.feature_level,
         )
         if not leads:
             return ClusterView(

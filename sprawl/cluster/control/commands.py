@@ -41,7 +41,7 @@ MemberState = Literal["active", "draining"]
 
 
 class Member(Struct, frozen=True, array_like=True):
-    """A node of the cluster. ``feature_level`` is the highest level that its version supports."""
+    """A node of the cluster. ``feature_level`` is the level of its data directory."""
 
     node_id: NodeId
     host: Host
@@ -55,7 +55,7 @@ class Member(Struct, frozen=True, array_like=True):
     process_group: Label = ""
 
     def supports(self, feature: Feature) -> bool:
-        """Return whether the member's version has a feature."""
+        """Return whether the member has announced a feature."""
         return self.feature_level >= feature
 
 

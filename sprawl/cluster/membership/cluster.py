@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec import structs
 
+from sprawl._native import Replicas
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.alone import mark_alone
 from sprawl.cluster.backup_rpc import BackupRpc
@@ -25,6 +26,7 @@ from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.membership.admin.drain import Drainer
+from sprawl.cluster.membership.admin.finalization import Finalizer
 from sprawl.cluster.membership.admin.operations import Admin
 from sprawl.cluster.membership.admin.removal import Remover
 from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
@@ -83,6 +85,7 @@ class Cluster:
         self._on_view: Final = runtime.publish_view
         self._on_fatal: Final = on_fatal
         self._log: Final = log
+        self._replicas: Final = Replicas(engine)
         self._rng: Final = Random(os.urandom(32))  # noqa: S311 # for jitter and command ids
         self._lifecycle: Final = Lifecycle()
         # Nodes that must become replicas before this node first reports ready.
@@ -218,6 +221,9 @@ class Cluster:
                 log,
                 copies=self._copies,
                 is_removed=self._registration.is_removed,
+            ),
+            finalizer=Finalizer(
+                node, links, raft, monitor=self._monitor, registration=self._registration
             ),
         )
         joins = JoinHandler(
@@ -599,6 +605,8 @@ class Cluster:
             # Two nodes joined with the same id at once. This one has not been given a slot.
             self._on_fatal(conflict)
             return
+        state = self._with_own_level(state)
+        self._replicas.common_feature_level = min(m.feature_level for m in state.members.values())
         if self._replication is not None:
             router.table_epoch = state.table_epoch
             down = {name for name, status in peers.liveness().items() if status in ("dead", "left")}
@@ -613,6 +621,13 @@ class Cluster:
         self._quorum.update(state)
         router.update_read_routes()
         self._publish_view(state)
+
+    def _with_own_level(self, state: ClusterState) -> ClusterState:
+        """Give a sole member the level of its directory, which it may have finalized without Raft."""
+        me, level = self._node.node_id, self._node.boots.feature_level
+        if not self._raft.is_sole_member or state.members[me].feature_level >= level:
+            return state
+        return replace(state, members={me: structs.replace(state.members[me], feature_level=level)})
 
     def _publish_view(self, state: ClusterState) -> None:
         self._on_view(

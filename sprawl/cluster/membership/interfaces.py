@@ -110,3 +110,10 @@ class BootHistory(Protocol):
 
     def finish_resync(self) -> None:
         """Persist that the node has joined, which clears ``replaces``."""
+
+    @property
+    def feature_level(self) -> int:
+        """The feature level that this node announces."""
+
+    def record_feature_level(self, level: int) -> None:
+        """Persist a feature level before it is announced. Raises StartError."""

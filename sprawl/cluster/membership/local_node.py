@@ -8,7 +8,6 @@ import msgspec
 
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.membership.interfaces import BootHistory
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 
 
 class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,7 +47,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
             self.port,
             self.http_port,
             self.boot_count,
-            feature_level=SUPPORTED_FEATURE_LEVEL,
+            feature_level=self.boots.feature_level,
             zone=self.zone,
             host_label=self.host_label,
             process_group=self.process_group,

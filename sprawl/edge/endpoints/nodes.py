@@ -166,11 +166,18 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/cluster:upgrade",
         name="finish_upgrade",
-        summary="Does nothing, because nodes migrate their data automatically. Host-only without authentication.",
+        summary="Finalize an upgrade, which ends the option to roll it back. Host-only without authentication.",
         permission="admin",
         handler=cluster.upgrade,
+        parameters=(Parameter("dry_run", bool, "Only check that every node is ready."),),
         responses={200: responses.Upgrade},
-        errors=("forbidden", "no_leader"),
+        errors=(
+            "forbidden",
+            "invalid_parameter",
+            "no_leader",
+            "older_version",
+            "operation_in_progress",
+        ),
         guard="local",
     )
     yield Endpoint(

@@ -5,6 +5,7 @@ import time
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.diagnosis import Diagnosis, diagnose, expiry_problem
 from sprawl.cluster.load import Reports
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -24,6 +25,8 @@ def health_gauges(broker: LocalBroker) -> dict[str, int]:
     found, rules = _diagnose(broker), broker.authenticator
     return {
         "cluster_members": len(broker.view.cluster.members),
+        "cluster_feature_level": broker.view.cluster.feature_level,
+        "supported_feature_level": SUPPORTED_FEATURE_LEVEL,
         "cluster_unavailable_members": found.unavailable_count,
         "cluster_has_quorum": int(all(one.code != "no_quorum" for one in found.problems)),
         "under_replicated_slots": found.slots.under_replicated,

@@ -327,7 +327,8 @@ class Member(TypedDict):
     """A cluster member. `starts` counts process starts.
 
     `leads` and `replicas` count slots. `incoming` and `outgoing` count those yet to move.
-    `preferred_leads` counts the slots whose preferred leader it is.
+    `preferred_leads` counts the slots whose preferred leader it is. It announces `feature_level`.
+    `version` and `supported_feature_level` describe its software, and are null while it is down.
     """
 
     node_id: str
@@ -348,6 +349,9 @@ class Member(TypedDict):
     zone: str
     host_label: str
     broker_id: Count
+    version: str | None
+    feature_level: Count
+    supported_feature_level: Count | None
     load: NotRequired[MemberLoad | None]
 
 
@@ -359,13 +363,19 @@ class Reassignment(TypedDict):
 
 
 class Cluster(TypedDict):
-    """Cluster membership as seen by the responding node."""
+    """Cluster membership as seen by the responding node.
+
+    `upgrade` is `in_progress` while only some members support a level above `feature_level`, and
+    `pending` once all do, until it is finalized.
+    """
 
     cluster_id: str
     version: str
     leader: str | None
     term: Count
     epoch: Count
+    feature_level: Count
+    upgrade: Literal["none", "in_progress", "pending"]
     members: list[Member]
     reassignment: Reassignment
     problems: NotRequired[list[HealthProblem]]
@@ -428,10 +438,11 @@ class Rebalance(TypedDict):
 
 
 class Upgrade(TypedDict):
-    """The result of finalizing an upgrade."""
+    """The result of finalizing an upgrade. `status` is `finished`, or `pending` in a dry run."""
 
     status: str
     changed: bool
+    feature_level: Count
 
 
 class DataLossAccepted(TypedDict):

@@ -9,12 +9,14 @@ from starlette.responses import Response
 from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
+from sprawl.cluster.upgrade_status import software_of, upgrade_state
 from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.query import flag
 from sprawl.errors import NotAvailable
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.model import start_of
 from sprawl.security import rights
@@ -29,6 +31,11 @@ async def get(call: Call) -> Response:
     loads = await _fetch_member_loads(call)
     cluster = call.view.cluster
     moves = cluster.reassignment()
+    members = _describe_members(cluster, moves, loads, call.context.scheme)
+    reports = loads or ({} if call.broker.peers is None else call.broker.peers.reports().loads)
+    for row, member in zip(members, cluster.members, strict=True):
+        software = software_of(member, reports.get(member.node_id))
+        row["version"], row["supported_feature_level"] = software
     return json_response(
         {
             "cluster_id": cluster.cluster_id,
@@ -36,7 +43,9 @@ async def get(call: Call) -> Response:
             "leader": cluster.leader_id,
             "term": cluster.term,
             "epoch": cluster.table_epoch,
-            "members": _describe_members(cluster, moves, loads, call.context.scheme),
+            "feature_level": cluster.feature_level,
+            "upgrade": upgrade_state(cluster, reports),
+            "members": members,
             "reassignment": {
                 "pending_slots": moves.pending_slots,
                 "under_replicated_slots": moves.under_replicated_slots,
@@ -87,6 +96,7 @@ def _describe_members(
             "zone": member.zone,
             "host_label": member.host_label,
             "broker_id": cluster.broker_id(member.node_id),
+            "feature_level": member.feature_level,
         }
         for member in cluster.members
     ]
@@ -199,9 +209,16 @@ async def accept_data_loss(call: Call) -> Response:
 
 
 async def upgrade(call: Call) -> Response:
-    """Report that the upgrade is finished. The coordinator migrates stored data by itself."""
-    await call.broker.wait_durable()
-    return json_response({"status": "finished", "changed": False})
+    """Finalize an upgrade, or only check that this is possible with ``?dry_run``."""
+    is_dry = flag(call.query, "dry_run")
+    was_pending = await _require_cluster(call).finalize_upgrade(is_dry=is_dry)
+    return json_response(
+        {
+            "status": "pending" if was_pending and is_dry else "finished",
+            "changed": was_pending and not is_dry,
+            "feature_level": SUPPORTED_FEATURE_LEVEL,
+        }
+    )
 
 
 async def moves(call: Call) -> Response:

@@ -135,6 +135,16 @@ class Directory(Struct):
         own_first = sorted(broker_ids.items(), key=lambda item: item[0] != self.identity.node_id)
         self._save(replace(self.identity, broker_ids=dict(own_first[:_BROKER_IDS_MAX])))
 
+    @property
+    def feature_level(self) -> int:
+        """The feature level that the node announces."""
+        return self.identity.feature_level
+
+    def record_feature_level(self, level: int) -> None:
+        """Store the feature level. Releases that lack it can no longer open the directory."""
+        if level != self.identity.feature_level:
+            self._save(replace(self.identity, feature_level=level))
+
     def record_clean_stop(self) -> None:
         """Record a graceful shutdown. This must be the last write."""
         self._save(replace(self.identity, clean=True))
@@ -240,6 +250,7 @@ def new_directory(
     make_id: Callable[[], str],
     *,
     cluster_id: str,
+    feature_level: int,
 ) -> Directory:
     """Lock an empty or new directory to restore data into, without writing ``node.json``.
 
@@ -251,7 +262,7 @@ def new_directory(
             raise unusable_error(chosen, "it is not empty")
         chosen.mkdir(parents=True, exist_ok=True)
         fresh = next_identity(None, bind_port, node_id, version, make_id)
-        identity = replace(fresh, cluster_id=cluster_id)
+        identity = replace(fresh, cluster_id=cluster_id, feature_level=feature_level)
         return Directory(chosen, identity, True, (), _lock(chosen))
     except OSError as error:
         raise unusable_error(chosen, error.strerror or str(error)) from error

@@ -1,4 +1,7 @@
-"""``node.json``, the file that identifies a node and counts its boots. Its format is 2."""
+"""``node.json``, the file that identifies a node, counts its boots and has its feature level.
+
+Format 2 means level 11, and is all that version 0.5.0 reads. Format 3 stores a higher level.
+"""
 
 import json
 import re
@@ -17,11 +20,13 @@ from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
 from sprawl.decoding import prepared
 from sprawl.errors import StartError
+from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.model import first_start, first_start_after
 
-FORMAT: Final = 2
+FORMAT: Final = 3
+_FORMAT_WITHOUT_LEVEL: Final = 2
 NODE_NAME: Final = "node.json"
 TEMPORARY_NAME: Final = "node.json.new"
 _CLUSTER_ID: Final = re.compile(r"(?:[0-9a-f]{32})?", re.ASCII)
@@ -53,9 +58,11 @@ class Identity:
 
     ``broker_ids`` has the node's last Kafka broker id or, after a restore, those of the original
     cluster. They apply if the node runs standalone or bootstraps a cluster.
+
+    ``feature_level`` is the level that the node announces. Its data needs no higher one.
     """
 
-    format: int
+    feature_level: int
     node_id: str
     bind_port: int
     boot_counter: int
@@ -84,8 +91,9 @@ def read_identity(path: Path) -> Identity | None:
         raise unusable_error(file, f"not JSON: {error}") from error
     if not isinstance(fields, dict) or type(fields.get("format")) is not int:
         raise unusable_error(file, "no format number")
-    if fields["format"] != FORMAT:
-        raise unusable_error(file, f"format {fields['format']}, this version reads {FORMAT}")
+    if not _FORMAT_WITHOUT_LEVEL <= fields["format"] <= FORMAT:
+        why = f"format {fields['format']}, this version reads {_FORMAT_WITHOUT_LEVEL} and {FORMAT}"
+        raise unusable_error(file, why)
     check = fields.pop("check", None)
     if check != _checksum(fields):
         raise unusable_error(file, "checksum mismatch")
@@ -93,6 +101,7 @@ def read_identity(path: Path) -> Identity | None:
 
 
 def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
+    feature_level = _feature_level_of(file, fields)
     node_id, version = fields.get("node_id"), fields.get("version")
     bind_port, boot_counter = fields.get("bind_port"), fields.get("boot_counter")
     if not isinstance(node_id, str) or not 0 < len(node_id) <= NODE_ID_BYTES_MAX:
@@ -118,7 +127,7 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
     if not isinstance(announced, list) or not all(type(start) is int for start in announced):
         raise unusable_error(file, "told_starts is not a list of integers")
     return Identity(
-        FORMAT,
+        feature_level,
         node_id,
         bind_port,
         boot_counter,
@@ -130,6 +139,21 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
         resync=_resync_of(file, fields.get("resync")),
         broker_ids=_broker_ids_of(file, node_id, fields.get("broker_ids")),
     )
+
+
+def _feature_level_of(file: Path, fields: dict[str, object]) -> int:
+    if fields["format"] == _FORMAT_WITHOUT_LEVEL:
+        return AUTOMATIC_LEVEL_MAX
+    level = fields.get("feature_level")
+    if type(level) is not int or level <= AUTOMATIC_LEVEL_MAX:
+        raise unusable_error(file, f"feature_level is not an integer above {AUTOMATIC_LEVEL_MAX}")
+    if level > SUPPORTED_FEATURE_LEVEL:
+        raise unusable_error(
+            file,
+            f"it has feature level {level}, and this version supports {SUPPORTED_FEATURE_LEVEL}; "
+            "a finalized upgrade cannot be rolled back, so start the newer version",
+        )
+    return level
 
 
 def _broker_ids_of(file: Path, node_id: str, stored: object) -> dict[str, int]:
@@ -177,7 +201,7 @@ def next_identity(
     if found is None:
         number = first_start(SystemClock().now_ns())
         return Identity(
-            FORMAT,
+            SUPPORTED_FEATURE_LEVEL,
             node_id or make_id(),
             bind_port,
             number,
@@ -206,13 +230,21 @@ def write_identity(path: Path, identity: Identity) -> None:
     """Replace ``node.json`` atomically and durably."""
     fresh = path / TEMPORARY_NAME
     with fresh.open("w", encoding="utf-8") as stream:
-        fields = {name: value for name, value in asdict(identity).items() if value is not None}
+        fields = _stored_fields(identity)
         json.dump(fields | {"check": _checksum(fields)}, stream, separators=(",", ":"))
         stream.write("\n")
         stream.flush()
         portable.fsync(stream.fileno())
     fresh.replace(path / NODE_NAME)
     sync_folder(path)
+
+
+def _stored_fields(identity: Identity) -> dict[str, object]:
+    fields = {name: value for name, value in asdict(identity).items() if value is not None}
+    if identity.feature_level > AUTOMATIC_LEVEL_MAX:
+        return {"format": FORMAT} | fields
+    del fields["feature_level"]
+    return {"format": _FORMAT_WITHOUT_LEVEL} | fields
 
 
 def _checksum(fields: dict[str, object]) -> int:

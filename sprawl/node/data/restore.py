@@ -22,6 +22,7 @@ from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore import RestoreSummary, read_metadata, restore_states
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
+from sprawl.features import AUTOMATIC_LEVEL_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import LogStore
@@ -56,7 +57,14 @@ def restore_directory(
     broker_ids = read_metadata(bucket, lambda *_: None).broker_ids or derived_broker_ids(node_id)
     with (
         restoring(
-            path, bind_port, node_id, bucket.cluster_id, version, clock, broker_ids=broker_ids
+            path,
+            bind_port,
+            node_id,
+            bucket.cluster_id,
+            version,
+            clock,
+            broker_ids=broker_ids,
+            feature_level=AUTOMATIC_LEVEL_MAX,
         ) as (
             staging,
             identity,
@@ -87,15 +95,22 @@ def restoring(
     clock: Clock,
     *,
     broker_ids: Mapping[str, int],
+    feature_level: int,
 ) -> Iterator[tuple[Path, Identity]]:
     """Create a data directory, and yield a folder in which to write its log, and its identity.
 
-    An empty ``node_id`` generates a new id. ``broker_ids`` are those of the original cluster.
-    Raises StartError if ``path`` is not empty.
+    An empty ``node_id`` generates a new id. ``broker_ids`` and ``feature_level`` are those of the
+    original cluster. Raises StartError if ``path`` is not empty.
     """
     is_made = not Path(path).exists()
     directory = new_directory(
-        path, bind_port, node_id, version, lambda: node_id_of(os.urandom(16)), cluster_id=cluster_id
+        path,
+        bind_port,
+        node_id,
+        version,
+        lambda: node_id_of(os.urandom(16)),
+        cluster_id=cluster_id,
+        feature_level=feature_level,
     )
     with directory:
         staging = directory.path / _STAGING_NAME

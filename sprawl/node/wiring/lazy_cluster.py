@@ -19,6 +19,7 @@ from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
 from sprawl.node.components import ClusterService
@@ -343,6 +344,8 @@ class LazyCluster:
             shared_settings=self._shared_settings,
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=min(self.certificate_expiries_s().values(), default=None),
+            version=self._view.version,
+            supported_feature_level=SUPPORTED_FEATURE_LEVEL,
         )
 
     def _oldest_transaction_s(self) -> float:
@@ -380,6 +383,25 @@ class LazyCluster:
                 raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
             return set()
         return await self._cluster.accept_data_loss()
+
+    async def finalize_upgrade(self, *, is_dry: bool) -> bool:
+        """Raise every member to this version's feature level. Return whether one was below it."""
+        from sprawl._native import Replicas
+
+        if self._cluster is not None:
+            return await self._cluster.admin.finalizer.finalize(is_dry=is_dry)
+        if not self.is_alone:
+            raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
+        is_pending = self._directory.feature_level < SUPPORTED_FEATURE_LEVEL
+        if is_pending and not is_dry:
+            try:
+                self._directory.record_feature_level(SUPPORTED_FEATURE_LEVEL)
+            except StartError as error:
+                raise Unavailable(error.detail, retry_after_s=1) from error
+            Replicas(self._engine).common_feature_level = SUPPORTED_FEATURE_LEVEL
+            self._view.set_cluster(self._view.alone(leads=True))
+            _log.info("This node now announces feature level %d", SUPPORTED_FEATURE_LEVEL)
+        return is_pending
 
     async def leader_moves(self) -> Sequence[MoveRecord]:
         """Return the recent leader moves of load balancing, newest first."""

@@ -4,7 +4,6 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -38,22 +37,29 @@ def open_storage(
 
     Unwinding ``on_failure`` closes the log.
     """
-    from sprawl._native import Engine
+    from sprawl._native import Engine, Replicas
     from sprawl.log.store.volatile import has_volatile
 
     settings, view, directory = context.settings, context.view, context.directory
-    new_engine = partial(
-        Engine,
-        memory_bytes_max=settings.memory_max_size,
-        chunk_bytes=limits.CHUNK_BYTES,
-        dedup_keys_max=_dedup_keys_max(settings.processes),
-        topics_max=settings.topics_max,
-        seed=int.from_bytes(os.urandom(8)),
-        node_id=view.node_id,
-        auto_create=settings.auto_create_topics,
-        publish_rate_per_address=settings.publish_rate_per_address,
-        publish_rate_per_topic=settings.publish_rate_per_topic,
-    )
+
+    def new_engine(*, disk_lsn: int | None = None, is_volatile: bool = False) -> Engine:
+        engine = Engine(
+            memory_bytes_max=settings.memory_max_size,
+            chunk_bytes=limits.CHUNK_BYTES,
+            dedup_keys_max=_dedup_keys_max(settings.processes),
+            topics_max=settings.topics_max,
+            seed=int.from_bytes(os.urandom(8)),
+            node_id=view.node_id,
+            auto_create=settings.auto_create_topics,
+            publish_rate_per_address=settings.publish_rate_per_address,
+            publish_rate_per_topic=settings.publish_rate_per_topic,
+            disk_lsn=disk_lsn,
+            is_volatile=is_volatile,
+        )
+        # Recovery must already follow the level. A cluster later replaces it with its own.
+        Replicas(engine).common_feature_level = directory.feature_level
+        return engine
+
     _require_same_tier(directory, has_disk=settings.has_disk)
     is_new = not has_volatile(directory.path) and is_alone(directory.path)
     if not settings.has_disk and is_new and not context.seeds:

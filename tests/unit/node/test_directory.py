@@ -16,6 +16,7 @@ from unittest.mock import ANY
 import pytest
 
 from sprawl.errors import StartError
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.model import start_of
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
 
@@ -53,7 +54,8 @@ def test_new_directory_gets_a_persistent_identity(tmp_path: Path) -> None:
             "cluster_id": ANY,
             "broker_ids": {},
             "told_starts": [number],
-            "format": 2,
+            "format": 3,
+            "feature_level": SUPPORTED_FEATURE_LEVEL,
             "node_id": "made-7946",
             "bind_port": 7946,
             "boot_counter": number,
@@ -230,7 +232,9 @@ def with_checksum(fields: dict[str, object]) -> bytes:
         (b"\xff\xfe", "not JSON"),
         (b"[]", "no format number"),
         (b"{}", "no format number"),
-        (with_checksum(GOOD | {"format": 3}), "format 3, this version reads 2"),
+        (with_checksum(GOOD | {"format": 4}), "format 4, this version reads 2 and 3"),
+        (with_checksum(GOOD | {"format": 3}), "feature_level is not an integer above 11"),
+        (with_checksum(GOOD | {"format": 3, "feature_level": 99}), "it has feature level 99"),
         (with_checksum(OLD), "format 1, this version reads 2"),
         (with_checksum(OLD | {"format": 2}), "clean or log_start is missing"),
         (with_checksum(GOOD | {"clean": 1}), "clean is not true or false"),
@@ -256,6 +260,19 @@ def test_invalid_identity_is_rejected_and_unchanged(
     assert (tmp_path / "node.json").read_bytes() == content
 
 
+def test_format_2_is_kept_until_the_level_is_raised(tmp_path: Path) -> None:
+    (tmp_path / "node.json").write_bytes(with_checksum(GOOD))
+    with opened(tmp_path) as directory:
+        directory.record_start(last_log_boot=True)
+        assert directory.feature_level == 11
+        assert identity(tmp_path)["format"] == 2
+        assert "feature_level" not in identity(tmp_path)
+        directory.record_feature_level(12)
+    assert identity(tmp_path)["format"] == 3
+    with opened(tmp_path) as directory:
+        assert directory.feature_level == 12
+
+
 def test_clean_flag_is_set_only_between_graceful_stop_and_next_start(tmp_path: Path) -> None:
     with opened(tmp_path) as first:
         assert first.was_clean
@@ -279,7 +296,7 @@ def test_last_boot_with_a_log_is_persisted(tmp_path: Path) -> None:
         first.record_start(last_log_boot=True)
         recorded = json.loads(json.dumps(dataclasses.asdict(first.identity)))
         assert recorded.pop("resync") is None
-        assert identity(tmp_path) == {"check": ANY, **recorded}
+        assert identity(tmp_path) == {"check": ANY, "format": 3, **recorded}
         first.record_clean_stop()
     with opened(tmp_path) as second:
         assert started(second) == (2, 1)

@@ -103,10 +103,13 @@ def create(
 def verify(directory: Path, quiet: bool, output: str) -> None:
     """Check every file of the backup in DIRECTORY; exit 1 if one is missing or corrupt."""
     from sprawl.backup.archive import find_faults, read_manifest
+    from sprawl.backup.feature_level import read_level
 
     with _operation_with_progress(quiet=quiet) as progress:
         manifest = read_manifest(directory)
         faults = list(find_faults(directory, manifest, progress))
+        if not faults:
+            read_level(directory, manifest)
     for fault in faults:
         out.print_stderr(fault)
     _print_summary({"backup": str(directory), "faults": len(faults)}, manifest, output)
@@ -130,6 +133,7 @@ def restore(
     """
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
+    from sprawl.backup.feature_level import read_level
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.admin.bucket_commands import Source
     from sprawl.cluster.broker_ids import derived_broker_ids
@@ -150,7 +154,14 @@ def restore(
         origin = manifest.origin
         broker_ids = origin.broker_ids or derived_broker_ids(origin.node_id, node_id)
         with restoring(
-            str(target), bind_port, node_id, cluster_id, __version__, clock, broker_ids=broker_ids
+            str(target),
+            bind_port,
+            node_id,
+            cluster_id,
+            __version__,
+            clock,
+            broker_ids=broker_ids,
+            feature_level=read_level(directory, manifest),
         ) as restored:
             staging, identity = restored
             restore_log(

@@ -7,6 +7,7 @@ from typing import Any, Final
 import click
 import msgspec
 
+from sprawl.cli.ctl.admin.cluster_upgrade import upgrade
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
@@ -62,6 +63,8 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
             "http": f"{member.address}:{member.http_port}",
             "state": "decommissioned" if member.decommissioned else member.state,
             "liveness": member.liveness,
+            "version": member.version,
+            "level": member.feature_level,
             "leads": member.leads,
             "replicas": member.replicas,
             "appended_per_s": member.load and member.load.appended_per_s,
@@ -259,23 +262,7 @@ def moves(nodes: tuple[str, ...], output: str) -> None:
     run(work())
 
 
-@cluster.command("upgrade")
-@click.option("--finish", is_flag=True, required=True, help="Required; has no effect.")
-@nodes_option
-@output_option
-def upgrade(finish: bool, nodes: tuple[str, ...], output: str) -> None:  # noqa: ARG001 # confirmation only
-    """Confirm that an upgrade needs no further step.
-
-    Nodes migrate stored data automatically. This command remains for existing scripts.
-    """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.post("/v1/cluster:upgrade")
-        out.record(read(response, dict[str, object]), output)
-        return exits.OK
-
-    run(work())
+cluster.add_command(upgrade)
 
 
 class _Move(msgspec.Struct, frozen=True):

@@ -101,6 +101,8 @@ class Member(msgspec.Struct, frozen=True):
     incoming: int = 0
     outgoing: int = 0
     decommissioned: bool = False
+    version: str | None = None
+    feature_level: int | None = None
 
 
 class _Cluster(msgspec.Struct, frozen=True):

@@ -44,6 +44,11 @@ _ADVISORY_CODES: Final = frozenset(
         "quota_nearly_reached",
     }
 )
+_UPGRADE_NOTES: Final = {
+    "in_progress": "not every node is known to run the new version; see sprawlctl cluster",
+    "pending": "not finalized, so it can still be rolled back; finalize it with: "
+    "sprawlctl cluster upgrade",
+}
 
 
 class _Problem(Struct, frozen=True):
@@ -63,6 +68,7 @@ class _Problem(Struct, frozen=True):
 
 class _Cluster(Struct):
     problems: list[_Problem] | None = None
+    upgrade: str = "none"
 
 
 class _Usage(Struct):
@@ -168,11 +174,14 @@ class _Report:
     async def check_cluster(self, url: str, client: Client) -> None:
         try:
             response = await client.get("/v1/cluster?load=true")
-            problems = read(response, _Cluster).problems
+            cluster = read(response, _Cluster)
         except SprawlError as error:
             self._add_failed_check(url, "cluster", error)
             return
-        if problems is None:
+        # The procedure waits for this command after each restart, so an upgrade must not fail it.
+        if note := _UPGRADE_NOTES.get(cluster.upgrade):
+            self._add_check_result(url, "upgrade", "warning", note)
+        if (problems := cluster.problems) is None:
             self._add_check_result(
                 url, "cluster", "unknown", "the node is too old to report problems"
             )
@@ -271,8 +280,8 @@ def doctor(ignored: tuple[str, ...], nodes: tuple[str, ...], output: str) -> Non
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
     It also warns about stuck subscriptions and consumer groups, mirrors that are not being
-    copied, and certificates that expire within 14 days. These warnings do not change the exit
-    status.
+    copied, an upgrade that is not finalized, and certificates that expire within 14 days. These
+    warnings do not change the exit status.
     """
     run(_run_checks(nodes, output, is_thorough=True, ignored=ignored))
 

@@ -12,6 +12,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.load_gossip import EXCHANGE_PREFIX
 from sprawl.cluster.membership.admin.drain import DRAIN_TIMEOUT_S, Drainer
+from sprawl.cluster.membership.admin.finalization import FINALIZE_PREFIX, Finalizer
 from sprawl.cluster.membership.admin.quorum_recovery import is_recovery_request
 from sprawl.cluster.membership.admin.removal import Remover
 from sprawl.cluster.membership.interfaces import LocalData
@@ -64,6 +65,7 @@ class Admin:
         drainer: Drainer,
         balancing: Balancing | None,
         remover: Remover,
+        finalizer: Finalizer,
     ) -> None:
         self._node_id: Final = raft.state.node_id
         self._links: Final = links
@@ -75,15 +77,18 @@ class Admin:
         self._balancing: Final = balancing
         self._list_topics: Final = data.list_topics
         self.remover: Final = remover
+        self.finalizer: Final = finalizer
         self.serve_compaction: Callable[[bytes], bytes] | None = None
         """Handles the body of a peer's ``poll_compaction``. The node sets it."""
 
     def handle(self, node_id: str, request: bytes) -> bytes | Awaitable[bytes]:
-        """Serve a peer's request for history, load, topics, a drain, an eviction or a compaction."""
+        """Serve a peer's request on the ``TABLE`` channel."""
         if is_copies_request(request):
             return self._copies.handle(request)
         if is_recovery_request(request):
             return self.remover.recovery.handle(request)
+        if request.startswith(FINALIZE_PREFIX):
+            return self.finalizer.handle(request)
         if request == _DRAIN_REQUEST:
             return self._handle_drain()
         if request == _EVICT_REQUEST:

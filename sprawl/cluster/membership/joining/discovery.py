@@ -23,6 +23,7 @@ from sprawl.cluster.membership.joining.join_errors import JoinErrors, data_loss_
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import LinkRefused, SprawlError, StartError, Unavailable
+from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -111,7 +112,7 @@ class Discovery:
                 if isinstance(decision, Abort):
                     raise StartError(data_loss_message(data, decision.seed), code="cannot_join")
                 if decision is not None:
-                    if await self._join(decision.seed):
+                    if await self._join(decision.seed, bootstrap.feature_level_of(decision.seed)):
                         return True, {self._node.node_id}
                     bootstrap.on_rejected(decision.seed)
                     continue
@@ -181,7 +182,7 @@ class Discovery:
             return f"{prefix}; a majority of the seeds must be running"
         return f"{prefix}; start {first}, which bootstraps it"
 
-    async def _join(self, seed: str) -> bool:
+    async def _join(self, seed: str, cluster_level: int) -> bool:
         """Ask a seed to admit this node. Return False if the request failed or was rejected.
 
         Retrying is safe: members have no link to this node until it serves, so it gets no slots.
@@ -189,6 +190,10 @@ class Discovery:
         # An open group can only be a single-node cluster without user data.
         await self._raft.close()
         self._node.boots.record_announcement()
+        # The node has no data. With the cluster's level, it can roll back whenever the others can.
+        self._node.boots.record_feature_level(
+            min(max(cluster_level, AUTOMATIC_LEVEL_MAX), SUPPORTED_FEATURE_LEVEL)
+        )
         request = JoinRequest(
             VERSION,
             self._node.member,

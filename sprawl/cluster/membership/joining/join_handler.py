@@ -174,6 +174,10 @@ class JoinHandler:
         raft, member = self._raft, request.member
         if self._peers.is_alive_elsewhere(member):
             raise StartError(_id_in_use_message(member.node_id), code="cannot_join")
+        known = raft.state.members.get(self._node.node_id)
+        if known is not None and known.feature_level < self._node.boots.feature_level:
+            # Raft would still admit a node that cannot read this one's data.
+            raise Unavailable("it has yet to announce its feature level", retry_after_s=1)
         await asyncio.to_thread(clear_alone, self._node.directory)
         if self._log is None:
             self._enable_replication(member)

@@ -26,6 +26,7 @@ from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError, Timeout, Unavailable
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.model import is_same_directory
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -203,6 +204,9 @@ class Registration:
                         self._on_stale(known.boot_count, ())
                         return False
                     boots.record_announcement(known.boot_count)
+                    if boots.feature_level < known.feature_level <= SUPPORTED_FEATURE_LEVEL:
+                        # The directory is a snapshot from earlier in the run that finalized.
+                        boots.record_feature_level(known.feature_level)
                 self._is_directory_verified, self._boot_check = True, None
             outcome = await raft.propose(Boot(self._node.member))
             if outcome.is_ok:

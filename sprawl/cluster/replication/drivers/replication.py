@@ -195,7 +195,7 @@ class Replication:
                 self._replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
         self._storage.replicas.takes_quorum = state.feature_level >= Feature.QUORUM
-        self._storage.replicas.common_feature_level = common_level = min(
+        common_level = min(
             (member.feature_level for member in state.members.values()),
             default=SUPPORTED_FEATURE_LEVEL,
         )

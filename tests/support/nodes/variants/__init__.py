@@ -97,8 +97,12 @@ PROGRAMS: Final = {
     ),
     # Advertises the feature level of version 0.3.0.
     "level-9": _patched(
-        "from sprawl.cluster.membership import local_node; local_node.SUPPORTED_FEATURE_LEVEL = 9"
+        "from sprawl.node.data.directory import Directory; Directory.feature_level = 9"
     ),
+    # A new directory starts at the level of 0.5.0, as after an upgrade that is not finalized.
+    "unfinalized": _patched(f"from {__name__} import upgrading; upgrading.start_unfinalized()"),
+    # Crashes at the step of a finalization that CRASH_STEP names.
+    "finalization-crash": _patched(f"from {__name__} import upgrading; upgrading.crash_at_step()"),
     # Delays, drops, duplicates and reorders gossip.
     "lossy-gossip": ["-m", "tests.support.nodes.variants.lossy_gossip"],
     # Crashes after an upload's manifest records are durable, before applying them.

@@ -1,0 +1,52 @@
+"""Record the feature level of a backup's data, which a restored directory keeps.
+
+The level is a state record, because every version of ``sprawlctl`` copies those from the node,
+whereas it drops the manifest fields that it does not know.
+"""
+
+from pathlib import Path
+from typing import Final
+
+from sprawl.backup.archive import INCREMENTAL_FORMAT, LMDB_FORMAT, STATES_FILE, Manifest
+from sprawl.backup.state_files import read_states
+from sprawl.errors import ObjectDamaged
+from sprawl.features import (
+    AUTOMATIC_LEVEL_MAX,
+    SUPPORTED_FEATURE_LEVEL,
+    FeatureSupport,
+    common_level,
+    level_of_release,
+)
+
+LEVEL_STATE: Final = b"slot:FL"
+"""The level in decimal. The restore of 0.5.0 decodes every ``slot:`` record, and fails on this one.
+
+It therefore cannot restore newer data even from a backup that it created itself.
+"""
+
+
+def level_states(cluster: FeatureSupport) -> dict[bytes, bytes]:
+    """Return the record of the cluster's level, or none while 0.5.0 must be able to restore it."""
+    level = common_level(cluster)
+    return {LEVEL_STATE: b"%d" % level} if level > AUTOMATIC_LEVEL_MAX else {}
+
+
+def read_level(backup: Path, manifest: Manifest) -> int:
+    """Return the level of a backup. Raises ObjectDamaged if this version does not support it."""
+    states = () if manifest.format == LMDB_FORMAT else read_states(backup / STATES_FILE)
+    value = next((value for name, value in states if name == LEVEL_STATE), None)
+    if value is not None:
+        if not value.isdigit():
+            raise ObjectDamaged(f"backup {backup} is corrupt: its feature level is {value[:16]!r}")
+        level = int(value)
+    elif manifest.format >= INCREMENTAL_FORMAT:
+        level = AUTOMATIC_LEVEL_MAX
+    else:
+        # An early ``sprawlctl`` is not sent the record, so assume a finalized upgrade.
+        level = max(level_of_release(manifest.origin.version), AUTOMATIC_LEVEL_MAX)
+    if level > SUPPORTED_FEATURE_LEVEL:
+        raise ObjectDamaged(
+            f"backup {backup} is too new for this sprawlctl, which supports feature level "
+            f"{SUPPORTED_FEATURE_LEVEL}; use that of version {manifest.origin.version} or later"
+        )
+    return level

@@ -1,0 +1,136 @@
+"""Finalize an upgrade: raise the feature level of every member to that of its software.
+
+No Raft command does this, because a member that has just rolled back would treat it as invalid and
+diverge. Each member stores the level in its data directory, and then announces it with ``Boot``.
+Every step is idempotent, so repeating the request completes an interrupted one.
+"""
+
+import logging
+from collections.abc import Iterable
+from typing import Final
+
+from sprawl.cluster.control.commands import Barrier, Boot, Member
+from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.membership.joining.registration import Registration
+from sprawl.cluster.membership.local_node import LocalNode
+from sprawl.cluster.membership.peer_monitor import PeerMonitor
+from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.errors import Conflict, SprawlError, Unavailable
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
+
+_log: Final = logging.getLogger("sprawl.cluster")
+
+FINALIZE_PREFIX: Final = b"finalize:"
+"""Precedes the new level, in decimal, in a request on the ``TABLE`` channel."""
+
+_REQUEST: Final = FINALIZE_PREFIX + b"%d" % SUPPORTED_FEATURE_LEVEL
+_TIMEOUT_S: Final = 10.0
+
+
+class Finalizer:
+    """Coordinates a finalization, and performs this member's part of one."""
+
+    def __init__(
+        self,
+        node: LocalNode,
+        links: Links,
+        raft: RaftGroup,
+        *,
+        monitor: PeerMonitor,
+        registration: Registration,
+    ) -> None:
+        self._node: Final = node
+        self._links: Final = links
+        self._raft: Final = raft
+        self._monitor: Final = monitor
+        self._registration: Final = registration
+
+    async def finalize(self, *, is_dry: bool) -> bool:
+        """Raise every member to this version's level, and return whether one was below it.
+
+        Raises Conflict or Unavailable. Nothing changes if a member fails the first check.
+        """
+        await self._raft.propose(Barrier())
+        pending, loads = self._pending_members(), self._monitor.latest().loads.values()
+        is_outdated = any(one.supported_feature_level > SUPPORTED_FEATURE_LEVEL for one in loads)
+        if not (pending or is_outdated):
+            return False
+        await self._check_members()
+        if is_dry:
+            return True
+        for member in pending:
+            try:
+                await self._raise_level_of(member.node_id)
+            except SprawlError as error:
+                raise _incomplete_error(f"{member.node_id} failed: {error.detail}") from error
+        await self._raft.propose(Barrier())
+        if joined := self._pending_members():
+            raise _incomplete_error(f"{_names(joined)} joined meanwhile")
+        return True
+
+    async def handle(self, request: bytes) -> bytes:
+        """Serve a peer's request to raise this member's level."""
+        if request != _REQUEST:
+            raise Conflict("the nodes run different versions", code="older_version")
+        await self._raise_own_level()
+        return b""
+
+    def _pending_members(self) -> list[Member]:
+        members = self._raft.state.members.values()
+        return [member for member in members if member.feature_level < SUPPORTED_FEATURE_LEVEL]
+
+    async def _check_members(self) -> None:
+        loads = await self._monitor.poll()
+        members = self._raft.state.members.values()
+        if silent := [member for member in members if member.node_id not in loads]:
+            raise Unavailable(
+                f"the upgrade cannot be finalized without a response from {_names(silent)}; "
+                "start every node, or remove the lost ones",
+                retry_after_s=1,
+            )
+        levels = {m.node_id: loads[m.node_id].supported_feature_level for m in members}
+        newest = max(levels.values())
+        if older := [member for member in members if levels[member.node_id] < newest]:
+            raise Conflict(
+                f"the upgrade cannot be finalized yet: first upgrade {_names(older)}",
+                code="older_version",
+            )
+        _require_active(members)
+
+    async def _raise_level_of(self, node_id: str) -> None:
+        if node_id == self._node.node_id:
+            await self._raise_own_level()
+        else:
+            await self._links.call(node_id, Channel.TABLE, _REQUEST, _TIMEOUT_S)
+
+    async def _raise_own_level(self) -> None:
+        known = self._raft.state.members.get(self._node.node_id)
+        # A ``Boot`` from an unverified directory would hide that it is a stale copy.
+        if known is None or not self._registration.is_registered:
+            raise Unavailable("the node is still starting", retry_after_s=1)
+        _require_active([known])
+        self._node.boots.record_feature_level(SUPPORTED_FEATURE_LEVEL)
+        outcome = await self._raft.propose(Boot(self._node.member))
+        if not outcome.is_ok:
+            raise Unavailable(outcome.detail, retry_after_s=1)
+        _log.info("This node now announces feature level %d", SUPPORTED_FEATURE_LEVEL)
+
+
+def _require_active(members: Iterable[Member]) -> None:
+    """Raise Conflict if a member is draining, because ``Boot`` would make it active again."""
+    if draining := [member for member in members if member.state == "draining"]:
+        raise Conflict(
+            f"the upgrade cannot be finalized during a drain: first restart {_names(draining)}",
+            code="operation_in_progress",
+        )
+
+
+def _incomplete_error(cause: str) -> Unavailable:
+    return Unavailable(
+        f"the finalization is incomplete, because {cause}; repeat `sprawlctl cluster upgrade`",
+        retry_after_s=1,
+    )
+
+
+def _names(members: Iterable[Member]) -> str:
+    return ", ".join(sorted(member.node_id for member in members))

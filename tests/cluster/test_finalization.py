@@ -1,0 +1,174 @@
+"""``sprawlctl cluster upgrade`` raises the feature level of every node, or says why it cannot."""
+
+import json
+import shutil
+from contextlib import suppress
+
+import httpx
+import pytest
+
+from sprawl.features import AUTOMATIC_LEVEL_MAX as OLD
+from sprawl.features import SUPPORTED_FEATURE_LEVEL as NEW
+from sprawl.node.data.identity import read_identity
+from tests.support.api.backups import create_backup, restore_and_start
+from tests.support.api.calls import ask, payloads, store
+from tests.support.api.upgrades import finalize, until_level
+from tests.support.nodes.cluster import DISKLESS, until_both_replicate
+from tests.support.nodes.sharded import start_sharded, until_settled
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.nodes.variants.upgrading import STEPS
+from tests.support.polling import until
+
+
+def _start(nodes, name, *seeds, **settings):
+    node = nodes.make(name, *seeds, **settings)
+    node.program = "unfinalized"
+    node.start()
+    return node
+
+
+def _identity_folder(node):
+    return next(node.directory.rglob("node.json")).parent
+
+
+def _stored_level(node):
+    return read_identity(_identity_folder(node)).feature_level
+
+
+def _request(node):
+    return httpx.post(f"{node.url}/v1/cluster:upgrade", timeout=60)
+
+
+def test_a_new_node_has_nothing_to_finalize(nodes):
+    node = nodes.start("new")
+    cluster = ask(node, "/v1/cluster")
+    assert (cluster["upgrade"], cluster["feature_level"]) == ("none", NEW)
+    assert cluster["members"][0]["version"] == cluster["version"]
+    assert _request(node).json() == {"status": "finished", "changed": False, "feature_level": NEW}
+    assert "upgrade" not in ctl(node, "doctor").stdout
+
+
+@pytest.mark.parametrize("settings", [{}, DISKLESS], ids=["disk", "memory"])
+def test_a_standalone_node_keeps_its_level_until_an_admin_finalizes(nodes, settings):
+    node = _start(nodes, "alone", **settings)
+    (row,) = json.loads(ctl(node, "cluster", "-o", "json").stdout)
+    assert (row["feature_level"], row["supported_feature_level"]) == (OLD, NEW)
+    header, cells = map(str.split, ctl(node, "cluster").stdout.splitlines())
+    assert cells[[name.lower() for name in header].index("level")] == str(OLD)
+    doctor = ctl(node, "doctor")
+    assert doctor.returncode == 0
+    assert "sprawlctl cluster upgrade" in doctor.stdout
+    assert f"sprawl_cluster_feature_level {OLD}" in httpx.get(f"{node.health_url}/metrics").text
+
+    assert "pending" in ctl(node, "cluster", "upgrade", "--dry-run").stdout
+    assert _stored_level(node) == OLD
+    assert json.loads(ctl(node, "cluster", "upgrade", "-o", "json").stdout)["changed"]
+    until_level([node], NEW)
+    again = ctl(node, "cluster", "upgrade", "--finish", "-o", "json")
+    assert not json.loads(again.stdout)["changed"]
+    node.kill()
+    node.start()
+    assert ask(node, "/v1/cluster")["feature_level"] == NEW
+
+
+def test_a_restored_directory_keeps_the_level_of_its_backup(nodes, tmp_path):
+    node = _start(nodes, "source")
+    store(node, "t", "kept")
+    create_backup(node, before := tmp_path / "before")
+    finalize(node)
+    create_backup(node, after := tmp_path / "after", "--base", before)
+    for backup, number, level in (before, 3, OLD), (after, 4, NEW):
+        assert json.loads((backup / "backup.json").read_text())["format"] == number
+        restored = restore_and_start(nodes.make(f"from-{backup.name}"), backup)
+        assert ask(restored, "/v1/cluster")["feature_level"] == level
+        assert payloads(restored, "t") == ["kept"]
+
+
+@pytest.mark.long
+@pytest.mark.no_failover
+def test_a_sole_member_that_finalized_without_raft_passes_its_level_on(nodes):
+    first = _start(nodes, "first")
+    second = _start(nodes, "second", first)
+    until_both_replicate((first, second))
+    until(lambda: ctl(first, "cluster", "remove", "second", "--yes").returncode == 0)
+    second.kill()
+    assert first.stop() == 0
+    first.start()
+    finalize(first)
+    until_level([first, _start(nodes, "third", first)], NEW)
+
+
+@pytest.mark.long
+@pytest.mark.no_failover
+def test_a_node_that_joins_takes_the_level_of_the_cluster(nodes):
+    first = _start(nodes, "first")
+    second = nodes.start("second", first)
+    assert _stored_level(second) == OLD
+    finalize(second)
+    third = _start(nodes, "third", first)
+    until_level([first, second, third], NEW)
+    assert [_stored_level(node) for node in nodes.all] == [NEW] * 3
+
+
+@pytest.mark.long
+def test_nothing_changes_while_a_member_is_down_or_draining(nodes):
+    cluster = first, *_, last = start_sharded(nodes, 4, "unfinalized")
+    until(lambda: ask(first, "/v1/cluster")["upgrade"] == "pending")
+    last.kill()
+    assert until(lambda: f"a response from {last.name}" in _request(first).text)
+    last.start()
+    until_settled(cluster)
+    assert ctl(first, "cluster", "drain", last.name).returncode == 0
+    rejected = _request(first)
+    assert (rejected.status_code, rejected.json()["code"]) == (409, "operation_in_progress")
+    assert [_stored_level(node) for node in cluster] == [OLD] * 4
+
+    assert last.stop() == 0
+    last.start()
+    finalize(first)
+    until_level(cluster, NEW)
+
+
+@pytest.mark.long
+def test_a_disk_snapshot_from_before_the_finalization_takes_the_new_level(nodes, tmp_path):
+    cluster = *_, last = start_sharded(nodes, 3, "unfinalized")
+    identity = _identity_folder(last) / "node.json"
+    snapshot = shutil.copy(identity, tmp_path)
+    finalize(last)
+    last.kill()
+    shutil.copy(snapshot, identity)
+    last.start()
+    until(lambda: _stored_level(last) == NEW)
+    until_level(cluster, NEW)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("victim", "step"),
+    [*(("coordinator", step) for step in STEPS), *(("member", step) for step in STEPS[2:])],
+)
+def test_repeating_the_command_completes_an_interrupted_finalization(nodes, victim, step):
+    # The victim is the second of the three to change its level.
+    for number in range(3):
+        node = nodes.make(f"n{number}", *nodes.all[:1], CRASH_STEP=step if number == 1 else "")
+        node.program = "finalization-crash"
+        node.spawn()
+    cluster = first, killed, _ = nodes.all
+    until_settled(cluster)
+    store(first, "t", "before")
+
+    def has_crashed():
+        with suppress(httpx.TransportError):
+            assert _request(killed if victim == "coordinator" else first).status_code == 503
+        return not killed.is_running()
+
+    until(has_crashed)
+    assert _stored_level(killed) == (NEW if step in ("after-write", "after-boot") else OLD)
+    assert ask(first, "/v1/cluster")["feature_level"] == OLD
+    killed.settings["CRASH_STEP"] = ""
+    killed.start()
+    until_settled(cluster)
+    assert ctl(first, "cluster", "upgrade").returncode == 0
+    until_level(cluster, NEW)
+    store(killed, "t", "after")
+    until(lambda: payloads(first, "t") == ["before", "after"])
