@@ -89,6 +89,7 @@ from sprawl.broker.storage.compaction import Compactions
 from sprawl.broker.subscriptions.access import require_dead_letter_acls
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
+from sprawl.broker.subscriptions.idempotent_pull import IdempotentPulls
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.tiers import NO_TIERS, Tiers
@@ -201,6 +202,7 @@ class LocalBroker:
         )
         self.pulls: Final = Pulls(self.delivery, self.disk_waits, engine.mark)
         self.acks: Final = Acks(self.delivery, self.disk_waits, engine.mark)
+        self.idempotent_pulls: Final = IdempotentPulls(self.pulls, self.acks, spawn)
         self.redrives: Final = RedriveManager(self.delivery, engine, self.disk_waits, router, spawn)
         self.dead_letter_depth: Final = DeadLetterDepth(
             engine, router, partitions, self.redrives, spawn

@@ -277,7 +277,7 @@ class Ownership:
                 self._delivery.transactions.take_over(records)
                 self._delivery.transactions.load_invalid(slot, records)
                 loader.load_inactive(slot, records)
-                for name in loader.take_over([slot], records, keeps_leases=True):
+                for name in loader.take_over([slot], records):
                     self._on_subscription_changed(name)
                 await self._time_slice.yield_if_due()
         self._announce_served_slots()

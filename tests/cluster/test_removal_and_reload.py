@@ -231,7 +231,7 @@ def test_a_reload_delivers_exactly_the_remaining_messages(nodes, tmp_path, reloa
     deployment = Deployment(nodes, tmp_path, count)
     deployment.remove()
     node = getattr(deployment, reload)()
-    keeps_leases = not reload.startswith("restore") and (reload, count) != ("kill", 1)
+    keeps_leases = not reload.startswith("restore")
     for topic in deployment.topics:
         topic.finish(node, keeps_leases=keeps_leases)
     assert [one.name for one in nodes.all if "are missing" in one.log.read_text()] == []

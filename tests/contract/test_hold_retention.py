@@ -86,12 +86,8 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
         node.start()
         _retained(node, "free")
         assert offsets(node, "jobs") == every[2:]
-        # In-flight messages are redelivered and none is lost.
-        messages = _pull(node, "work")
-        assert [message["offset"] for message in messages] == [2, 4]
-        _ack(node, "work", messages)
-    else:
-        _ack(node, "work", [messages[at] for at in (2, 4)])
+        assert post(node, "/v1/subscriptions/work:pull", {}).json()["messages"] == []
+    _ack(node, "work", [messages[at] for at in (2, 4)])
     until(lambda: offsets(node, "jobs") == every[-2:], "two are left")
     assert ask(node, "/v1/subscriptions/work")["lost"] == 0
 

@@ -1,11 +1,14 @@
-"""A running job stays with its worker across an edit and a graceful restart of one node."""
+"""A running job stays with its worker across an edit, a restart and a crash of one node."""
 
 import threading
 import time
+from datetime import datetime
 
+import httpx
 import pytest
 
 from sprawl.client.sync import Client
+from tests.support.api.job_states import listed
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import WAIT_S
 from tests.support.nodes.process import NodeProcess
@@ -92,3 +95,20 @@ def test_worker_keeps_its_job_through_a_restart_longer_than_the_lease(broker):
             until(lambda: not queue.stat("backlog"), "the job is acknowledged")
             worker.stop()
             thread.join()
+
+
+@pytest.mark.medium
+def test_leases_and_extensions_survive_an_immediate_crash(broker):
+    queue = Queue(broker, "crash", lease_s=600)
+    queue.publish("first", "ab")
+    queue.publish("second", "ab")
+    extended = queue.pull(max=1, lease_s=20)
+    queue.respond("extend", extended, lease_s=900)
+    response = httpx.post(f"{broker.url}{queue.path}:pull", json={}, headers={"Pull-Id": "one"})
+    broker.kill()
+    broker.start()
+    assert queue.pull() == []
+    ends = [datetime.fromisoformat(one["until"]).timestamp() for one in listed(queue, "leased")]
+    assert round(ends[0] - time.time(), -2) == 900
+    queue.respond("ack", extended + response.json()["messages"])
+    assert [(one["payload"], one["attempt"]) for one in queue.take(2)] == [("second", 1)] * 2

@@ -104,8 +104,9 @@ def test_a_loss_is_not_counted_again_after_a_restart(start: Start) -> None:
     node = start()
     subscribe(node, lease_s=600)
     publish(node, 4)
-    # The ack persists the other leases, which postpone the replay after a crash.
-    post(node, f"{PATH}:ack", {"ack_ids": [pull(node)[2]["ack_id"]]})
+    ack_ids = [message["ack_id"] for message in pull(node)]
+    post(node, f"{PATH}:ack", {"ack_ids": [ack_ids.pop(2)]})
+    post(node, f"{PATH}:nack", {"ack_ids": ack_ids, "delay_s": 0})
     node.kill()
     node.start()
     put(node, "jobs", retention={"count": 2})

@@ -244,6 +244,8 @@ def test_acks_survive_crash(start: Start) -> None:
     assert set(_settle(node, "ack", "work", done)) == {"stale"}
     node.kill()
     node.start()
+    assert _pull(node, "work") == []
+    assert set(_settle(node, "nack", "work", open_, delay_s=0)) == {"ok"}
     assert _texts(_pull(node, "work")) == _texts(open_)
 
 
@@ -722,12 +724,13 @@ def test_settled_messages_use_no_capacity_after_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", on_full="drop_oldest", max_in_flight=2)
     _publish(node, ("", "open"))
-    assert _texts(_pull(node, "work")) == ["open"]
+    leased = _pull(node, "work")
     for number in range(4):
         _publish(node, ("", f"{number}"))
         assert _settle(node, "ack", "work", _pull(node, "work")) == ["ok"]
     node.kill()
     node.start()
+    assert _settle(node, "nack", "work", leased, delay_s=0) == ["ok"]
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["open"]
 
 
@@ -901,11 +904,8 @@ def test_subscription_reports_stats(start: Start) -> None:
     until(lambda: metric(node, "sprawl_subscription_backlog") == 3, "the backlog is reported")
     node.kill()
     node.start()
-    # The stored count of messages blocked on a key is an estimate until a pull has scanned them.
     reported = ask(node, "/v1/subscriptions/work")
-    assert (reported["backlog"], reported["estimated"]) == (3, ["backlog", "backlog_bytes"])
-    assert _texts(_pull(node, "work")) == ["a1"]
-    reported = ask(node, "/v1/subscriptions/work")
+    assert reported["in_flight"] == 1
     assert (reported["backlog"], reported["estimated"]) == (3, ["backlog_bytes"])
 
 

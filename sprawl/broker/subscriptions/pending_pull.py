@@ -7,11 +7,12 @@ Only subscriptions with explicit acks are supported.
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Protocol, Self
 
 from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.broker.subscriptions.pull_ids import PullKey
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, PullProgress
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import SprawlError
 
@@ -60,6 +61,9 @@ class PendingPull(ABC):
 
     At most one of the two is called, once. The object waits in the subscription's consumer queue
     (``Waiter``) and accepts messages directly from it (``Outlet``).
+
+    A pull with a ``key`` leaves its batch in ``Pulls.ids``, also if its client has disconnected,
+    and responds only once the leases are durable.
     """
 
     __slots__ = (
@@ -68,7 +72,10 @@ class PendingPull(ABC):
         "_has_acked",
         "_is_done",
         "_is_queued",
+        "_is_silenced",
+        "_key",
         "_live",
+        "_progress",
         "_scheduler",
         "_task",
         "_timeout_bucket",
@@ -83,6 +90,7 @@ class PendingPull(ABC):
         pull_options: PullOptions,
         wait_s: float,
         client: Client,
+        key: PullKey | None = None,
     ) -> None:
         self._scheduler = scheduler
         self._live = live
@@ -93,8 +101,14 @@ class PendingPull(ABC):
         self._has_acked = False
         self._is_queued = False
         self._is_done = False
+        # Set once no response may be sent any more.
+        self._is_silenced = False
         self._task: asyncio.Task[None] | None = None
+        self._progress: PullProgress | None = None
+        self._key = key
         self.pull_options: Final = pull_options
+        if key is not None:
+            scheduler.pulls.ids.running[key] = self
 
     @abstractmethod
     def send(self, batch: PulledBatch | None) -> None:
@@ -104,35 +118,58 @@ class PendingPull(ABC):
     def send_error(self, error: SprawlError) -> None:
         """Send an error response to the client."""
 
-    def start(self, *, has_acked: bool = False) -> bool:
-        """Respond with the available messages or start waiting. Return True if still pending.
+    def start(self, *, has_acked: bool = False) -> None:
+        """Respond with the available messages or start waiting.
 
         ``has_acked`` means that the same request also acknowledged messages. A failure then
         produces an empty response, so that the client still gets the ack results.
         """
         if not self.is_open:
             # The client disconnected while its acks were being synced. Do not lease anything.
-            return False
+            self._finish()
+            return
         self._has_acked = has_acked
         self._is_queued = True
         self._live.offer(self, waits=self._wait_s > 0)
         if self._is_done:
-            return False
+            return
         if self._wait_s <= 0 and self._is_queued:
             self._live.leave(self)
             self.deliver(None)
-            return False
+            return
         self._deadline = self._scheduler.loop.time() + self._wait_s
         self._timeout_bucket = self._scheduler.timeout_bucket(self._deadline)
         self._timeout_bucket.add(self)
-        return True
 
     def cancel(self) -> None:
         """Abandon the pull without a response, after the client has disconnected."""
+        self._is_silenced = True
+        self._stop()
+
+    def hand_over(self) -> Awaitable[None]:
+        """End the pull for its repeat. The result completes once it can lease nothing more."""
+        stopped: asyncio.Future[None] = self._scheduler.loop.create_future()
+        self._stop()
+        if self._is_done:
+            self._send(None)
+            stopped.set_result(None)
+        else:
+            assert self._task is not None, "only a request to a shard delays the stop"
+            self._task.add_done_callback(lambda _: stopped.done() or stopped.set_result(None))
+        return stopped
+
+    def _stop(self) -> None:
+        if self._is_done:
+            return
+        if self._progress is not None and self._progress.is_at_shards:
+            # A shard may be leasing messages, which a repeat of the pull must get.
+            self._progress.is_abandoned = True
+            return
         self._finish()
         if self._task is not None:
             self._task.cancel()
         elif self._is_queued:
+            self._is_queued = False
             self._live.leave(self)
         else:
             # This pull may have consumed a wakeup. Pass it to the next waiter.
@@ -146,7 +183,7 @@ class PendingPull(ABC):
             self.deliver(None)
         else:
             self._finish()
-            self.send_error(error)
+            self._send_error(error)
 
     def time_out(self) -> None:
         """Send an empty response if still queued. A pull in a task handles its own timeout."""
@@ -167,7 +204,29 @@ class PendingPull(ABC):
     def deliver(self, given: PulledBatch | None) -> None:
         """Complete the pull with these messages."""
         self._finish()
-        self.send(given)
+        if given is None or self._key is None:
+            self._send(given)
+            return
+
+        def on_committed(error: SprawlError | None) -> None:
+            if error is None:
+                self._send(given)
+            else:
+                self._send_error(error)
+
+        pulls, live = self._scheduler.pulls, self._live
+        pulls.ids.add(self._key, given, live.config.topics, self.pull_options.consumer)
+        pulls.commit_leases(live, given, on_committed)
+
+    def _send(self, batch: PulledBatch | None) -> None:
+        if not self._is_silenced:
+            self._is_silenced = True
+            self.send(batch)
+
+    def _send_error(self, error: SprawlError) -> None:
+        if not self._is_silenced:
+            self._is_silenced = True
+            self.send_error(error)
 
     def set_result(self, has_turn: bool, /) -> None:
         """Wake the pull after it has left the subscription's queue of waiting consumers.
@@ -184,6 +243,8 @@ class PendingPull(ABC):
         self._scheduler.loop.call_soon(self.fail, error)
 
     def _finish(self) -> None:
+        if self._key is not None and not self._is_done:
+            del self._scheduler.pulls.ids.running[self._key]
         self._is_done = True
         if self._timeout_bucket is not None:
             self._timeout_bucket.discard(self)
@@ -198,9 +259,14 @@ class PendingPull(ABC):
 
     async def _pull(self) -> None:
         remaining_s = self._deadline - self._scheduler.loop.time()
+        self._progress = None if self._key is None else PullProgress()
         try:
-            batch = await self._scheduler.pulls.pull(self._live, self.pull_options, remaining_s)
+            batch = await self._scheduler.pulls.pull(
+                self._live, self.pull_options, remaining_s, progress=self._progress
+            )
         except SprawlError as error:
             self.fail(error)
         else:
             self.deliver(batch)
+        finally:
+            self._finish()

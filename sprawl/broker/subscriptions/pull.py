@@ -1,15 +1,19 @@
 """Lease messages from a subscription. HTTP pulls, event streams and WebSockets all use this."""
 
+import asyncio
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple, cast
 
-from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.broker.subscriptions.pull_ids import PullIds
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Form
-from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions, PullProgress
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 
 Consumer = tuple[LiveSubscription, PullOptions]
 """A subscription, and the id and limits of one of its consumers."""
@@ -32,6 +36,7 @@ class Pulls:
         self._subscriptions = subscriptions
         self._disk_waits = disk
         self._commit_sequence = mark
+        self.ids: Final = PullIds()
 
     @property
     def is_draining(self) -> bool:
@@ -82,6 +87,7 @@ class Pulls:
         *,
         outlet: Outlet | None = None,
         has_acked: bool = False,
+        progress: PullProgress | None = None,
     ) -> PulledBatch | None:
         """Lease the next batch, or return None if no message arrives within ``wait_s``.
 
@@ -95,7 +101,9 @@ class Pulls:
         if live.config.ack != "explicit":
             outlet = None
         try:
-            batch = await live.pull(pull_options, 0 if self.is_draining else wait_s, outlet)
+            batch = await live.pull(
+                pull_options, 0 if self.is_draining else wait_s, outlet, progress=progress
+            )
         except SprawlError:
             if has_acked:
                 return None
@@ -106,6 +114,32 @@ class Pulls:
             await self._subscriptions.writer.wait_until_appended(live)
             await self._disk_waits.synced(self._commit_sequence(), is_patient=True)
         return batch
+
+    def commit_leases(
+        self, live: LiveSubscription, batch: PulledBatch, done: Callable[[SprawlError | None], None]
+    ) -> None:
+        """Call ``done`` once the leases of a batch are durable, or with an error.
+
+        Below ``Feature.JOB_STATE``, this covers only the partitions that this node leads.
+        """
+
+        def on_synced(is_durable: bool) -> None:
+            done(None if is_durable else leader_lost())
+
+        def on_written(written: "asyncio.Future[None]") -> None:
+            if isinstance(error := written.exception(), SprawlError):
+                done(error)
+            else:
+                self._disk_waits.when_synced(self._commit_sequence(), on_synced)
+
+        if not self._subscriptions.records.has_disk:
+            done(None)
+            return
+        written = self._subscriptions.writer.write_soon(live, with_leases=True)
+        if batch.shards and live.native.supports(Feature.JOB_STATE):
+            cast("RemoteShards", live.shards).commit_leases(batch, written, done)
+        else:
+            written.add_done_callback(on_written)
 
     def confirm_sent(self, live: LiveSubscription, pull_options: PullOptions) -> None:
         """Record that the consumer's batch was sent. With ``ack: auto`` this acknowledges it."""

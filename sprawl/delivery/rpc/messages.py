@@ -233,6 +233,12 @@ class AcknowledgeAsFollower(Acknowledge, tag=21):
     accepts_late: bool
 
 
+class CommitLeases(_Request, tag=22):
+    """Make the leases so far durable. ``is_follower`` is as in ``AcknowledgeAsFollower``."""
+
+    is_follower: bool
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
@@ -241,6 +247,7 @@ Request = (
     | Acknowledge
     | AcknowledgeLate
     | AcknowledgeAsFollower
+    | CommitLeases
     | Sent
     | Poll
     | GetStats

@@ -23,6 +23,7 @@ from sprawl.delivery.rpc.messages import (
     AwaitDeadLetters,
     Cancel,
     ClampOffsets,
+    CommitLeases,
     Directive,
     FlushDeadLetters,
     GetStats,
@@ -215,6 +216,10 @@ class LocalShards:
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Acknowledge():
                 await self._handle_acks(live, address, request, response)
+            case CommitLeases(is_follower):
+                followed = int.from_bytes(address.slots, "little") if is_follower else 0
+                written = delivery.writer.write_soon(live, with_leases=True)
+                response.unconfirmed = await self.await_commit(written, followed)
             case Sent(consumer):
                 delivery.acks.settle_sent(live, consumer)
                 response.has_more = native.take_freed()
@@ -294,7 +299,7 @@ class LocalShards:
             return
         response.has_more = not live.is_exhausted
         if batch is not None:
-            response.data, response.messages, response.gaps = batch
+            response.data, response.messages, response.gaps, _ = batch
             if live.config.ack == "none":
                 await self.await_commit(self._delivery.writer.write_soon(live))
 

@@ -109,10 +109,11 @@ class AckHandler:
             live.failure_reasons.record(live.native, ack_ids, outcome, reason)
         # Wake consumers even if all ids were rejected, because leases may have expired.
         live.wake_unblocked_consumers()
-        has_settled = verb != "extend" and "ok" in outcome
-        if has_settled and verb != "ack":
+        if "ok" not in outcome:
+            return outcome, None
+        if verb not in {"ack", "extend"}:
             self._scheduler.store_dead_letters(live)
-        return outcome, self._writer.write_soon(live) if has_settled else None
+        return outcome, self._writer.write_soon(live, with_leases=verb == "extend")
 
     def ack(
         self, live: LiveSubscription, body: bytes

@@ -5,6 +5,7 @@ from typing import Final, NamedTuple, Protocol
 
 from sprawl.delivery.rpc.messages import Form
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.model import Slots
 
 STALLED_CONSUMER_MESSAGE: Final = (
     "consumer disconnected: it stalled and its lease expired while the subscription was full"
@@ -24,12 +25,28 @@ class PullOptions:
     is_stream: bool = False
 
 
+@dataclass(slots=True)
+class PullProgress:
+    """Lets a caller stop a pull without losing the leases that a shard is granting.
+
+    While the pull ``is_at_shards``, the caller sets ``is_abandoned`` instead of cancelling it. The
+    pull then returns the shards' messages, if any, and does not continue.
+    """
+
+    is_at_shards: bool = False
+    is_abandoned: bool = False
+
+
 class PulledBatch(NamedTuple):
-    """Encoded messages, their count, and any unreadable offset ranges skipped before them."""
+    """Encoded messages, their count, and any unreadable offset ranges skipped before them.
+
+    ``shards`` has the node ids and slots of the other partition leaders that leased some.
+    """
 
     data: bytes
     messages: int
     gaps: tuple[dict[str, object], ...] = ()
+    shards: tuple[tuple[str | None, Slots], ...] = ()
 
 
 class Outlet(Protocol):

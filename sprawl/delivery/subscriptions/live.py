@@ -18,6 +18,7 @@ from sprawl.delivery.subscriptions.consumer import (
     Outlet,
     PulledBatch,
     PullOptions,
+    PullProgress,
     Waiter,
     changed_error,
     not_leader_error,
@@ -292,6 +293,7 @@ class LiveSubscription:
         *,
         is_shard: bool = False,
         on_slow_leader: Callable[[], None] | None = None,
+        progress: PullProgress | None = None,
     ) -> PulledBatch | None:
         """Lease messages, waiting up to ``wait_s`` for some. Returns None if none arrive.
 
@@ -306,18 +308,20 @@ class LiveSubscription:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         poll_all = wait_s <= 0
+        progress = progress or PullProgress()
         while True:
             batch = None
             if (
                 not is_shard
                 and (shards := self._shards_to_poll(options, poll_all=poll_all)) is not None
             ):
-                batch, poll_all = (
-                    await self._take_from_shards(
-                        shards, options, on_slow_leader, poll_all=poll_all
-                    ),
-                    False,
+                batch = await self._take_from_shards(
+                    shards, options, progress, on_slow_leader, poll_all=poll_all
                 )
+                poll_all = False
+                if progress.is_abandoned:
+                    self.wake()
+                    return batch
             if self._close_error is not None:
                 if batch is not None:
                     return batch
@@ -390,6 +394,7 @@ class LiveSubscription:
         self,
         shards: ShardClient,
         options: PullOptions,
+        progress: PullProgress,
         on_slow_leader: Callable[[], None] | None,
         *,
         poll_all: bool,
@@ -398,6 +403,7 @@ class LiveSubscription:
         timer = None
         if on_slow_leader is not None:
             timer = asyncio.get_running_loop().call_later(SHARD_SLOW_PULL_S, on_slow_leader)
+        progress.is_at_shards = True
         try:
             return await shards.take(options, poll_all=poll_all)
         except (asyncio.CancelledError, SprawlError):
@@ -405,6 +411,7 @@ class LiveSubscription:
             self.wake()
             raise
         finally:
+            progress.is_at_shards = False
             if timer is not None:
                 timer.cancel()
 

@@ -33,7 +33,7 @@ from sprawl.model import Slots, slot_bits, slots_of
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
-# How long after a graceful restart the node may still be loading leases from before it.
+# How long after a restart the node may still be loading leases from before it.
 _RESTART_GRACE_NS: Final = 60 * SECOND_NS
 # The time that such a lease has left at least, unless the subscription's leases are shorter.
 _RECONNECT_GRACE_S: Final = 15
@@ -52,7 +52,7 @@ class SubscriptionLoader:
         records: Records,
         now_ns: Callable[[], int],
         *,
-        is_graceful_restart: bool = False,
+        is_restart: bool = False,
     ) -> None:
         self._table: Final = table
         self._factory: Final = factory
@@ -61,9 +61,7 @@ class SubscriptionLoader:
         self._metrics: Final = metrics
         self._records: Final = records
         self._now_ns: Final = now_ns
-        self._restart_grace_end_ns: Final = (
-            now_ns() + _RESTART_GRACE_NS if is_graceful_restart else 0
-        )
+        self._restart_grace_end_ns: Final = now_ns() + _RESTART_GRACE_NS if is_restart else 0
         self.inactive: Final = InactiveShards()
 
     @property
@@ -71,22 +69,18 @@ class SubscriptionLoader:
         """Whether subscription progress should be tracked by each partition's leader."""
         return self._table.new_shard_client is not None
 
-    def take_over(
-        self, slots: Iterable[int], found: Mapping[bytes, bytes], *, keeps_leases: bool = False
-    ) -> list[str]:
+    def take_over(self, slots: Iterable[int], found: Mapping[bytes, bytes]) -> list[str]:
         """Start serving ``slots`` from the records ``found``, and return the subscription names.
 
-        ``keeps_leases`` preserves the leases of consumers that ack explicitly. A pattern that
-        matches many topics takes milliseconds to load.
+        The leases of consumers that ack explicitly stay valid. A pattern that matches many
+        topics takes milliseconds to load.
         """
         stored = sorted(read_records(found).items(), key=lambda item: item[1].name)
         for number, of in stored:
             shard = self._table.find(number)
             if shard is not None and shard.revision != of.revision:
                 self.stop_shard(shard)
-            live = self._table.find(number) or self._restore_subscription(
-                number, of, keeps_leases=keeps_leases
-            )
+            live = self._table.find(number) or self._restore_subscription(number, of)
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
@@ -106,13 +100,10 @@ class SubscriptionLoader:
                 return
         _report_missing_pages(live)
 
-    def _restore_subscription(
-        self, number: int, of: StoredSubscription, *, keeps_leases: bool
-    ) -> LiveSubscription:
+    def _restore_subscription(self, number: int, of: StoredSubscription) -> LiveSubscription:
         live = self._factory.create(number, of.name, of.config, of.revision)
-        inherits = keeps_leases and of.config.consumers_settle
         for place, state in () if of.revision else of.progress.items():
-            if inherits:
+            if of.config.consumers_settle:
                 is_valid = live.native.inherit(*place, state, of.leases.get(place, b""))
             else:
                 is_valid = live.native.restore(*place, state)

@@ -129,7 +129,8 @@ class Subscriptions:
     ) -> None:
         """Serve ``slots`` from the records ``found`` at startup.
 
-        The leases in those records stay valid if ``is_graceful_restart`` is set.
+        The leases in those records stay valid, and consumers get time to reconnect. With
+        ``is_graceful_restart``, so do those of the slots that a cluster node loads soon after.
         """
         self._engine: Final = engine
         self.records: Final = records
@@ -163,14 +164,14 @@ class Subscriptions:
             self.metrics,
             records,
             now_ns,
-            is_graceful_restart=is_graceful_restart,
+            is_restart=is_graceful_restart or bool(found),
         )
         self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
         self.schedules: Final = ScheduleTable(records, found)
         self.users: Final = UserTable(records, found)
         self.transactions: Final = TransactionTable(records, found)
         self._background_job_steps: Final = self._background_jobs()
-        self.loader.take_over(slots, found, keeps_leases=is_graceful_restart)
+        self.loader.take_over(slots, found)
 
     def __contains__(self, name: str) -> bool:
         return name in self.table.by_name

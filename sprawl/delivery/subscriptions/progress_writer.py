@@ -25,14 +25,20 @@ class ProgressWriter:
         self._find_subscription: Final = find
         self._now_ns: Final = now_ns
         self._dirty_subscriptions: set[LiveSubscription] = set()
+        # Those among them whose new and extended leases must be written too.
+        self._leasing_subscriptions: set[LiveSubscription] = set()
         self._pending_write: asyncio.Future[None] | None = None
 
-    def write_soon(self, live: LiveSubscription) -> "asyncio.Future[None]":
-        """Schedule a progress write.
+    def write_soon(
+        self, live: LiveSubscription, *, with_leases: bool = False
+    ) -> "asyncio.Future[None]":
+        """Schedule a progress write. ``with_leases`` includes partitions that have only leased.
 
         Returns a future shared by all writes in this loop iteration.
         """
         self._dirty_subscriptions.add(live)
+        if with_leases:
+            self._leasing_subscriptions.add(live)
         if self._pending_write is None:
             loop = asyncio.get_running_loop()
             self._pending_write = loop.create_future()
@@ -46,13 +52,18 @@ class ProgressWriter:
     def flush(self) -> None:
         """Append the scheduled progress now, and pass the result to its waiters."""
         settled, self._dirty_subscriptions = self._dirty_subscriptions, set()
+        leasing, self._leasing_subscriptions = self._leasing_subscriptions, set()
         written, self._pending_write = self._pending_write, None
         if written is None:
             return
         # Skip subscriptions that were deleted, or replaced and therefore already written.
-        there = [live.native for live in settled if self._find_subscription(live.number) is live]
+        there = [live for live in settled if self._find_subscription(live.number) is live]
         try:
-            write_progress(there, False, self._now_ns())
+            if leasing:
+                write_progress(
+                    [live.native for live in there if live in leasing], True, self._now_ns()
+                )
+            write_progress([live.native for live in there], False, self._now_ns())
         except SprawlError as error:
             written.set_exception(error)
             # Mark the exception as retrieved in case there is no waiter.

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import starmap
 from typing import Final, cast
 
 from sprawl._native import ForwardedAcks
@@ -24,6 +25,7 @@ from sprawl.delivery.rpc.messages import (
     AcknowledgeLate,
     Address,
     AwaitDeadLetters,
+    CommitLeases,
     Directive,
     FlushDeadLetters,
     GetStats,
@@ -264,7 +266,11 @@ class RemoteShards:
                 failure = error
                 continue
             if response.data:
-                taken.append(PulledBatch(response.data, response.messages, response.gaps))
+                taken.append(
+                    PulledBatch(
+                        response.data, response.messages, response.gaps, ((node_id, slots),)
+                    )
+                )
             is_reading = is_reading or response.has_more
         return _merge_batches(taken, options), is_reading, failure
 
@@ -312,6 +318,36 @@ class RemoteShards:
         if is_auto and response.data:
             self._pending_auto_acks.setdefault(node_id, {})[request.consumer] = options.consumer
         return response
+
+    def commit_leases(
+        self,
+        batch: PulledBatch,
+        written: "asyncio.Future[None]",
+        done: Callable[[SprawlError | None], None],
+    ) -> None:
+        """Call ``done`` once a batch's leases are durable at all their leaders, or with an error.
+
+        ``written`` is the pending local write. This is not part of the pull request, because the
+        pulls from a shard run one at a time and must not wait for each other's commits.
+        """
+        commits = self._router.follower_commits
+
+        async def commit_at(node_id: str | None, slots: Slots) -> None:
+            is_follower = node_id != self._router.node_id and commits.can_confirm(slots)
+            response = await self._request(node_id, slots, CommitLeases(is_follower))
+            await commits.confirm(response.unconfirmed)
+
+        async def commit() -> None:
+            try:
+                await asyncio.gather(
+                    self._router.await_commit(written), *starmap(commit_at, batch.shards)
+                )
+            except SprawlError as error:
+                done(unknown_outcome_error(error))
+            else:
+                done(None)
+
+        self._router.spawn(commit())
 
     def auto_ack_sent(self, consumer: int) -> None:
         """Tell the other partition leaders to auto-ack the messages sent to a consumer.
@@ -644,4 +680,5 @@ def _merge_batches(taken: Sequence[PulledBatch], options: PullOptions) -> Pulled
         return taken[0] if taken else None
     data = (b"," if options.form == "json" else b"").join(batch.data for batch in taken)
     gaps = tuple(gap for batch in taken for gap in batch.gaps)
-    return PulledBatch(data, sum(batch.messages for batch in taken), gaps)
+    shards = tuple(shard for batch in taken for shard in batch.shards)
+    return PulledBatch(data, sum(batch.messages for batch in taken), gaps, shards)

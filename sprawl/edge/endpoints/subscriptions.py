@@ -104,12 +104,21 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Lease messages, after acknowledging any in `ack_ids`.",
         permission="consume",
         handler=v1_subscriptions.pull,
-        parameters=(_WORKER_NAME,),
+        parameters=(
+            _WORKER_NAME,
+            Parameter(
+                "Pull-Id",
+                str,
+                "A random id. A repeat of the pull returns the same leases.",
+                "header",
+            ),
+        ),
         request=requests.Pull,
         responses={200: responses.Deliveries},
         errors=(
             "bad_json",
             "invalid_member",
+            "invalid_parameter",
             "subscription_not_found",
             "subscription_conflict",
             "unavailable",

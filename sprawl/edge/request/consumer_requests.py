@@ -3,8 +3,10 @@
 The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
 """
 
+import re
 from collections.abc import Iterable
 from functools import lru_cache
+from typing import Final, NamedTuple
 
 import orjson
 from msgspec import UNSET, to_builtins
@@ -12,28 +14,50 @@ from msgspec import UNSET, to_builtins
 from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import AckCommand
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, WorkerIdentity
+from sprawl.broker.subscriptions.pull_ids import PullKey
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.consumer import PulledBatch
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.json_body import convert
 from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 from sprawl.security.principal import Principal
 
+_PULL_ID_REGEX: Final = re.compile(rb"[!-~]{1,64}")
 
-def worker_name(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Return the ``Worker-Name`` header, or an empty string.
 
-    It has no ``Sprawl-`` prefix, for which earlier releases would warn and leave their fast path.
+class PullHeaders(NamedTuple):
+    """The headers ``Worker-Name`` and ``Pull-Id`` of a pull.
+
+    They have no ``Sprawl-`` prefix, for which earlier releases would warn and leave their fast path.
     """
-    for name, value in headers:
-        if name == b"worker-name":
-            return value
-    return b""
+
+    worker_name: bytes
+    pull_id: bytes | None
+
+    def key(self, live: LiveSubscription, principal: Principal | None) -> PullKey | None:
+        """Return the key under which a repeat finds the pull, or None if it has no id."""
+        if self.pull_id is None:
+            return None
+        return PullKey("" if principal is None else principal.name, live.number, self.pull_id)
+
+
+def parse_pull_headers(headers: Iterable[tuple[bytes, bytes]]) -> PullHeaders:
+    """Read the headers of a pull. Raises InvalidRequest."""
+    by_name = dict(headers)
+    pull_id = by_name.get(b"pull-id")
+    if pull_id is not None and _PULL_ID_REGEX.fullmatch(pull_id) is None:
+        raise InvalidRequest(
+            f"Pull-Id is {pull_id[:80].decode('latin-1')!r}; use 1 to 64 printable ASCII "
+            "characters without spaces",
+            code="invalid_parameter",
+        )
+    return PullHeaders(by_name.get(b"worker-name", b""), pull_id)
 
 
 def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
     """Return the worker that sent a request with these headers."""
-    return WorkerIdentity(worker_name(headers), address)
+    return WorkerIdentity(dict(headers).get(b"worker-name", b""), address)
 
 
 def pull_bytes_max(requested: int, principal: Principal | None) -> int:

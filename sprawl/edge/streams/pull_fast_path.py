@@ -12,20 +12,21 @@ from sprawl.broker.subscriptions.access import may_consume
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
+from sprawl.broker.subscriptions.pull_ids import PullKey
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import (
     encode_pull_response,
     open_consumer,
+    parse_pull_headers,
     pull_bytes_max,
-    worker_name,
 )
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import DateCache, encode_json_response
-from sprawl.errors import SprawlError, Unavailable
+from sprawl.errors import InvalidRequest, SprawlError, Unavailable
 from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
 
 
@@ -109,30 +110,35 @@ class PullFastPath:
         if live.config.ack != "explicit":
             # The other ack modes need work before or after the response is written.
             return False
+        try:
+            headers = parse_pull_headers(request.headers)
+        except InvalidRequest:
+            return False
+        principal = None if connection.guard is None else connection.guard.principal
+        key = headers.key(live, principal)
+        if key is not None and key in self._pulls.ids:
+            return False
         body, acks = _split_acks(request.body)
-        sender, address = worker_name(request.headers), connection.peer[0]
+        sender, address = headers.worker_name, connection.peer[0]
         decoded = live.parsed_pull_cache.get(body) or self._decode(
             live, body, WorkerIdentity(sender, address)
         )
         if decoded is None:
             return False
         limits, wait_s = decoded
-        guard, size = connection.guard, limits.bytes_max
-        if guard is not None and pull_bytes_max(size, guard.principal) < size:
+        if principal is not None and pull_bytes_max(limits.bytes_max, principal) < limits.bytes_max:
             # The cached limits are shared by all callers.
             return False
         options = self._subscriptions.workers.touch(live, sender, address).batch_options(limits)
-        pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s)
-        if not acks:
-            if pull.start():
-                self.waiting[connection] = pull
-            return True
-        # The client may disconnect before its acks are durable.
+        pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s, key)
         self.waiting[connection] = pull
-        if self._acks.ack_json(live, acks, pull.on_acked):
-            return True
-        del self.waiting[connection]
-        return False
+        if not acks:
+            pull.start()
+        elif not pull.ack_and_start(self._acks, acks):
+            del self.waiting[connection]
+            pull.cancel()
+            return False
+        return True
 
     def _decode(
         self, live: LiveSubscription, body: bytes, worker: WorkerIdentity
@@ -172,7 +178,15 @@ def _split_acks(body: bytes) -> tuple[bytes, bytes]:
 class _HttpPull(PendingPull):
     """A pending pull that writes its result to an HTTP connection."""
 
-    __slots__ = ("_ack_results", "_connection", "_fast_path", "_url_path")
+    __slots__ = (
+        "_ack_results",
+        "_connection",
+        "_fast_path",
+        "_is_acking",
+        "_is_started",
+        "_unsent",
+        "_url_path",
+    )
 
     def __init__(
         self,
@@ -183,23 +197,50 @@ class _HttpPull(PendingPull):
         live: LiveSubscription,
         pull_options: PullOptions,
         wait_s: float,
+        key: PullKey | None,
     ) -> None:
-        PendingPull.__init__(self, scheduler, live, pull_options, wait_s, connection)
+        PendingPull.__init__(self, scheduler, live, pull_options, wait_s, connection, key)
         self._fast_path = path
         self._connection = connection
         # Keeping the request would keep its body in memory during the wait.
         self._url_path = request.path
         self._ack_results = b""
+        self._is_acking = False
+        self._is_started = False
+        # The result of the pull, if it came before the result of the acks.
+        self._unsent: tuple[PulledBatch | None] | None = None
 
-    def on_acked(self, result: bytes | SprawlError) -> None:
-        """Start the pull once its acks are durable, or fail it with their error."""
+    def ack_and_start(self, acks: Acks, body: bytes) -> bool:
+        """Apply the acks in ``body``, then pull. Return False if they need the general path."""
+        self._is_acking = True
+        if not acks.ack_json(self._live, body, self._on_acked):
+            return False
+        if self._is_acking and self._key is not None and not self._live.native.has_remote:
+            # The response waits for the commit of the leases, so let the acks share that commit.
+            self._is_started = True
+            self.start(has_acked=True)
+        return True
+
+    def _on_acked(self, result: bytes | SprawlError) -> None:
+        """Continue the pull once its acks are durable, or fail it with their error."""
+        self._is_acking = False
+        if self._fast_path.waiting.get(self._connection) is not self:
+            # The client has disconnected, or has been sent an error.
+            return
         if isinstance(result, SprawlError):
-            self.fail(result)
-        else:
-            self._ack_results = b"," + result[1:-2]
+            self.cancel()
+            self.send_error(result)
+            return
+        self._ack_results = b"," + result[1:-2]
+        if self._unsent is not None:
+            self.send(*self._unsent)
+        elif not self._is_started:
             self.start(has_acked=True)
 
     def send(self, batch: PulledBatch | None) -> None:
+        if self._is_acking:
+            self._unsent = (batch,)
+            return
         self._fast_path.waiting.pop(self._connection, None)
         body = encode_pull_response(batch, self._live.config.topics, self._ack_results)
         self._fast_path.respond(self._connection, body)

@@ -35,6 +35,7 @@ from sprawl.edge.request.consumer_requests import (
     encode_pull_response,
     identify_worker,
     open_consumer,
+    parse_pull_headers,
 )
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
@@ -183,6 +184,7 @@ async def pull(call: Call) -> Response:
     ``pull_fast_path``.
     """
     request = decode(call.take_body(), requests.Pull)
+    headers = parse_pull_headers(call.headers.raw)
     if (form := stream_format(call)) is not None:
         if request.ack_ids is not UNSET:
             raise InvalidRequest(
@@ -192,10 +194,13 @@ async def pull(call: Call) -> Response:
             )
         if request.wait_s:
             call.warnings.append(ignored("field", "wait_s", "a stream waits indefinitely"))
+        if headers.pull_id is not None:
+            call.warnings.append(ignored("header", "Pull-Id", "a stream cannot be repeated"))
         return stream_response(call, form, request)
     pulls = call.broker.pulls
     worker = identify_worker(call.headers.raw, call.peer)
     live, pull_options = open_consumer(pulls, call.path["name"], worker, request, call.principal)
+    key = headers.key(live, call.principal) if live.config.ack == "explicit" else None
     results = []
     if request.ack_ids:
         results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))
@@ -203,7 +208,12 @@ async def pull(call: Call) -> Response:
     wait_s, has_acked = request.wait_s, bool(request.ack_ids)
     # Release the ack ids before the wait.
     del request, results
-    batch = await pulls.pull(live, pull_options, wait_s, has_acked=has_acked)
+    if key is None:
+        batch = await pulls.pull(live, pull_options, wait_s, has_acked=has_acked)
+    else:
+        batch = await call.broker.idempotent_pulls.pull(
+            live, pull_options, wait_s, key, has_acked=has_acked
+        )
     body = encode_pull_response(batch, live.config.topics, ack_results)
     if not batch or live.config.ack != "auto":
         return Response(body, media_type="application/json")

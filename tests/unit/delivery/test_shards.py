@@ -857,6 +857,7 @@ async def test_standalone_node_unshards_despite_a_crash_at_any_point(
     await log.ack(delivered[0], delivered[2])
     await publish(log, "c2")
     engine, found = log.owner.engine, log.found()
+    leased = [delivered[1]["ack_id"], delivered[3]["ack_id"]]
     for appends in range(11):
         cut = _Written(found, appends)
         cut.start(engine.is_known)
@@ -865,7 +866,8 @@ async def test_standalone_node_unshards_despite_a_crash_at_any_point(
         records = Records(written, has_disk=False, now_ns=int)
         alone = Subscriptions(engine, taken, records, now_ns=lambda: log.now_ns)
         live, ask = alone.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
-        assert texts(messages_of(live.take(ask))) == ["a3", "b3", "c2"]
+        assert texts(messages_of(live.take(ask))) == ["c2"]
+        assert live.native.acknowledge("ack", leased, None, log.now_ns, False) == ["ok"] * 2
         own, _ = by_slot(written.found)
         assert {slot: sorted(key[:1] for key in of) for slot, of in own.items()} == {
             WORK: [b"p", b"p", b"p", b"s"]

@@ -28,9 +28,11 @@ class Harness:
     application.
     """
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, *, has_disk: bool = False, **settings: Any) -> None:
         self.desk = DeliveryHarness()
         self.desk.put("work", order="none", **settings)
+        # The engine has none, so that messages are visible without a commit.
+        self.desk.all.records.has_disk = has_disk
         self.rejected: list[SprawlError] = []
         self.fallbacks: list[Connection] = []
         # The commit sequence that writes wait for. 0 means no wait.
@@ -38,9 +40,10 @@ class Harness:
         self.disk = PlainWatcher()
         waits = DiskWaits()
         waits.attach(self.disk)
+        self.pulls = Pulls(self.desk.all, waits, lambda: self.mark)
         self.fast_path = PullFastPath(
             self.desk.all,
-            Pulls(self.desk.all, waits, lambda: self.mark),
+            self.pulls,
             Acks(self.desk.all, waits, lambda: self.mark),
             spawn=spawn,
             reject=self._reject,
@@ -52,10 +55,17 @@ class Harness:
     def _reject(self, connection: Connection, path: str, error: SprawlError) -> None:
         self.rejected.append(error)
 
-    def send(self, verb: str, body: object, connection: PlainConnection | None = None) -> Any:
+    def send(
+        self,
+        verb: str,
+        body: object,
+        connection: PlainConnection | None = None,
+        pull_id: bytes = b"",
+    ) -> Any:
         """Send a request. Return its connection, or None if the fast path declines it."""
         connection = connection or PlainConnection()
         request = PlainRequest(body=json.dumps(body).encode(), consumer_call=("work", verb))
+        request.headers = [(b"pull-id", pull_id)] if pull_id else []
         return connection if self.fast_path.handle(connection, request) else None
 
     async def ack(self, body: object) -> Any:
@@ -321,3 +331,36 @@ async def test_config_change_invalidates_cached_pull_requests() -> None:
     assert _texts(harness.send("pull", {"max": 1})) == ["1"]
     harness.desk.now_ns += 6 * SECOND_NS
     assert _texts(harness.send("pull", {"max": 1})) == ["1"], "its lease is the new one"
+
+
+async def _turns() -> None:
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("has_message", [False, True])
+async def test_acks_and_leases_of_a_pull_with_an_id_share_one_sync(has_message: bool) -> None:
+    harness = Harness(has_disk=True)
+    harness.desk.publish("jobs", *({"payload": text} for text in "12"[: 1 + has_message]))
+    (first,) = _body(harness.send("pull", {"max": 1}))["messages"]
+    harness.mark = 1
+    pull = harness.send("pull", {"ack_ids": [first["ack_id"]]}, pull_id=b"one")
+    await _turns()
+    assert pull.finished is None
+    harness.disk.sync(1)
+    assert (_body(pull)["results"], _texts(pull)) == (["ok"], ["2"] if has_message else [])
+    assert not harness.fast_path.waiting and not harness.pulls.ids.running
+
+
+@pytest.mark.parametrize("has_message", [False, True])
+async def test_pull_with_an_id_fails_once_if_its_sync_fails(has_message: bool) -> None:
+    harness = Harness(has_disk=True)
+    harness.desk.publish("jobs", *({"payload": text} for text in "12"[: 1 + has_message]))
+    (first,) = _body(harness.send("pull", {"max": 1}))["messages"]
+    harness.mark = 1
+    pull = harness.send("pull", {"ack_ids": [first["ack_id"]], "wait_s": WAIT_S}, pull_id=b"one")
+    await _turns()
+    for _, on_synced in harness.disk.unsynced:
+        on_synced(False)
+    assert [error.code for error in harness.rejected] == ["leader_lost"]
+    assert not pull.written and harness.waiting_count == 0 and not harness.pulls.ids.running

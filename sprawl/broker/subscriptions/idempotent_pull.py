@@ -1,0 +1,116 @@
+"""Run a pull that has a ``Pull-Id`` as a coroutine. The fast path sends repeated ones here."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+import msgspec
+
+from sprawl.broker.subscriptions.acks import AckCommand, Acks
+from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
+from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.broker.subscriptions.pull_ids import PullKey
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import SprawlError
+
+
+class _Delivered(msgspec.Struct):
+    ack_id: str
+
+
+_split_messages: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_decode_ack_ids: Final = msgspec.json.Decoder(list[_Delivered]).decode
+
+
+class IdempotentPulls:
+    """Makes the repeat of a pull return the leases of the first, or take over its wait."""
+
+    def __init__(
+        self,
+        pulls: Pulls,
+        acks: Acks,
+        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        self._pulls: Final = pulls
+        self._acks: Final = acks
+        self._spawn: Final = spawn
+
+    async def pull(
+        self,
+        live: LiveSubscription,
+        options: PullOptions,
+        wait_s: float,
+        key: PullKey,
+        *,
+        has_acked: bool,
+    ) -> PulledBatch | None:
+        """Like ``Pulls.pull``, for a subscription with explicit acks. The leases are durable.
+
+        Raises Timeout if it is unknown whether they are.
+        """
+        ids, renewed = self._pulls.ids, None
+        # Each wait lets another repeat start or finish.
+        while True:
+            if (running := ids.running.get(key)) is not None:
+                await running.hand_over()
+                continue
+            leased = ids.find(key)
+            if leased is None or leased is renewed or leased.topics != live.config.topics:
+                break
+            if (batch := await self._renew(live, options, leased.batch)) is not None:
+                return batch
+            renewed = leased
+        scheduler = PullScheduler(self._pulls, asyncio.get_running_loop(), self._spawn)
+        pull = _AwaitedPull(scheduler, live, options, wait_s, key)
+        pull.start(has_acked=has_acked)
+        try:
+            return await pull.result
+        except asyncio.CancelledError:
+            pull.cancel()
+            raise
+
+    async def _renew(
+        self, live: LiveSubscription, options: PullOptions, batch: PulledBatch
+    ) -> PulledBatch | None:
+        """Restart the leases of a batch, and return the messages whose leases are still valid."""
+        array = b"[%b]" % batch.data
+        ack_ids = [message.ack_id for message in _decode_ack_ids(array)]
+        extend = AckCommand("extend", ack_ids, options.lease_ns / SECOND_NS, accepts_late=True)
+        results = await self._acks.execute(live.name, extend)
+        if results.count("ok") == len(results):
+            return batch
+        messages = zip(_split_messages(array), results, strict=True)
+        valid = [bytes(message) for message, result in messages if result == "ok"]
+        return PulledBatch(b",".join(valid), len(valid), batch.gaps) if valid else None
+
+
+class _AwaitedPull(PendingPull):
+    """A pending pull that completes a future."""
+
+    __slots__ = ("result",)
+
+    def __init__(
+        self,
+        scheduler: PullScheduler,
+        live: LiveSubscription,
+        options: PullOptions,
+        wait_s: float,
+        key: PullKey,
+    ) -> None:
+        self.result: Final[asyncio.Future[PulledBatch | None]] = scheduler.loop.create_future()
+        super().__init__(scheduler, live, options, wait_s, self, key)
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether the request has been cancelled or has its result."""
+        return self.result.done()
+
+    def send(self, batch: PulledBatch | None) -> None:
+        if not self.result.done():
+            self.result.set_result(batch)
+
+    def send_error(self, error: SprawlError) -> None:
+        if not self.result.done():
+            self.result.set_exception(error)
