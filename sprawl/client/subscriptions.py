@@ -120,6 +120,8 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
         states: Unsettled messages by state, or None from an older node.
         diagnosis: Why it makes no progress or loses messages, or None.
         filtered: Messages that the subscription's filter rejected.
+        due: The backlog without the messages that wait for a delay or a retry, or None from an
+            older node.
     """
 
     name: str
@@ -149,6 +151,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
     states: StateCounts | None = None
     diagnosis: Diagnosis | None = None
     filtered: int = 0
+    due: int | None = None
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):

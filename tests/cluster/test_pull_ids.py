@@ -87,8 +87,8 @@ def test_repeat_takes_over_the_wait(cluster):
 
 def test_disconnected_pull_stops_waiting(cluster):
     queue = make_queue(cluster, "left")
+    url = f"{cluster[-1].url}{queue.path}:pull"
     with pytest.raises(httpx.ReadTimeout):
-        url = f"{cluster[-1].url}{queue.path}:pull"
         httpx.post(url, json={"wait_s": 50}, headers={"Pull-Id": "one"}, timeout=0.3)
     until(lambda: not queue.stat("consumers"), "the pull ends", timeout_s=30)
     publish(queue, "a")

@@ -106,10 +106,15 @@ class SubscriptionStats:
     health: DeliveryHealth | None = None
 
     @property
+    def due(self) -> int:
+        """The backlog without the messages that wait for a delay or a retry."""
+        return max(0, self.backlog - self.states.delayed)
+
+    @property
     def estimated(self) -> list[str]:
         """The names of the response fields that are estimates."""
         if not self.is_whole:
-            return [*_SUMMED_FIELDS, "oldest_unacked", "backlog_s", "time_to_loss_s"]
+            return [*_SUMMED_FIELDS, "due", "oldest_unacked", "backlog_s", "time_to_loss_s"]
         known = [] if self.is_counted else ["backlog"]
         if not self.backlog:
             return known

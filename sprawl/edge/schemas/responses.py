@@ -198,6 +198,7 @@ class Subscription(TypedDict):
     paused: bool
     config: SubscriptionConfig
     backlog: Count
+    due: Count
     backlog_bytes: Count
     backlog_s: Seconds
     oldest_unacked: Time | None

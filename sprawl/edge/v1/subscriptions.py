@@ -45,7 +45,7 @@ from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotAvailable, NotFound, Timeout, Unavailable
-from sprawl.features import Feature
+from sprawl.features import Feature, describe_requirement
 from sprawl.limits import (
     LEASE_S_MAX,
     PULL_MESSAGES_MAX,
@@ -144,8 +144,8 @@ def _require_supported_options(call: Call, config: SubscriptionConfig) -> None:
     options = [name for name in is_set if is_set[name]]
     if options and (older := call.view.cluster.members_without(Feature.QUEUES)):
         raise NotAvailable(
-            f"{', '.join(options)} cannot be set until every node runs version 0.4.0 or later; "
-            f"upgrade {', '.join(sorted(older))}"
+            f"{describe_requirement(Feature.QUEUES, ', '.join(options))}. "
+            f"Nodes to upgrade: {', '.join(sorted(older))}"
         )
 
 
@@ -369,6 +369,7 @@ def _details(
         "paused": live.is_paused,
         "config": _config(call, live.name, live.config),
         "backlog": stats.backlog,
+        "due": stats.due,
         "backlog_bytes": stats.backlog_bytes,
         "backlog_s": 0 if oldest_ns is None else _seconds(now_ns - oldest_ns),
         "oldest_unacked": rfc3339_or_none(oldest_ns),
