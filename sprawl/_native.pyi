@@ -2678,9 +2678,6 @@ class Subscription:
         After a restore, the caller must first check the earlier offsets of ``message_state``.
         """
 
-    def save_leases(self, now_ns: int) -> None:
-        """Append the progress and lease ends of an unsharded subscription's leased partitions."""
-
     def prolong_leases(self, until_ns: int) -> None:
         """Make the leases that were just inherited last until ``until_ns`` at least."""
 
@@ -2710,10 +2707,18 @@ class Subscription:
         lease_ns: int,
         consumer: int,
         now_ns: int,
+        is_prefetch: bool = False,
     ) -> bytes | None:
         """Lease messages for ``lease_ns`` and return them encoded, or None if there are none.
 
-        ``form`` is ``json`` (array elements), ``ndjson``, ``sse`` or ``ws-json``.
+        ``form`` is ``json`` (array elements), ``ndjson``, ``sse`` or ``ws-json``. From feature
+        level 12, the leases of an ``is_prefetch`` pull are refunded if they expire before a start.
+        """
+
+    def due_count(self, first: int, count: int, now_ns: int) -> int:
+        """Count the unsettled messages that are due, in ``count`` partitions from index ``first``.
+
+        Unread messages count as due, unless all of them are known to be delayed.
         """
 
     def credit(self, consumer: int, messages_max: int, bytes_max: int) -> tuple[int, int]:
@@ -2730,9 +2735,10 @@ class Subscription:
         now_ns: int,
         accepts_late: bool = False,
     ) -> list[str]:
-        """Apply ``ack``, ``nack``, ``defer``, ``extend`` or ``term`` to each ack id.
+        """Apply ``ack``, ``nack``, ``defer``, ``extend``, ``start`` or ``term`` to each ack id.
 
         ``ns`` is the new lease or the redelivery delay; for ``nack``, None uses the retry schedule.
+        ``start`` extends a lease and counts it as an attempt. Its progress must be committed.
         ``accepts_late`` also accepts an expired lease whose message was not delivered again.
         Each result is ``ok``, ``stale``, ``forged``, ``foreign`` or ``elsewhere``.
         """

@@ -424,19 +424,6 @@ impl Subscription {
         self.engine.get().lock().edge.log.replication.features.supports(sprawl_core::log::Feature(feature))
     }
 
-    fn save_leases(&self, now_ns: i64) -> PyResult<()> {
-        let mut inner = self.engine.get().lock();
-        let log = &mut inner.edge.log;
-        if self.revision > 0 || !self.consumers_settle || !log.storage.disk.has_disk() {
-            return Ok(());
-        }
-        let subscription = &mut self.lock().subscription;
-        subscription.mark_leased_dirty();
-        let mut write = ProgressWrite::default();
-        self.add_records(subscription.take_states(log, true, true), &mut write);
-        write.append(log, now_ns)
-    }
-
     fn prolong_leases(&self, until_ns: i64) {
         self.lock().subscription.prolong_leases(until_ns);
     }
@@ -532,6 +519,7 @@ impl Subscription {
         self.lock().subscription.release_page();
     }
 
+    #[pyo3(signature = (form, messages_max, bytes_max, lease_ns, consumer, now_ns, is_prefetch = false))]
     #[allow(clippy::too_many_arguments)] // the fields of a pull request
     fn pull<'py>(
         &self,
@@ -542,8 +530,10 @@ impl Subscription {
         lease_ns: i64,
         consumer: u32,
         now_ns: i64,
+        is_prefetch: bool,
     ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let request = PullRequest { messages_max, bytes_max, lease_ns, form: self::form(form)?, consumer };
+        let request =
+            PullRequest { messages_max, bytes_max, lease_ns, form: self::form(form)?, consumer, is_prefetch };
         let mut inner = self.engine.get().lock();
         let mut out = std::mem::take(&mut inner.out);
         let Edge { log, clock, stats, encoded, .. } = &mut inner.edge;
@@ -588,6 +578,7 @@ impl Subscription {
             ("nack", ns) => AckAction::Nack(ns),
             ("defer", Some(ns)) => AckAction::Defer(ns),
             ("extend", Some(ns)) => AckAction::Extend(ns),
+            ("start", Some(ns)) => AckAction::Start(ns),
             ("term", None) => AckAction::Term,
             _ => {
                 return Err(PyValueError::new_err(format!("invalid ack action {verb} with duration {ns:?}")))
@@ -709,6 +700,11 @@ impl Subscription {
     fn backlog(&self, first: usize, count: usize) -> u64 {
         let inner = self.engine.get().lock();
         self.lock().subscription.backlog(&inner.edge.log, first, count)
+    }
+
+    fn due_count(&self, first: usize, count: usize, now_ns: i64) -> u64 {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.due_count(&inner.edge.log, first, count, now_ns)
     }
 
     #[getter]

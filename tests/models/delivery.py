@@ -38,11 +38,6 @@ class DeliveryModel:
             if job.is_leased and job.until_ns <= now_ns:
                 job.is_leased, job.has_timed_out = False, True
 
-    def restore(self) -> None:
-        """Forget what is not persisted."""
-        for job in self.jobs.values():
-            job.has_timed_out = False
-
     def deliver(self, offset: int, lease_ns: int) -> None:
         assert self.state(offset) == "waiting"
         job = self.jobs[offset]

@@ -37,11 +37,6 @@ impl Subscription {
         self.slot.unwrap_or(COORDINATOR_SLOT)
     }
 
-    /// Returns `true` if leases must be persisted for the next leader.
-    fn keeps_leases(&self, log: &Log) -> bool {
-        self.consumers_settle && self.slot.is_some() && log.replication.has_replicas()
-    }
-
     /// Adds the records for these states, each with the slot of its partition, to a write.
     pub(super) fn add_records(
         &self,
@@ -132,10 +127,8 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
     let mut write = ProgressWrite::default();
     for subscription in subscriptions.iter().map(Py::get) {
         let state = &mut subscription.lock().subscription;
-        if subscription.revision > 0 {
+        if subscription.revision > 0 || log.storage.disk.has_disk() {
             subscription.add_records(state.take_states(log, all, subscription.consumers_settle), &mut write);
-        } else if log.storage.disk.has_disk() {
-            subscription.add_records(state.take_states(log, all, subscription.keeps_leases(log)), &mut write);
         } else if state.is_holding() {
             state.discard_states(all);
         }

@@ -74,11 +74,6 @@ class ProgressWriter:
     def save_leases(self, lives: Collection[LiveSubscription]) -> None:
         """Append all unwritten progress and the end of every lease, before the node stops."""
         self.write_all(lives)
-        try:
-            for live in lives:
-                live.native.save_leases(self._now_ns())
-        except SprawlError as error:
-            _log.warning("Could not persist leases; some may end late: %s", error)
 
     def write_all(self, lives: Iterable[LiveSubscription]) -> None:
         """Append all unwritten progress for the next leader. A failure is only logged."""

@@ -37,7 +37,7 @@ class Scenario:
         self.harness.put(
             "work", replaces=True, lease_s=self.edits_count, max_attempts=0, **self.config
         )
-        self.model.restore()
+        self.is_replayed = False
 
     def publish(self):
         key, delay_s = self.random.choice("abcde"), self.random.choice([0, 0, 15, 5_000])
@@ -57,6 +57,7 @@ class Scenario:
 
     def pull(self, count=1):
         messages = self.take(count)
+        self.is_replayed |= len(messages) < count
         for message in messages:
             self.model.deliver(message["offset"], LEASE_S * SECOND_NS)
         self.deliveries += messages
@@ -72,6 +73,8 @@ class Scenario:
             return
         message, is_late = self.random.choice(self.deliveries[-8:]), self.random.random() < 0.7
         verb, seconds = self.random.choice([("ack", 0), ("nack", 0), ("nack", 900), ("extend", 30)])
+        # Fair delivery parks expired leases. Until the replay, only an ack can reach those.
+        is_late &= verb == "ack" or self.is_replayed or not self.config.get("fair")
         ns = seconds * SECOND_NS
         expected = self.model.respond(
             verb, message["offset"], message["attempt"], ns, is_late=is_late

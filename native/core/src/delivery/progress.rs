@@ -23,6 +23,7 @@
 //! `by_state` report states.
 
 mod age;
+mod attempt_counts;
 mod attempts;
 mod by_state;
 mod cancellation;
@@ -51,12 +52,13 @@ mod rescan;
 mod turns;
 mod upcoming;
 
+pub use attempt_counts::Attempts;
 pub use by_state::StateCounts;
 pub use cancellation::CancelOutcome;
 pub(crate) use cross_partition_waits::Timeout;
 pub use expired_leases::LEASE_EXPIRED_REASON;
 pub use inspect::{DeliveryState, RecordState};
-pub use open_record::{Attempts, Cause};
+pub use open_record::Cause;
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
 pub use policy::Policy;
@@ -68,7 +70,6 @@ use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
 use cancellation::Cancellations;
-use expired_leases::ExpiredLeases;
 use key_order::KeyOrder;
 use key_queues::Held;
 use open_record::{Open, Status};
@@ -124,7 +125,9 @@ pub struct Progress {
     pub(super) cancelled: Cancellations,
     /// Offsets whose delay no longer applies.
     promoted: BTreeSet<u64>,
-    expired_leases: ExpiredLeases,
+    /// Whether the state was restored from a format of feature level 12. A node that has just started may
+    /// not know the level yet, and must not drop that state.
+    has_job_state: bool,
     /// The stored progress, if it could not be decoded.
     invalid: Option<Box<[u8]>>,
     pub(super) resumed: Resumed,
@@ -179,7 +182,7 @@ impl Progress {
             keyed_from: 0,
             cancelled: Cancellations::default(),
             promoted: BTreeSet::new(),
-            expired_leases: ExpiredLeases::default(),
+            has_job_state: false,
             invalid: None,
             resumed: Resumed::default(),
             since_ns: 0,
@@ -196,6 +199,11 @@ impl Progress {
         let seeks = (self.seeks + 1) & SEEKS_MAX;
         let Self { filter_history, totals, .. } = *self;
         *self = Self { open, pages, filter_history, since_ns, seeks, totals, ..Self::new(next) };
+    }
+
+    /// Returns `true` if the formats of feature level 12 are written.
+    fn stores_job_state(&self, policy: &Policy) -> bool {
+        policy.allows_job_state || self.has_job_state
     }
 
     /// Returns the number of seeks modulo 2^24.
@@ -364,6 +372,13 @@ impl Progress {
                 }
                 return Offer::Settled;
             }
+            // The lease was not inherited, so it ends here.
+            Some(Saved::Open { mut attempts, is_in_flight: true, until_ns: 0 })
+                if attempts.is_unstarted() && !attempts.are_used_up(policy) =>
+            {
+                attempts.expire();
+                attempts
+            }
             Some(Saved::Open { attempts, .. } | Saved::Dead(attempts, _)) => attempts,
             None => Attempts::default(),
         };
@@ -444,8 +459,14 @@ impl Progress {
         if offset >= self.next {
             let known = Saved::new(*self.attempts(offset), status);
             self.resumed.listed.insert(offset, known);
-            if matches!(status, Status::Dead(_)) {
-                self.resumed.dead.insert(offset);
+            match status {
+                Status::Dead(_) => _ = self.resumed.dead.insert(offset),
+                Status::InFlight { until_ns, .. } => {
+                    self.resumed.leased.insert(offset);
+                    self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
+                    self.open.due_ns = self.open.due_ns.min(until_ns);
+                }
+                _ => {}
             }
             return;
         }

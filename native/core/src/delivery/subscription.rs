@@ -258,6 +258,7 @@ impl Subscription {
         self.policy.allows_pages = log.replication.features.supports(Feature::QUEUES);
         self.policy.allows_filter_results = log.replication.features.supports(Feature::FILTER_RESULTS);
         self.policy.allows_held_ranges = log.replication.features.supports(Feature::HELD_RANGES);
+        self.policy.allows_job_state = log.replication.features.supports(Feature::JOB_STATE);
     }
 
     /// Returns the source index for a log partition handle, if it is served here.

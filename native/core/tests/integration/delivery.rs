@@ -545,7 +545,7 @@ fn terminated_record_stays_dead_when_key_order_is_enabled() {
         state = progress.encode(&keyed);
     }
     progress.settle(0);
-    assert_eq!((progress.first_ready(0), progress.dead().next()), (None, Some((1, 0, Cause::Terminated))));
+    assert_eq!((progress.first_ready(0), progress.dead().next()), (None, Some((1, 1, Cause::Terminated))));
     assert!(progress.settle_dead(1));
     assert_eq!(progress.first_ready(0), Some(2));
 }

@@ -1449,8 +1449,14 @@ fn subscriptions_wait_for_offsets_skipped_by_recovery() {
     });
     let (keys, mut clock, mut encoded) =
         (AckKeys::new(&[(0, [7; 16])]), Clock::default(), EncodeCache::default());
-    let ask =
-        PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns: SECOND, form: Form::Json, consumer: 1 };
+    let ask = PullRequest {
+        is_prefetch: false,
+        messages_max: 9,
+        bytes_max: 1 << 20,
+        lease_ns: SECOND,
+        form: Form::Json,
+        consumer: 1,
+    };
     let mut pull = |log: &mut Log, now_ns: i64| {
         subscriptions.each_mut().map(|subscription| {
             let mut out = Vec::new();

@@ -320,6 +320,7 @@ impl Harness {
     fn pull(&mut self, messages_max: u64, bytes_max: usize) -> u64 {
         self.consumer += 1;
         let ask = PullRequest {
+            is_prefetch: false,
             messages_max,
             bytes_max,
             lease_ns: LEASE,
@@ -415,7 +416,9 @@ impl Harness {
             AckAction::Ack => Fate::Settled,
             AckAction::Nack(None) => Fate::Waiting { until_ns: self.now_ns + RETRY },
             AckAction::Nack(Some(_)) | AckAction::Defer(_) => Fate::Free,
-            AckAction::Extend(ns) => Fate::Taken { until_ns: self.now_ns + ns, consumer, attempt },
+            AckAction::Extend(ns) | AckAction::Start(ns) => {
+                Fate::Taken { until_ns: self.now_ns + ns, consumer, attempt }
+            }
             AckAction::Term => Fate::Dead,
         };
     }
@@ -680,8 +683,14 @@ fn scan_budget_is_shared_by_all_partitions() {
     harness.subscription = Subscription::new(7, patterns, "dead".into(), harness.policy.clone(), filter);
     harness.subscription.adopt_all(&harness.log);
     let Harness { log, clock, encoded, keys, subscription, now_ns, .. } = &mut harness;
-    let ask =
-        PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns: LEASE, form: Form::Ndjson, consumer: 1 };
+    let ask = PullRequest {
+        is_prefetch: false,
+        messages_max: 9,
+        bytes_max: 1 << 20,
+        lease_ns: LEASE,
+        form: Form::Ndjson,
+        consumer: 1,
+    };
     let has_more =
         [(); 2].map(|()| subscription.pull(log, clock, encoded, keys, &ask, *now_ns, &mut vec![]).more);
     assert_eq!(has_more, [true, false]);

@@ -20,6 +20,18 @@ pub(super) const TOPIC: &[u8] = b"dead-letter-topic";
 const SUBSCRIPTION: &[u8] = b"dead-letter-subscription";
 pub(super) const PATH: &[u8] = b"dead-letter-path";
 pub(super) const ROOT: &[u8] = b"dead-letter-root";
+/// A redriven copy keeps this header.
+const IDEMPOTENCY_KEY: &[u8] = b"dead-letter-idempotency-key";
+
+/// Returns a record's idempotency key or, for a redriven copy, that of the original.
+#[inline]
+pub(crate) fn original_idempotency_key<'a>(record: &RecordRef<'a>, is_copy: bool) -> Option<&'a [u8]> {
+    if is_copy {
+        record.headers.filter(|(name, _)| *name == IDEMPOTENCY_KEY).last().map(|(_, value)| value)
+    } else {
+        record.idempotency_key
+    }
+}
 
 /// The subscription whose dead letters are built.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +97,7 @@ impl Letter<'_> {
             (SUBSCRIPTION, Some(self.subscription.as_bytes())),
             (PATH, is_forwarded.then_some(&earlier_topics[..])),
             (ROOT, is_forwarded.then_some(self.path.root_id)),
+            (IDEMPOTENCY_KEY, original_idempotency_key(self.record, redrive_slot(self.topic).is_some())),
         ];
         let kept = self.record.headers.nullable().filter(|(name, value)| {
             !is_delay_header(name, value.unwrap_or_default()) && added.iter().all(|(own, _)| own != name)

@@ -10,6 +10,7 @@ mod path;
 mod reasons;
 
 pub use copier::{Copier, LetterBatch, Origin, Step};
+pub(super) use letter::original_idempotency_key;
 pub use letter::Sender;
 pub use reasons::FailureReasons;
 

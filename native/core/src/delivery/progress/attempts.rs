@@ -11,6 +11,13 @@ impl Progress {
         self.open.deliver(offset, until_ns, consumer)
     }
 
+    /// Marks a lease that was just granted as not started, and returns the updated attempt counts.
+    pub fn prefetch(&mut self, policy: &Policy, offset: u64) -> Attempts {
+        let attempts = self.attempts(offset);
+        attempts.prefetch(policy);
+        *attempts
+    }
+
     /// Stores the encoded size of a record that was just delivered.
     pub fn set_size(&mut self, offset: u64, size: usize) {
         self.open.record_delivery(offset, size, 0, 0);
@@ -102,8 +109,9 @@ impl Progress {
         delay_ns: Option<i64>,
         now_ns: i64,
     ) -> Result<(), Stale> {
-        let count = self.in_flight(offset, attempt)?.count();
-        let step = usize::from(count).min(policy.retry_ns.len());
+        let attempts = self.in_flight(offset, attempt)?;
+        attempts.release();
+        let step = usize::from(attempts.count()).min(policy.retry_ns.len());
         let scheduled_ns = step.checked_sub(1).map_or(0, |step| policy.retry_ns[step]);
         self.fail(policy, offset, now_ns.saturating_add(delay_ns.unwrap_or(scheduled_ns)), now_ns);
         Ok(())
@@ -122,7 +130,8 @@ impl Progress {
         now_ns: i64,
     ) -> Result<(), Stale> {
         let attempts = self.in_flight(offset, attempt)?;
-        attempts.untried = attempts.untried.saturating_add(1).min(attempts.delivered);
+        attempts.release();
+        attempts.refund();
         self.fail(policy, offset, now_ns.saturating_add(delay_ns), now_ns);
         if self.open.ready().contains(&offset) {
             // Its turn was not used.
@@ -139,7 +148,6 @@ impl Progress {
         self.in_flight(offset, attempt)?;
         if offset >= self.next {
             self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
-            self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
         } else if let Some(Open { status: Status::InFlight { until_ns: ends_ns, .. }, .. }) =
             self.find(offset)
         {
@@ -149,12 +157,21 @@ impl Progress {
         Ok(())
     }
 
+    /// Like [`Progress::extend`], and makes a prefetched lease count as an attempt.
+    ///
+    /// # Errors
+    /// `Stale` if the attempt has ended.
+    pub fn start(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
+        self.in_flight(offset, attempt)?.start();
+        self.extend(offset, attempt, until_ns)
+    }
+
     /// Marks an in-flight record for dead-lettering.
     ///
     /// # Errors
     /// `Stale` if the attempt has ended.
     pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
-        self.in_flight(offset, attempt)?;
+        self.in_flight(offset, attempt)?.release();
         self.keys.end_turn(&mut self.open, offset);
         self.set_status(offset, Status::Dead(Cause::Terminated));
         Ok(())
@@ -192,35 +209,32 @@ impl Progress {
                 Status::InFlight { until_ns, .. } | Status::Waiting { until_ns } if until_ns > now_ns => {
                     due_ns = due_ns.min(until_ns);
                 }
-                Status::InFlight { .. } => {
-                    over.push((*offset, true));
-                    self.timeouts.push(Timeout { offset: *offset, sequence: open.sequence });
-                }
-                Status::Waiting { .. } => over.push((*offset, false)),
+                Status::InFlight { .. } => over.push((*offset, Some(open.sequence))),
+                Status::Waiting { .. } => over.push((*offset, None)),
                 _ => {}
             }
         }
-        let mut restored = Vec::new();
         for (offset, until_ns) in self.resumed.leases_from(self.next) {
             if until_ns > now_ns {
                 due_ns = due_ns.min(until_ns);
             } else {
-                over.push((offset, true));
-                restored.push(Timeout { offset, sequence: 0 });
+                over.push((offset, Some(0)));
             }
         }
         self.open.due_ns = due_ns;
-        self.timeouts.append(&mut restored);
-        for (offset, is_lease) in &over {
-            if *is_lease {
-                self.note_expired_lease(*offset);
-                self.fail(policy, *offset, now_ns, now_ns);
+        for (offset, sequence) in over {
+            if let Some(sequence) = sequence {
+                let attempts = self.attempts(offset);
+                attempts.expire();
+                let is_unstarted = attempts.is_unstarted();
+                self.timeouts.push(Timeout { offset, sequence, is_unstarted });
+                self.fail(policy, offset, now_ns, now_ns);
             } else {
-                self.set_status(*offset, Status::Ready);
+                self.set_status(offset, Status::Ready);
             }
         }
         self.check_invariants();
-        over.iter().filter(|(_, is_lease)| *is_lease).count()
+        self.timeouts.len()
     }
 
     /// Returns `true` if any record is waiting to be dead-lettered.
@@ -258,7 +272,6 @@ impl Progress {
             self.resumed.leases_from(self.next).filter(|(_, end_ns)| *end_ns < until_ns).collect();
         for &(offset, _) in &short {
             self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
-            self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
         }
         !short.is_empty()
     }

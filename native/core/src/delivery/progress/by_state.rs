@@ -92,6 +92,16 @@ impl Progress {
         is_exact
     }
 
+    /// Counts the scanned records that wait for the end of a delay or for a retry.
+    pub(crate) fn not_due_count(&self, now_ns: i64) -> u64 {
+        let waiting = self.open.waiting().iter().filter_map(|offset| self.open.get(*offset));
+        let restored = self.resumed.listed.range(self.next..).map(|(_, saved)| saved.waits_until_ns());
+        let listed = waiting.map(|open| open.status.until_ns()).chain(restored).filter(|ns| *ns > now_ns);
+        listed.count() as u64
+            + u64::from(self.parked.count_after(now_ns, |record| record.attempts.delivered > 0).total)
+            + self.schedule.as_ref().map_or(0, |schedule| schedule.count_after(now_ns).0)
+    }
+
     /// Returns `false` until a seek by time is resolved, and a replay has found the keys that block others.
     pub(crate) fn are_states_known(&self, policy: &Policy) -> bool {
         self.since_ns == 0

@@ -3,7 +3,7 @@
 //! A record that is tracked in memory is settled at once. Every cancelled offset is also persisted,
 //! so that a scan, a replay or a reload of the schedule skips it.
 
-use super::{Policy, Progress, Saved, Status};
+use super::{Attempts, Policy, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
 use std::cell::Cell;
@@ -147,7 +147,11 @@ impl Progress {
         let listed = self.resumed.listed.get(&offset).copied().filter(|_| offset >= self.next);
         let is_parked = self.parked.get(offset).is_some();
         let is_held = due_ns.is_none() && self.keys.is_in_backlog(offset, key);
+        let is_recallable = |(_, attempts): (Status, Attempts)| attempts.needs_confirmation();
         match (status, listed) {
+            // Its consumer does not run it without a start, which will be rejected.
+            (Some(Status::InFlight { .. }), _) | (_, Some(Saved::Open { .. }))
+                if self.status_of(offset).is_some_and(is_recallable) => {}
             (Some(Status::InFlight { .. }), _) => return CancelOutcome::Leased,
             // A consumer may still be working under a lease that a crash did not preserve.
             (_, Some(Saved::Open { is_in_flight: true, until_ns, .. }))

@@ -14,6 +14,8 @@ pub(crate) struct Timeout {
     pub offset: u64,
     /// Position of the delivery among all deliveries of the subscription; 0 if a previous leader made it.
     pub sequence: u64,
+    /// Whether the lease was not started, and so was refunded.
+    pub is_unstarted: bool,
 }
 
 impl Progress {

@@ -2,7 +2,7 @@
 
 use super::held_ranges::HeldRanges;
 use super::paged_record::unbundle;
-use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Status, Totals};
+use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
 use crate::delivery::filter_history::FilterHistory;
 use crate::delivery::lease_record;
@@ -29,37 +29,35 @@ const MS_NS: u64 = 1_000_000;
 const SETTLED: u64 = 0;
 const TERMINATED: u64 = 1;
 const OPEN: u64 = 2;
+const IS_TERMINATED: u64 = 2 << Attempts::CODE_BITS;
 
 impl Saved {
-    /// Returns the integer that represents this state in the encoding.
-    fn code(self) -> u64 {
+    /// Returns the integer that represents this state in the encoding. The flags need feature level 12.
+    pub(super) fn code(self, with_flags: bool) -> u64 {
+        let open = |attempts: Attempts| OPEN + (attempts.code(with_flags) << 1);
         match self {
             Self::Settled => SETTLED,
+            Self::Dead(attempts, Cause::Terminated) if with_flags => open(attempts) + IS_TERMINATED,
             Self::Dead(_, Cause::Terminated) => TERMINATED,
-            Self::Dead(attempts, Cause::Attempts) => Self::new(attempts, Status::Ready).code(),
-            Self::Open { attempts, is_in_flight, .. } => {
-                let (delivered, untried) = (u64::from(attempts.delivered), u64::from(attempts.untried));
-                OPEN + (untried << 17 | delivered << 1 | u64::from(is_in_flight))
-            }
+            Self::Dead(attempts, Cause::Attempts) => open(attempts),
+            Self::Open { attempts, is_in_flight, .. } => open(attempts) + u64::from(is_in_flight),
         }
     }
 
-    fn of(code: u64) -> Option<Self> {
-        match code {
-            SETTLED => Some(Self::Settled),
-            TERMINATED => Some(Self::Dead(Attempts::default(), Cause::Terminated)),
+    pub(super) fn of(code: u64) -> Option<Self> {
+        Some(match code {
+            SETTLED => Self::Settled,
+            TERMINATED => Self::Dead(Attempts::default(), Cause::Terminated),
             code => {
                 let open = code - OPEN;
-                let attempts =
-                    Attempts { delivered: (open >> 1) as u16, untried: u16::try_from(open >> 17).ok()? };
-                let is_in_flight = open & 1 == 1;
-                (attempts.untried <= attempts.delivered).then_some(Self::Open {
-                    attempts,
-                    is_in_flight,
-                    until_ns: 0,
-                })
+                let attempts = Attempts::from_code((open & !IS_TERMINATED) >> 1)?;
+                if open & IS_TERMINATED == 0 {
+                    Self::Open { attempts, is_in_flight: open & 1 == 1, until_ns: 0 }
+                } else {
+                    Self::Dead(attempts, Cause::Terminated)
+                }
             }
-        }
+        })
     }
 }
 
@@ -94,13 +92,13 @@ impl Progress {
             || held.iter().any(|(_, range)| range.first < self.keyed_from);
         let is_inferred = policy.by_key && !has_ranges;
         let keyed_from = if is_inferred { self.keyed_from } else { self.keyed_from.max(self.next) };
-        let mut record = self.write(&listed, keyed_from, replay_from);
+        let mut record = self.write(policy, &listed, keyed_from, replay_from);
         if has_ranges {
             record = HeldRanges::encode(&held, self.may_count_purged(), record);
             origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
             origins.sort_unstable_by_key(|(offset, _)| *offset);
         }
-        let record = self.add_paged_state(self.add_filter_results(policy, record), &origins);
+        let record = self.add_paged_state(policy, self.add_filter_results(policy, record), &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
         let leases = with_leases.then(|| lease_record::encode(&record, self.last_lease_ns(&listed), ends));
         (record, leases.flatten())
@@ -142,9 +140,9 @@ impl Progress {
         listed
     }
 
-    fn write(&self, listed: &[(u64, Saved)], keyed_from: u64, replay_from: u64) -> Vec<u8> {
+    fn write(&self, policy: &Policy, listed: &[(u64, Saved)], keyed_from: u64, replay_from: u64) -> Vec<u8> {
         self.check_invariants();
-        let end = self.next.max(self.resumed.end);
+        let (end, with_flags) = (self.next.max(self.resumed.end), self.stores_job_state(policy));
         let is_long = listed.len() > SUBSCRIPTION_IN_FLIGHT_MAX
             && listed.iter().filter(|(_, known)| *known != Saved::Settled).count()
                 > SUBSCRIPTION_IN_FLIGHT_MAX;
@@ -173,10 +171,10 @@ impl Progress {
         if version >= VERSION_WITH_DELAYS {
             leb128::write(&mut out, replay_from);
             self.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
-            write_listed_v3(&mut out, listed);
+            write_listed_v3(&mut out, listed, with_flags);
             return if listed.len() > PRECISE_COUNT_MAX { compression::compress(out) } else { out };
         }
-        write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code())));
+        write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code(with_flags))));
         let waiting = listed.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
         write_runs(&mut out, waiting.filter(|(_, until_ns)| *until_ns != 0));
         out
@@ -305,7 +303,7 @@ fn read_listed_v2(mut rest: &[u8], count: usize) -> Option<BTreeMap<u64, Saved>>
 }
 
 /// Writes runs of equal state. Retry times are rounded up, and count from the earliest one.
-fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)]) {
+fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)], with_flags: bool) {
     let retry_ms = |known: Saved| {
         let until_ns = known.waits_until_ns() as u64;
         if listed.len() > PRECISE_COUNT_MAX {
@@ -316,7 +314,7 @@ fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)]) {
     };
     let base_ms = listed.iter().map(|(_, known)| retry_ms(*known)).filter(|ms| *ms != 0).min().unwrap_or(0);
     leb128::write(out, base_ms);
-    let state = |known: Saved| (known.code(), retry_ms(known));
+    let state = |known: Saved| (known.code(with_flags), retry_ms(known));
     let mut next = 0;
     for run in listed.chunk_by(|one, other| other.0 == one.0 + 1 && state(other.1) == state(one.1)) {
         let (first, (code, until_ms)) = (run[0].0, state(run[0].1));

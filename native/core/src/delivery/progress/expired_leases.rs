@@ -1,37 +1,15 @@
-//! Remembers which leases expired, for late acks and failure reasons. This is not persisted.
+//! Accepts late actions on leases that have expired.
 
 use super::{Policy, Progress, Status, RESTORED_CONSUMER};
-use std::collections::BTreeMap;
 
 /// The failure reason of a record whose lease expired, unless a consumer has given one.
 pub const LEASE_EXPIRED_REASON: &str = "lease expired";
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct ExpiredLeases {
-    /// The number of each record's last delivery that timed out.
-    deliveries: BTreeMap<u64, u16>,
-    /// Settled records are removed when there are this many entries, so that an ack pays nothing.
-    prune_at_count: usize,
-}
-
 impl Progress {
-    pub(super) fn note_expired_lease(&mut self, offset: u64) {
-        let mut expired = std::mem::take(&mut self.expired_leases);
-        if expired.deliveries.len() >= expired.prune_at_count {
-            expired.deliveries.retain(|offset, _| self.status_of(*offset).is_some());
-            expired.prune_at_count = 2 * expired.deliveries.len() + 16;
-        }
-        expired.deliveries.insert(offset, self.attempts(offset).delivered);
-        self.expired_leases = expired;
-    }
-
     /// Returns `true` if the last attempt of an unsettled record that has ended was ended by a timeout.
     #[must_use]
     pub fn has_timed_out(&self, offset: u64) -> bool {
-        let Some(&delivery) = self.expired_leases.deliveries.get(&offset) else { return false };
-        self.status_of(offset).is_some_and(|(status, attempts)| {
-            delivery.saturating_add(matches!(status, Status::InFlight { .. }).into()) == attempts.delivered
-        })
+        self.status_of(offset).is_some_and(|(_, attempts)| attempts.has_timed_out())
     }
 
     /// Restores an expired lease for the action that follows, unless the record was delivered again or is
@@ -47,21 +25,36 @@ impl Progress {
         now_ns: i64,
     ) {
         let Some((Status::Ready | Status::Suspect, attempts)) = self.status_of(offset) else { return };
-        let is_latest = attempts.delivered == attempt && self.has_timed_out(offset);
+        let is_latest = attempts.delivered == attempt && attempts.has_expired();
         if !is_latest || keeps_lease && (!self.may_lease(policy) || self.is_at_key_limit(policy, offset)) {
             return;
         }
-        self.expired_leases.deliveries.remove(&offset);
-        if let Some((_, parked)) = self.parked.get(offset) {
-            self.keys.queues.update(parked.key, |queue| queue.due.remove(&offset));
+        if let Some((due, parked)) = self.parked.get(offset) {
+            // It cannot be opened now, but `Progress::ack_parked` still accepts an ack.
+            if offset >= self.next || self.is_behind_blocker(offset, parked.ordering_key()) {
+                return;
+            }
+            self.dequeue_parked(due, parked.key);
             self.unpark(policy, offset);
         }
+        self.attempts(offset).restore_lease();
         let until_ns = now_ns.saturating_add(1);
         self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
-        if offset >= self.next {
-            self.resumed.leased_until_ns = self.resumed.leased_until_ns.max(until_ns);
-        }
         self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
+    }
+
+    /// Settles a parked record whose latest lease has expired. Returns `false` if it is not such a record.
+    pub(crate) fn ack_parked(&mut self, offset: u64, attempt: u16) -> bool {
+        let attempts = self.parked.get(offset).map(|(_, parked)| parked.attempts);
+        let is_latest = attempts.is_some_and(|it| it.delivered == attempt && it.has_expired());
+        if is_latest {
+            self.settle(offset);
+        }
+        is_latest
+    }
+
+    fn is_behind_blocker(&self, offset: u64, key: u64) -> bool {
+        self.keys.blockers.get(&key).is_some_and(|blocker| *blocker != offset)
     }
 
     fn is_at_key_limit(&self, policy: &Policy, offset: u64) -> bool {

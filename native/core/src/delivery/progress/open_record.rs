@@ -1,6 +1,6 @@
 //! The in-memory state of one open record.
 
-use super::{Origin, Policy};
+use super::{Attempts, Origin};
 
 /// Why a record is dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,27 +37,6 @@ impl Status {
     }
 }
 
-/// Delivery counts of a record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Attempts {
-    /// Total deliveries. The latest ack id carries this number.
-    pub delivered: u16,
-    /// Deliveries that do not count as attempts, for example because they were deferred.
-    pub untried: u16,
-}
-
-impl Attempts {
-    /// Returns the number of attempts that count towards the limit.
-    #[must_use]
-    pub fn count(self) -> u16 {
-        self.delivered - self.untried
-    }
-
-    pub(super) fn are_used_up(self, policy: &Policy) -> bool {
-        policy.attempts_max != 0 && self.count() >= policy.attempts_max
-    }
-}
-
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open {
     /// Key hash; 0 if the record has no key. A delayed record has one only for fair delivery.
@@ -77,8 +56,6 @@ pub(super) struct Open {
     pub leased_ns: i64,
     /// Whether it no longer has to wait for other partitions.
     pub is_in_order: bool,
-    /// Whether it already got its last attempt back after a timeout.
-    pub is_refunded: bool,
     /// Whether it was published with a delay.
     pub was_delayed: bool,
     /// Whether the progress record stores its [`Origin`], so that a restore need not read it.
@@ -99,7 +76,6 @@ impl Open {
             sequence: 0,
             leased_ns: 0,
             is_in_order: false,
-            is_refunded: false,
             was_delayed: origin.was_delayed,
             is_detached: false,
             has_turn: false,

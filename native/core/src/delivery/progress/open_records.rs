@@ -129,7 +129,7 @@ impl OpenRecords {
         assert!(self.ready.remove(&offset), "record {offset} is ready");
         let open = self.by_offset.get_mut(&offset).expect("a ready record is open");
         debug_assert_eq!(open.status, Status::Ready, "record {offset} is not deliverable");
-        open.attempts.delivered = open.attempts.delivered.saturating_add(1);
+        open.attempts.lease();
         open.status = Status::InFlight { until_ns, consumer };
         self.leased_count += 1;
         self.due_ns = self.due_ns.min(until_ns);
@@ -219,9 +219,8 @@ impl OpenRecords {
             Status::Ready if open.attempts.count() == policy.attempts_max - 1 => {
                 _ = self.ready.remove(&offset);
             }
-            Status::Dead(Cause::Attempts) if is_behind_timeout && !open.is_refunded => {
-                open.is_refunded = true;
-                open.attempts.untried += 1;
+            Status::Dead(Cause::Attempts) if is_behind_timeout && !open.attempts.was_refunded() => {
+                open.attempts.refund_timeout();
                 self.dead_count -= 1;
             }
             _ => return false,

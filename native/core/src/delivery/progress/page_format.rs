@@ -70,7 +70,7 @@ pub(super) fn read_u64(rest: &mut &[u8]) -> Option<u64> {
 }
 
 /// Encodes changes. They take the least space in the order of their ids.
-pub(super) fn encode(changes: impl Iterator<Item = Change>) -> Vec<u8> {
+pub(super) fn encode(changes: impl Iterator<Item = Change>, with_flags: bool) -> Vec<u8> {
     let (mut out, mut previous) = (vec![VERSION], Previous::default());
     for change in changes {
         match change {
@@ -92,11 +92,11 @@ pub(super) fn encode(changes: impl Iterator<Item = Change>) -> Vec<u8> {
                 leb128::write(&mut out, count);
             }
             Change::Parked(offset, Some((due_ns, parked))) => {
-                let Parked { key, since_ns, attempts, was_delayed, is_refunded } = parked;
-                let flags = [(was_delayed, WAS_DELAYED), (is_refunded, IS_REFUNDED), (key != 0, HAS_KEY)];
+                let Parked { key, since_ns, attempts, was_delayed } = parked;
+                let flags =
+                    [(was_delayed, WAS_DELAYED), (attempts.was_refunded(), IS_REFUNDED), (key != 0, HAS_KEY)];
                 let flags: u64 = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum();
-                let counts = u64::from(attempts.untried) << 16 | u64::from(attempts.delivered);
-                write_tag(&mut out, 8 + (counts << 3 | flags), &mut previous, offset);
+                write_tag(&mut out, 8 + (attempts.code(with_flags) << 3 | flags), &mut previous, offset);
                 write_delta(&mut out, &mut previous.due_ns, due_ns);
                 write_delta(&mut out, &mut previous.since_ns, since_ns);
                 if key != 0 {
@@ -136,15 +136,13 @@ pub(super) fn decode(page: &[u8], mut apply: impl FnMut(Change)) -> Option<()> {
             }
             _ => {
                 let code = tag.checked_sub(8)?;
-                let attempts =
-                    Attempts { delivered: (code >> 3) as u16, untried: (code >> 19).try_into().ok()? };
+                let attempts = Attempts::from_code(code >> 3)?.with_refunded(code & IS_REFUNDED != 0);
                 let due_ns = read_delta(rest, &mut previous.due_ns)?;
                 let parked = Parked {
                     since_ns: read_delta(rest, &mut previous.since_ns)?,
                     key: if code & HAS_KEY == 0 { 0 } else { read_u64(rest)? },
-                    attempts: (attempts.untried <= attempts.delivered).then_some(attempts)?,
+                    attempts,
                     was_delayed: code & WAS_DELAYED != 0,
-                    is_refunded: code & IS_REFUNDED != 0,
                 };
                 Change::Parked(offset, Some((due_ns, parked)))
             }

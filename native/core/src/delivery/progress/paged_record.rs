@@ -3,7 +3,7 @@
 
 use super::page_format::{self, read_delta, read_u64, write_delta, EntryId};
 use super::replay::Origin;
-use super::Progress;
+use super::{Policy, Progress};
 use crate::leb128;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -84,7 +84,12 @@ fn read_sized<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 impl Progress {
     /// Adds the paged state to a record of an earlier version, if there is any. `origins` describes
     /// the listed records that a restore does not read.
-    pub(super) fn add_paged_state(&self, record: Vec<u8>, origins: &[(u64, Origin)]) -> Vec<u8> {
+    pub(super) fn add_paged_state(
+        &self,
+        policy: &Policy,
+        record: Vec<u8>,
+        origins: &[(u64, Origin)],
+    ) -> Vec<u8> {
         if self.pages.range.is_empty() && origins.is_empty() && self.paged().count() == 0 {
             return record;
         }
@@ -110,7 +115,8 @@ impl Progress {
                 write_delta(&mut out, &mut before_expiry_ns, expiry_ns);
             }
         }
-        write_sized(&mut out, &page_format::encode(self.paged().unpaged_changes().into_iter()));
+        let changes = self.paged().unpaged_changes().into_iter();
+        write_sized(&mut out, &page_format::encode(changes, self.stores_job_state(policy)));
         out.extend_from_slice(&record);
         out
     }
@@ -118,7 +124,7 @@ impl Progress {
     /// Bundles a progress record of this state with all that its pages stand for.
     pub(super) fn bundle_paged_state(&self, record: &[u8]) -> Vec<u8> {
         let whole = (!self.pages.range.is_empty())
-            .then(|| page_format::encode(self.paged().entries_from(EntryId::Parked(0))));
+            .then(|| page_format::encode(self.paged().entries_from(EntryId::Parked(0)), true));
         let pages = self.page_numbers().map(|number| (number, &[][..]));
         bundle(record, pages.chain(whole.as_deref().map(|whole| (WHOLE_STATE, whole))))
     }

@@ -178,13 +178,14 @@ impl Progress {
             self.pages = self.pages.cleared();
             self.keys.queues.changed = None;
         } else if changed_count.is_none_or(|count| count > policy.listed_retries_max) {
-            added = self.add_pages(SLACK_PAGES * policy.listed_retries_max);
+            added = self.add_pages(policy);
         }
         PageWrites { added, deleted: std::mem::take(&mut self.pages.obsolete).into_iter().collect() }
     }
 
-    /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others by `slack`.
-    fn add_pages(&mut self, slack: usize) -> Vec<(u64, Vec<u8>)> {
+    /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others enough.
+    fn add_pages(&mut self, policy: &Policy) -> Vec<(u64, Vec<u8>)> {
+        let (slack, with_flags) = (SLACK_PAGES * policy.listed_retries_max, self.stores_job_state(policy));
         let mut changes = self.paged().unpaged_changes();
         self.pages.changed.clear();
         self.keys.queues.changed = Some(BTreeSet::new());
@@ -204,7 +205,9 @@ impl Progress {
             finished = next.is_none().then_some(checkpoint);
         }
         let pages = &mut self.pages;
-        let encoded = changes.chunks(PAGE_ENTRIES_MAX).map(|some| page_format::encode(some.iter().copied()));
+        let encoded = changes
+            .chunks(PAGE_ENTRIES_MAX)
+            .map(|some| page_format::encode(some.iter().copied(), with_flags));
         let added: Vec<_> = (pages.range.end..).zip(encoded).collect();
         pages.range.end += added.len() as u64;
         pages.entries_count += changes.len() as u64;

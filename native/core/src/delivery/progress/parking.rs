@@ -21,7 +21,6 @@ pub(super) struct Parked {
     pub since_ns: i64,
     pub attempts: Attempts,
     pub was_delayed: bool,
-    pub is_refunded: bool,
 }
 
 impl Parked {
@@ -72,8 +71,8 @@ impl Progress {
         let open = self.open.remove(offset).expect("only an open record is parked");
         debug_assert!(!open.has_turn && !self.is_replaying(), "record {offset} must stay listed");
 
-        let Open { key, since_ns, attempts, was_delayed, is_refunded, .. } = open;
-        let parked = Parked { key, since_ns, attempts, was_delayed, is_refunded };
+        let Open { key, since_ns, attempts, was_delayed, .. } = open;
+        let parked = Parked { key, since_ns, attempts, was_delayed };
         let ns = if open.status == Status::Ready { 0 } else { open.status.until_ns().min(OVERDUE_NS - 1) };
         self.parked.insert(Due { ns, offset }, parked);
         self.pages.note_parked(offset);
@@ -89,11 +88,11 @@ impl Progress {
     pub(super) fn unpark(&mut self, policy: &Policy, offset: u64) {
         let (_, parked) = self.parked.remove(offset).expect("the record is parked");
         self.pages.note_parked(offset);
-        let Parked { key, since_ns, attempts, was_delayed, is_refunded } = parked;
+        let Parked { key, since_ns, attempts, was_delayed } = parked;
         let status = if attempts.are_used_up(policy) { Status::Dead(Cause::Attempts) } else { Status::Ready };
         let open =
             Open::with_origin(Origin { was_delayed, ..Origin::appended(key, since_ns) }, attempts, status);
-        self.open.insert(offset, Open { is_refunded, is_detached: true, ..open });
+        self.open.insert(offset, Open { is_detached: true, ..open });
     }
 
     pub(super) fn set_parked_due(&mut self, offset: u64, ns: i64) -> Parked {
@@ -110,6 +109,13 @@ impl Progress {
             queue.due.insert(offset);
             queue.is_blocked = is_blocked;
         });
+    }
+
+    /// Removes a parked record from the queue of its key, if it is there.
+    pub(super) fn dequeue_parked(&mut self, due: Due, key: u64) {
+        if due.ns == OVERDUE_NS {
+            self.keys.queues.update(key, |queue| queue.due.remove(&due.offset));
+        }
     }
 
     /// Makes a parked record releasable that became due while it was behind its key's blocker.
@@ -160,9 +166,7 @@ impl Progress {
     pub(super) fn forget_parked(&mut self, due: Due, parked: Parked) {
         let offset = due.offset;
         self.pages.note_parked(offset);
-        if due.ns == OVERDUE_NS {
-            self.keys.queues.update(parked.key, |queue| queue.due.remove(&offset));
-        }
+        self.dequeue_parked(due, parked.key);
         if !parked.was_delayed {
             self.release_key(offset, parked.key);
         }

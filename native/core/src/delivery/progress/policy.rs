@@ -27,6 +27,8 @@ pub struct Policy {
     pub allows_filter_results: bool,
     /// Whether every such node can read held ranges.
     pub allows_held_ranges: bool,
+    /// Whether every such node can read the job state of feature level 12.
+    pub allows_job_state: bool,
     /// Retries that the progress record lists before they are parked, and changes that it carries
     /// before they become a page.
     pub listed_retries_max: usize,
@@ -48,6 +50,7 @@ impl Default for Policy {
             allows_pages: true,
             allows_filter_results: true,
             allows_held_ranges: true,
+            allows_job_state: true,
             listed_retries_max: 128,
             clock_lag_ns: 0,
         }

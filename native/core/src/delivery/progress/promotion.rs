@@ -76,7 +76,7 @@ impl Progress {
         if is_removed {
             // A parked record is opened only below the in-flight limit, however many are promoted.
             let attempts = Attempts::default();
-            let parked = Parked { key: 0, since_ns: now_ns, attempts, was_delayed: true, is_refunded: false };
+            let parked = Parked { key: 0, since_ns: now_ns, attempts, was_delayed: true };
             self.parked.insert(Due { ns: 0, offset }, parked);
             self.pages.note_parked(offset);
         }

@@ -72,10 +72,11 @@ impl Subscription {
         let progress = &mut self.sources[at as usize].progress;
         let AckId { offset, attempt, .. } = id;
         if accepts_late {
-            let keeps_lease = matches!(action, AckAction::Extend(_));
+            let keeps_lease = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
             progress.restore_lease(&self.policy, offset, attempt, keeps_lease, now_ns);
         }
         let done = match action {
+            AckAction::Ack if accepts_late && progress.ack_parked(offset, attempt) => Ok(()),
             AckAction::Ack => {
                 let until_ns = (id.until_ms as i64).saturating_mul(MS_NS);
                 progress.ack(offset, attempt, until_ns, now_ns)
@@ -83,6 +84,7 @@ impl Subscription {
             AckAction::Nack(delay_ns) => progress.nack(&self.policy, offset, attempt, delay_ns, now_ns),
             AckAction::Defer(delay_ns) => progress.defer(&self.policy, offset, attempt, delay_ns, now_ns),
             AckAction::Extend(lease_ns) => progress.extend(offset, attempt, now_ns.saturating_add(lease_ns)),
+            AckAction::Start(lease_ns) => progress.start(offset, attempt, now_ns.saturating_add(lease_ns)),
             AckAction::Term => progress.terminate(offset, attempt),
         };
         self.has_freed |= was_full || has_unblocked(progress);
@@ -95,7 +97,7 @@ impl Subscription {
             _ if done.is_err() => {}
             AckAction::Ack => self.counts.acked += 1,
             AckAction::Nack(_) => self.counts.nacked += 1,
-            AckAction::Defer(_) | AckAction::Extend(_) | AckAction::Term => {}
+            AckAction::Defer(_) | AckAction::Extend(_) | AckAction::Start(_) | AckAction::Term => {}
         }
         self.changed(at, unwritten);
         done.map_err(|Stale| AckError::Stale)

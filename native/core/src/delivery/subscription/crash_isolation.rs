@@ -1,8 +1,8 @@
-//! Keeps a message that crashes its consumer from taking prefetched messages with it to the dead-letter topic.
+//! Keeps a message that crashes its consumer from taking other messages with it to the dead-letter topic.
 //!
 //! When a consumer dies, all its leases time out and the broker cannot tell which message was the cause. A record that is left
-//! with one attempt by a timeout becomes a *suspect*. Suspects are delivered one at a time, so each fails or succeeds on its
-//! own. Other records are not delayed.
+//! with one attempt by a timeout becomes a *suspect*, unless its lease was not started. Suspects are delivered one at a time, so
+//! each fails or succeeds on its own. Other records are not delayed.
 
 use super::{PartitionId, Subscription};
 use crate::delivery::progress::Timeout;
@@ -54,12 +54,13 @@ impl Subscription {
         if let Some(trial) = current {
             trial.oldest_timeout = trial.oldest_timeout.min(oldest);
         }
-        for (at, Timeout { offset, sequence }) in timeouts {
+        for (at, Timeout { offset, sequence, is_unstarted }) in timeouts {
             let source = &mut self.sources[at as usize];
             let partition_id = (source.topic_id, source.number);
             let trial = current.take_if(|trial| (trial.partition_id, trial.offset) == (partition_id, offset));
             let is_behind_timeout = trial.map_or(oldest, |trial| trial.oldest_timeout) < sequence;
-            if source.progress.suspect(&self.policy, offset, is_behind_timeout) {
+            let may_be_suspect = !is_unstarted || trial.is_some();
+            if may_be_suspect && source.progress.suspect(&self.policy, offset, is_behind_timeout) {
                 suspects.push_back((partition_id, offset));
             }
         }

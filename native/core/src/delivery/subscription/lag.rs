@@ -71,6 +71,22 @@ impl Subscription {
         }
         lag
     }
+
+    /// Counts the unsettled records whose delay or retry time has passed, in `count` partitions starting at
+    /// index `first`. Unread records count as due, unless all of them are known to be delayed.
+    pub fn due_count(&mut self, log: &Log, first: usize, count: usize, now_ns: i64) -> u64 {
+        let sources = self.sources.iter_mut().skip(first).take(count);
+        let known = sources.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id));
+        known.map(|source| due_count(source, log, now_ns)).sum()
+    }
+}
+
+fn due_count(source: &mut Source, log: &Log, now_ns: i64) -> u64 {
+    let due = source.backlog(log).saturating_sub(source.progress.not_due_count(now_ns));
+    if due == 0 || oldest_due_ns(source, log, &mut 0) > now_ns {
+        return 0;
+    }
+    due
 }
 
 fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {

@@ -140,15 +140,6 @@ impl Subscription {
         self.by_partition_id.get(&partition_id).map(|at| self.sources[*at as usize].progress.kept_from())
     }
 
-    /// Marks the progress of the partitions that have leases for rewriting.
-    pub fn mark_leased_dirty(&mut self) {
-        for at in 0..self.sources.len() as u32 {
-            if self.sources[at as usize].progress.leased_until_ns() != 0 {
-                self.schedule(at, Unwritten::Delivered);
-            }
-        }
-    }
-
     /// Makes the leases that were just restored last until `until_ns` at least.
     pub fn prolong_leases(&mut self, until_ns: i64) {
         for at in 0..self.sources.len() as u32 {

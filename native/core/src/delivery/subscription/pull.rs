@@ -19,8 +19,14 @@ use std::collections::BTreeSet;
 const UPDATES_MAX: usize = 1_024;
 
 /// The request of a scan that leases nothing.
-pub(super) const DRY_RUN: PullRequest =
-    PullRequest { messages_max: 1, bytes_max: usize::MAX, lease_ns: 0, form: Form::Json, consumer: 0 };
+pub(super) const DRY_RUN: PullRequest = PullRequest {
+    messages_max: 1,
+    bytes_max: usize::MAX,
+    lease_ns: 0,
+    form: Form::Json,
+    consumer: 0,
+    is_prefetch: false,
+};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScanKind {
@@ -168,6 +174,7 @@ impl Subscription {
             cache: &mut self.cache,
             partitions_count,
             show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
+            is_redrive,
             fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,

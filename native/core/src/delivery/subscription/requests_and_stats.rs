@@ -36,6 +36,8 @@ pub struct PullRequest {
     pub form: Form,
     /// Id of the requesting consumer.
     pub consumer: u32,
+    /// Whether the leases count as attempts only once they are started. This needs feature level 12.
+    pub is_prefetch: bool,
 }
 
 /// The result of a pull.
@@ -58,6 +60,8 @@ pub enum AckAction {
     Defer(i64),
     /// Make the lease expire this many nanoseconds from now.
     Extend(i64),
+    /// Extend the lease likewise, and count it as an attempt even if it was prefetched.
+    Start(i64),
     /// Dead-letter the record without further attempts.
     Term,
 }

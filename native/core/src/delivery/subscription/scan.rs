@@ -14,6 +14,7 @@ use super::requests_and_stats::{PullRequest, Pulled, MS_NS};
 use crate::batch::{self, RecordRef};
 use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
+use crate::delivery::dead_letters::original_idempotency_key;
 use crate::delivery::due_index::Due;
 use crate::delivery::progress::{Offer, Policy, Progress};
 use crate::delivery::record_read::BatchInfo;
@@ -71,6 +72,8 @@ pub(super) struct Scan<'a> {
     /// The number of partitions that share the cache.
     pub partitions_count: usize,
     pub show_topic: bool,
+    /// Whether the partition has the redriven copies.
+    pub is_redrive: bool,
     /// Append time from which keyed records wait for other partitions.
     pub fence_from_ns: i64,
     /// Deliveries that the subscription has made so far.
@@ -523,7 +526,10 @@ impl Scan<'_> {
             source.progress.open.is_below_lease_limit(self.policy),
             "leasing record {offset} exceeds the in-flight limit"
         );
-        let attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
+        let mut attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
+        if self.request.is_prefetch && self.policy.allows_job_state {
+            attempts = source.progress.prefetch(self.policy, offset);
+        }
         self.unwritten = self.unwritten.max(Unwritten::Delivered);
         let until_ms = self.until_ns.div_euclid(MS_NS);
         let id = AckId {
@@ -540,9 +546,16 @@ impl Scan<'_> {
         let origin = Origin { topic_id: source.topic_id, topic, partition, json_values: false };
         let (clock, encoded, keys) = (&mut *self.clock, &mut *self.encoded, self.keys);
         let of = (source.topic_id, source.number, self.show_topic);
+        let idempotency_key = original_idempotency_key(record, self.is_redrive);
         let mut write = |out: &mut Vec<u8>| {
             let attempt = attempts.count();
             encoded.write(of, offset, out, |out| encode::write_members(out, clock, &origin, record));
+            if let Some(key) = idempotency_key {
+                encode::write_text_or_base64(out, b"idempotency_key", b"idempotency_key_base64", key);
+            }
+            if attempts.needs_confirmation() {
+                out.extend_from_slice(b",\"confirm_start\":true");
+            }
             encode::write_lease(out, clock, attempt, until_ms, |out| keys.seal(&id, out));
         };
         match self.request.form {

@@ -194,7 +194,7 @@ fn write_header_value(out: &mut Vec<u8>, value: &[u8]) {
     }
 }
 
-fn write_text_or_base64(out: &mut Vec<u8>, text_name: &[u8], base64_name: &[u8], value: &[u8]) {
+pub(crate) fn write_text_or_base64(out: &mut Vec<u8>, text_name: &[u8], base64_name: &[u8], value: &[u8]) {
     out.extend_from_slice(b",\"");
     if let Ok(text) = std::str::from_utf8(value) {
         out.extend_from_slice(text_name);

@@ -35,6 +35,7 @@ impl Queue {
     pub fn pull(&mut self, count: u64) -> Vec<(usize, Vec<u8>)> {
         let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut self.0;
         let mut request = PullRequest {
+            is_prefetch: false,
             messages_max: count,
             bytes_max: 1 << 30,
             lease_ns: 1_000_000 * SECOND,

@@ -164,6 +164,7 @@ impl Model {
 
     fn pull(&mut self, messages_max: u64) {
         let ask = PullRequest {
+            is_prefetch: false,
             messages_max,
             bytes_max: 1 << 20,
             lease_ns: LEASE,
@@ -239,7 +240,9 @@ impl Model {
                 message.state = State::AvailableAt(*now_ns + delay_ns);
                 message.history.attempts -= 1;
             }
-            AckAction::Extend(lease_ns) => message.state = State::LeasedUntil(*now_ns + lease_ns),
+            AckAction::Extend(lease_ns) | AckAction::Start(lease_ns) => {
+                message.state = State::LeasedUntil(*now_ns + lease_ns)
+            }
             AckAction::Term => message.state = State::Dead,
         }
     }
@@ -300,7 +303,7 @@ impl Model {
         }
         (self.harness.subscription, self.counts) = (next, Counts::default());
         for Message { history, .. } in &mut self.messages {
-            (history.is_inherited, history.is_suspect, history.is_refunded) = (true, false, false);
+            (history.is_inherited, history.is_suspect) = (true, false);
         }
     }
 
