@@ -134,6 +134,7 @@ _RECORDS: Final = (
     Record("object_not_found", 0, False, "Object not found"),
     Record("object_exists", 0, False, "Object exists"),
     Record("object_damaged", 0, True, "Object damaged"),
+    Record("bucket_too_new", 0, False, "Bucket written by a later version"),
     Record("store_refused", 0, False, "Object store refused"),
     Record("store_unreachable", 0, True, "Object store unreachable", "unknown"),
     Record("worker_lost", 0, True, "Worker process lost", "unknown"),
@@ -335,6 +336,12 @@ class ObjectDamaged(SprawlError):
     default_code = "object_damaged"
 
 
+class BucketTooNew(SprawlError):
+    """A later version has written the bucket, and this one cannot read all of it."""
+
+    default_code = "bucket_too_new"
+
+
 class StoreRefused(SprawlError):
     """The object store rejected the request; check credentials, permissions, clock and names."""
 
@@ -484,6 +491,7 @@ _BY_CODE: Final[Mapping[str, type[SprawlError]]] = {
     "object_not_found": ObjectNotFound,
     "object_exists": ObjectExists,
     "object_damaged": ObjectDamaged,
+    "bucket_too_new": BucketTooNew,
     "store_refused": StoreRefused,
     "store_unreachable": StoreUnreachable,
     "worker_lost": WorkerLost,

@@ -27,7 +27,7 @@ from sprawl._native import (
 )
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.covers import join_covers
-from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, encode_metadata
+from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.slot_scans import iter_topics
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.merge.selection import (
@@ -38,6 +38,7 @@ from sprawl.cloud.merge.selection import (
 )
 from sprawl.cloud.merge.staging import SEGMENT_BYTES
 from sprawl.cloud.store import layout
+from sprawl.cloud.store.layout import METADATA_KEY
 from sprawl.limits import CHUNK_BYTES, MIB, TOPICS_MAX
 from sprawl.native_types import CloudSpan
 

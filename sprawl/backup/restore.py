@@ -13,6 +13,7 @@ import msgspec
 
 from sprawl.backup import archive
 from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, OBJECTS_PREFIX, Manifest
+from sprawl.backup.feature_level import read_level
 from sprawl.backup.log_archive import load_log
 from sprawl.backup.users import restored_users_warning
 from sprawl.clock import Clock
@@ -78,7 +79,7 @@ def restore_log(
                 )
             if warning := restored_users_warning(store):
                 warn(warning)
-    owner = History(1, cluster_id, new_history().hex())
+    owner = History(1, cluster_id, new_history().hex(), read_level(backup, manifest))
     _assign_identity(folder, manifest, owner, boot_number, clock)
     if bucket is not None:
         _upload_objects(backup, manifest, bucket, owner, progress=progress, clock=clock)

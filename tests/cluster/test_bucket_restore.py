@@ -7,8 +7,8 @@ import httpx
 import pytest
 
 from sprawl._native import state_entries
-from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
-from sprawl.cloud.store.layout import RECEIPTS_PREFIX, unpack_values
+from sprawl.cloud.commit.metadata import decode_metadata
+from sprawl.cloud.store.layout import METADATA_KEY, RECEIPTS_PREFIX, unpack_values
 from sprawl.log.checkpoint.kinds import RECEIPTS_KIND
 from tests.cluster.uploads import move, request_move, restore
 from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable, store

@@ -36,6 +36,14 @@ def start(nodes):
         until(lambda node=node: is_formed(node, len(nodes)))
 
 
+def create_unfinalized(node):
+    """Create a node's directory at the level of 0.5.0, so that earlier tools can read its data."""
+    program, node.program = node.program, "unfinalized"
+    node.start()
+    assert node.stop() == 0
+    node.program = program
+
+
 def assert_matches(actual, expected, path):
     """Compare JSON values, allowing fields that were added since the release."""
     if isinstance(expected, dict):

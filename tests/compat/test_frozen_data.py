@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
+from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
 from tests.compat import jobs, mirrors, queues, time_index, transactions, users
 from tests.compat.cases import CASES, DEADLINE_S, call, local_messages, pull, read
@@ -23,6 +24,7 @@ from tests.compat.features import check_features, check_messages
 from tests.compat.old_logs import file_contents
 from tests.support.api.backups import create_backup
 from tests.support.api.compaction import compact
+from tests.support.api.upgrades import finalize, until_level
 from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
@@ -156,11 +158,15 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
         assert any("segments into" in one.log.read_text() for one in nodes)
         assert_readable(node, expected)
 
+    # The checks above have run before the upgrade is finalized, and those below run after it.
+    until_level(nodes, AUTOMATIC_LEVEL_MAX)
     if case.log_format < 5 and case.nodes > 1:
+        # Scripts that were written for earlier releases use this flag.
         result = ctl_offline({}, "cluster", "upgrade", "--finish", "-n", node.url, "-o", "json")
-        # The coordinator has already upgraded the subscription layout, or is about to.
         assert json.loads(result.stdout)["status"] == "finished"
         assert not call(node, "POST", "/v1/cluster:upgrade")["changed"]
+    finalize(node)
+    until_level(nodes, SUPPORTED_FEATURE_LEVEL)
 
     pending = pending_ids(expected)
     assert sorted(message["id"] for message in pull(node, len(pending))) == pending
@@ -233,6 +239,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
     assert ("may be partially restored" in result.err) != case.has_queues
     node.start()
+    until_level([node], AUTOMATIC_LEVEL_MAX)
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
         # A restore skips the offsets that the lost disk may have used.

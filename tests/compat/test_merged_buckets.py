@@ -12,6 +12,7 @@ import pytest
 
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
+from tests.compat.deployment import create_unfinalized
 from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, store
 from tests.support.cloud.merging import merge_segments
@@ -36,6 +37,7 @@ class Source:
         self.objects = folder / "objects"
         self.node = nodes.make("source", **settings_of(self.objects))
         self.node.program = "compacting"
+        create_unfinalized(self.node)
         self.node.start()
         self.expected, self.copies = {topic: [] for topic in "abc"}, {}
         self._upload()
@@ -84,7 +86,7 @@ def run_release(release, *words, status=0):
     return json.loads(done.stdout or "null")
 
 
-@with_release("0.1.0", "0.2.0", "0.3.0", "0.4.0")
+@with_release("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
 def test_released_tools_read_a_merged_bucket(release, source, target, tmp_path):
     copy, count = source.copies[""]
     options = bucket_options(shutil.copytree(copy, tmp_path / "objects"))
@@ -117,7 +119,7 @@ def test_released_tools_omit_nothing_after_an_interrupted_merge(release, source,
         assert run_release(release, "tier", "query", QUERY, *options)[0]["different"] == count
 
 
-@with_release("0.2.0", "0.3.0", "0.4.0")
+@with_release("0.2.0", "0.3.0", "0.4.0", "0.5.0")
 def test_a_released_backup_has_the_merged_history_and_serves_as_a_base(
     release, source, target, tmp_path
 ):

@@ -11,6 +11,7 @@ import pytest
 from tests.cluster.backup_workload import bucket_options
 from tests.cluster.uploads import move, request_move
 from tests.compat.builds import with_release
+from tests.compat.deployment import create_unfinalized
 from tests.support.api.calls import call, payloads, store
 from tests.support.api.transactions import commit
 from tests.support.cloud.compacted_topic import upload
@@ -68,6 +69,7 @@ def test_old_sprawlctl_queries_and_restores_an_upload_with_a_transaction_index(r
         # The tools read a topics object only if the metadata object does not cover its build.
         node = nodes.make("first", **settings_of(objects))
         node.program = "stalled-commit"
+        create_unfinalized(node)
         node.start()
         store(node, "a", "plain")
         move(node, objects, 1)

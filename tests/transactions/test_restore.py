@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from sprawl._native import slot_of
-from sprawl.cloud.commit.metadata import METADATA_KEY, encode_metadata
+from sprawl.cloud.commit.metadata import encode_metadata
+from sprawl.cloud.store.layout import METADATA_KEY
 from sprawl.kafka.errors import ErrorCode
 from tests.support.api.backups import (
     create_backup,

@@ -1,6 +1,6 @@
 """Warn that erasure does not reach the noncurrent versions in a versioned bucket."""
 
-from sprawl.cloud.commit.metadata import METADATA_KEY
+from sprawl.cloud.store.layout import METADATA_KEY
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import ObjectNotFound, SprawlError
 

@@ -10,13 +10,15 @@ from typing import Final
 
 import msgspec
 
+from sprawl.cloud.store.compatibility import require_known_fields, require_known_kinds
+from sprawl.cloud.store.layout import METADATA_KEY
 from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import OBJECT_BYTES_MAX
 
-METADATA_KEY: Final = "_sprawl/metadata"
 _VERSION: Final = 1
 _DECODED_BYTES_MAX: Final = 4 * OBJECT_BYTES_MAX
+_FIELDS_DECODER: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
 
 
 class BucketMetadata(msgspec.Struct, frozen=True):
@@ -50,15 +52,21 @@ def encode_metadata(metadata: BucketMetadata) -> bytes:
 
 
 def decode_metadata(data: bytes) -> BucketMetadata:
-    """Parse the object. Raise ObjectDamaged if it is corrupt or has an unsupported version."""
+    """Parse the object. Raise BucketTooNew, or ObjectDamaged if it is corrupt."""
     inflater = zlib.decompressobj()
     try:
         packed = inflater.decompress(data, _DECODED_BYTES_MAX)
+        # Only the end of the stream has the checksum.
+        if not inflater.eof:
+            raise ObjectDamaged("corrupt metadata object: the object is truncated")
+        fields: dict[str, object] = {**_FIELDS_DECODER.decode(packed)}
+        if isinstance(version := fields.get("version"), msgspec.Raw):
+            fields["version"] = msgspec.msgpack.decode(version)
+        require_known_fields(METADATA_KEY, fields, _VERSION, BucketMetadata.__struct_fields__)
         metadata = msgspec.msgpack.decode(packed, type=prepared(BucketMetadata))
     except (zlib.error, msgspec.MsgspecError) as error:
         raise ObjectDamaged(f"corrupt metadata object: {error}") from error
-    if not inflater.eof:
-        raise ObjectDamaged("corrupt metadata object: the object is truncated")
     if metadata.version != _VERSION:
         raise ObjectDamaged(f"unsupported metadata object version {metadata.version}")
+    require_known_kinds(METADATA_KEY, metadata.subscriptions)
     return metadata

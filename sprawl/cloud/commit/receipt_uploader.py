@@ -15,6 +15,7 @@ from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.subscriptions_object import pack_states
+from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.cloud.store.layout import receipts_key
@@ -40,12 +41,14 @@ class ReceiptUploader:
         manifests: ManifestLog,
         prefix: Prefix,
         history: Callable[[], Awaitable[str]],
+        bucket_level: BucketLevel,
     ) -> None:
         self._state: Final = log.store.state
         self._now_ns: Final = log.now_ns
         self._led_epochs: Final = manifests.led_epochs
         self._prefix: Final = prefix
         self._history: Final = history
+        self._bucket_level: Final = bucket_level
         self._lock: Final = asyncio.Lock()
         self._is_failing = False
         self._has_flush_timed_out = False
@@ -105,6 +108,7 @@ class ReceiptUploader:
         objects = (self._encode(history, page) for page in _paginate(found))
         while encoded := await asyncio.to_thread(lambda: next(objects, None)):
             key, data = encoded
+            await self._bucket_level.record()
             await self._prefix.put(key, data)
             if await self._prefix.get(key) != data:
                 await self._prefix.delete(key)

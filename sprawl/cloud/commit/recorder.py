@@ -27,6 +27,7 @@ from sprawl.cloud.commit.slot_leaders import LEADER_WAIT_S, RETRY_INTERVAL_S, Sl
 from sprawl.cloud.commit.slot_requests import Append, GetCovers, ListSegments, LocateUpload
 from sprawl.cloud.commit.slot_service import SlotService
 from sprawl.cloud.commit.subscriptions_object import SubscriptionsObject
+from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.fencing.ownership import Ownership
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
@@ -81,6 +82,7 @@ class Recorder:
         service: SlotService,
         peers: Callable[[], Peers | None],
         history: Callable[[], str],
+        bucket_level: BucketLevel,
         check_contact: Callable[[], Awaitable[str]],
         may_grant: Callable[[], bool],
         notify: Callable[[plan.Event], None],
@@ -99,7 +101,8 @@ class Recorder:
         self._is_caught_up = True
         # The records that slots have yet to commit, by build name.
         self._open_builds: dict[str, dict[int, list[Record]]] = {}
-        self.subscriptions_object: Final = SubscriptionsObject(self.prefix, self.leaders)
+        self.bucket_level: Final = bucket_level
+        self.subscriptions_object: Final = SubscriptionsObject(prefix, self.leaders, bucket_level)
         self.commits_count = 0
         self.epoch: int | None = None if log.disk.is_replica else 0
         """The coordinator epoch: 0 for the log's first leader, None if not the coordinator."""
@@ -112,6 +115,7 @@ class Recorder:
             store=log.store,
             disk=log.disk,
             history=history,
+            bucket_level=bucket_level,
             check_contact=check_contact,
             now_ns=log.now_ns,
         )

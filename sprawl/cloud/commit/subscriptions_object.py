@@ -9,6 +9,7 @@ from sprawl._native import state_entries, state_pack
 from sprawl.cloud.commit.slot_leaders import SlotLeaders
 from sprawl.cloud.commit.slot_requests import GetState
 from sprawl.cloud.commit.slot_scans import slot_of_subscription_key
+from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, pack_values, unpack_values
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import LogDamaged, ObjectDamaged
@@ -18,7 +19,8 @@ from sprawl.limits import SLOTS_COUNT
 class SubscriptionsObject:
     """Writes ``_sprawl/subscriptions``. The caller owns the prefix and serializes uploads."""
 
-    def __init__(self, prefix: Prefix, leaders: SlotLeaders) -> None:
+    def __init__(self, prefix: Prefix, leaders: SlotLeaders, bucket_level: BucketLevel) -> None:
+        self._bucket_level: Final = bucket_level
         self._prefix: Final = prefix
         self._leaders: Final = leaders
         self._uploaded_version: tuple[int | None, str, bytes] | None = None
@@ -40,6 +42,8 @@ class SubscriptionsObject:
         if version == self._uploaded_version:
             return
         self._uploaded_version = self._downloaded_version = None
+        # The level may have risen since the caller confirmed ownership.
+        await self._bucket_level.record()
         await self._prefix.put(SUBSCRIPTIONS_KEY, data)
         if await self._prefix.get(SUBSCRIPTIONS_KEY) != data:
             raise ObjectDamaged(f"{SUBSCRIPTIONS_KEY} differs from what was uploaded")

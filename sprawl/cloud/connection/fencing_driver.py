@@ -228,7 +228,8 @@ class Fencing:
                     missing.discard(object_name(key))
 
             await map_concurrently(copy, enumerate(keys), _FORK_COPIES_MAX)
-            await put_history(source.remote, fork_id, self._ownership.record.history)
+            history, level = self._ownership.record.history, recorder.bucket_level.node_level()
+            await put_history(source.remote, fork_id, history, level=level)
             await self._ownership.commit_fork(fork_id, epoch)
             self._fork_id = ""
             await self._apply_fork()

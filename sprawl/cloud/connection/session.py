@@ -18,6 +18,7 @@ from sprawl.cloud.fencing.history import (
     missing_history_error,
     put_history,
     read_history,
+    read_marker,
     require_history,
     split_claim,
 )
@@ -308,7 +309,8 @@ class BucketSession:
         The takeover waits until the node has a cluster. A node that discovers the original cluster
         still running exits without having changed the bucket.
         """
-        if predecessor and await read_history(self._object_store, self._prefix.path) == predecessor:
+        store, path = self._object_store, self._prefix.path
+        if predecessor and await read_history(store, path) == predecessor:
             if self._ownership.fence_reason:
                 return
             try:
@@ -324,8 +326,10 @@ class BucketSession:
                 return
             if not await self._ownership.is_vacant():
                 return
-            await put_history(self._object_store, self.cluster_id, history, create_only=False)
-        await require_history(self._object_store, self._prefix.path, history)
+            # The predecessor's objects remain, so the bucket keeps its level.
+            _, level = await read_marker(store, path)
+            await put_history(store, self.cluster_id, history, level=level, create_only=False)
+        await require_history(store, self._prefix.path, history)
         if predecessor:
             await self._disk.put_states({}, [TAKEOVER_STATE])
             self._predecessor_history_id = ""

@@ -1,14 +1,19 @@
-"""Read and write the history marker, which identifies the log that owns a prefix."""
+"""Read and write the history marker: which log owns a prefix, and which level its readers need."""
 
 import re
+from collections.abc import Callable
 from typing import Final
 
+import msgspec
 import orjson
 
+from sprawl.cloud.store.bucket_reader import History, marker_level
 from sprawl.cloud.store.client import RemoteStore
-from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
+from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
+from sprawl.cloud.store.layout import HISTORY_KEY, cluster_id_of, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.errors import ObjectExists, ObjectNotFound, StartError
+from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import BucketTooNew, ObjectExists, ObjectNotFound, StartError, Unavailable
 from sprawl.log.catalogue.bucket_identity import BucketIdentity
 
 CLAIM: Final = re.compile(r"[0-9a-f]{64}")
@@ -59,29 +64,84 @@ async def require_history(
 async def read_history(remote: RemoteStore, prefix: str) -> str:
     """Return the id of the log that owns a prefix, or "" if its marker object is malformed.
 
-    Raises ObjectNotFound if there is no marker.
+    Raises ObjectNotFound if there is no marker, and StartError if the bucket is too new.
     """
-    data = await remote.get(prefix + HISTORY_KEY)
+    return (await read_marker(remote, prefix))[0]
+
+
+async def read_marker(remote: RemoteStore, prefix: str) -> tuple[str, int]:
+    """Return the result of ``read_history``, and the feature level that the bucket requires."""
+    data = bytes(await remote.get(prefix + HISTORY_KEY))
     try:
-        return str(orjson.loads(data)["history"])
+        level = marker_level(data)
+    except BucketTooNew as error:
+        raise StartError(
+            f"cannot use bucket {remote.place.bucket} at {remote.place.url}: {error.detail}",
+            location="SPRAWL_S3_BUCKET",
+        ) from error
+    try:
+        return str(orjson.loads(data)["history"]), level
     except (orjson.JSONDecodeError, KeyError, TypeError):
-        return ""
+        return "", level
 
 
 async def put_history(
-    remote: RemoteStore, cluster_id: str, history: str, *, create_only: bool = True
+    remote: RemoteStore,
+    cluster_id: str,
+    history: str,
+    *,
+    level: int = UNMARKED_LEVEL,
+    create_only: bool = True,
 ) -> bool:
     """Write the marker object that assigns a cluster's prefix to the log with id ``history``.
 
     Return False, without writing, if ``create_only`` is set and a marker exists.
     """
-    note = {"version": 1, "cluster_id": cluster_id, "history": history}
+    marker = History(1, cluster_id, history, max(level, UNMARKED_LEVEL))
     key = cluster_prefix(cluster_id) + HISTORY_KEY
     try:
-        await remote.put(key, orjson.dumps(note), create_only=create_only)
+        await remote.put(key, msgspec.json.encode(marker), create_only=create_only)
     except ObjectExists:
         return False
     return True
+
+
+class BucketLevel:
+    """Raises the feature level in the marker of the prefix that this cluster owns.
+
+    ``node_level`` returns the level of this node's directory. No member writes at a higher one,
+    whereas this node's view of the other members' levels can be stale.
+    """
+
+    def __init__(
+        self, prefix: Prefix, history: Callable[[], str], node_level: Callable[[], int]
+    ) -> None:
+        self._prefix: Final = prefix
+        self._history_id: Final = history
+        self.node_level: Final = node_level
+        self._recorded: tuple[str, str, int] | None = None
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the marker may have a lower level than this node."""
+        wanted = self._prefix.path, self._history_id(), self.node_level()
+        return self.node_level() > UNMARKED_LEVEL and wanted != self._recorded
+
+    async def record(self) -> None:
+        """Make the marker require this node's level. Call this before uploading what was collected.
+
+        Only the first call at a level sends requests. Raises SprawlError.
+        """
+        if not self.is_outdated:
+            return
+        path, history, level = self._prefix.path, self._history_id(), self.node_level()
+        remote = self._prefix.remote
+        owner, stored_level = await read_marker(remote, path)
+        if owner != history:
+            raise Unavailable(f"{self._prefix} belongs to another log", retry_after_s=1)
+        if stored_level < level:
+            await put_history(remote, cluster_id_of(path), history, level=level, create_only=False)
+        self._recorded = path, history, level
 
 
 def split_claim(claim: str) -> tuple[str, str]:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from sprawl.cloud.fencing import generations
 from sprawl.cloud.fencing.generations import Generation, Location
+from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.store.layout import OWNER_LIVENESS_PROBE_KEY
 from sprawl.cloud.store.prefix import Days, Prefix
@@ -78,6 +79,7 @@ class Ownership:
         store: LogStore,
         disk: Disk,
         history: Callable[[], str],
+        bucket_level: BucketLevel,
         check_contact: Callable[[], Awaitable[str]],
         now_ns: Callable[[], int],
     ) -> None:
@@ -86,6 +88,7 @@ class Ownership:
         self._log_store = store
         self._disk = disk
         self._history_id = history
+        self._bucket_level = bucket_level
         self._check_bucket_connection = check_contact
         self._now_ns = now_ns
         self._lock = asyncio.Lock()
@@ -174,6 +177,8 @@ class Ownership:
             return
         if self.is_owner:
             await self._respond_to_probe()
+            if self._bucket_level.is_outdated:
+                await self.acquire()
         elif any(
             self._latest_generation.location[0] == directory
             for directory, _ in self.member_locations
@@ -195,7 +200,7 @@ class Ownership:
     async def acquire(
         self, *, mark: Mapping[str, str] | None = None, unmark: Collection[str] = ()
     ) -> None:
-        """Confirm that this cluster owns the bucket prefix, before a write.
+        """Confirm that this cluster owns the bucket prefix and record its level, before a write.
 
         ``mark`` and ``unmark`` are object names to add to and remove from ``disposable``, the set
         that cleanup may delete. ``mark`` also has their days. Can wait ``PROBE_WAIT_S`` for another
@@ -218,6 +223,7 @@ class Ownership:
                     has_expired = _now_s() >= deadline_s
                     epoch = await self._check_ownership()
                     self.is_owner |= has_expired
+            await self._bucket_level.record()
             names = dict.fromkeys(sorted(mark or ()), self._now_ns()) | dict(self.disposable)
             names = {name: at_ns for name, at_ns in names.items() if name not in unmark}
             if names != self.disposable:

@@ -16,7 +16,7 @@ import msgspec
 
 from sprawl import jobs
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
+from sprawl.cloud.commit.metadata import decode_metadata
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.merge.candidates import Candidates, ListedBuild
 from sprawl.cloud.merge.committer import MergeCommitter
@@ -24,7 +24,7 @@ from sprawl.cloud.merge.repair import MergeRepair
 from sprawl.cloud.merge.selection import Build, exceeds_one_merge, is_fragmented, select_merges
 from sprawl.cloud.merge.staging import MergePostponed, stage_merge
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.store.layout import MERGE_PROGRESS_KEY
+from sprawl.cloud.store.layout import MERGE_PROGRESS_KEY, METADATA_KEY
 from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import CLOUD_MERGE_DELAY_S, CLOUD_MERGE_INTERVAL_S

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
+from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
 from sprawl.features import Feature
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
@@ -187,6 +188,8 @@ class Membership:
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
     supports: Callable[[Feature], bool] = lambda _: True
     """Returns whether every member supports a feature."""
+    feature_level: Callable[[], int] = lambda: UNMARKED_LEVEL
+    """Returns the feature level of this node's data directory."""
     can_flush_metadata: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
     broker_ids: Callable[[], dict[str, int]] = dict

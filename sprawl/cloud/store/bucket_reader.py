@@ -6,12 +6,28 @@ lists the exceptions.
 
 import re
 from collections.abc import Iterator
+from functools import cached_property
 from typing import Final
 
 import msgspec
+import orjson
 
 from sprawl.clock import Clock
-from sprawl.cloud.store.layout import HISTORY_KEY, MANIFESTS_PREFIX, ROOT_PREFIX, cluster_prefix
+from sprawl.cloud.store.compatibility import (
+    UNMARKED_LEVEL,
+    require_known_fields,
+    require_supported_level,
+    too_new_error,
+    unknown_object_error,
+)
+from sprawl.cloud.store.layout import (
+    HISTORY_KEY,
+    INTERNAL_NAMES,
+    INTERNAL_PREFIX,
+    MANIFESTS_PREFIX,
+    ROOT_PREFIX,
+    cluster_prefix,
+)
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
 from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
@@ -24,14 +40,38 @@ _MANIFEST_KEY: Final = re.compile(
 _HEX_ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
 # The character after "/". Appended to a directory name, it skips that directory in a listing.
 _AFTER_SLASH: Final = "0"
+# Other programs leave names such as ".DS_Store" or "topics_$folder$", which this does not match.
+_INTERNAL_NAME: Final = re.compile(INTERNAL_PREFIX + r"[a-z0-9-]+(?:/|$)")
+_NAMES_PAGE_MAX: Final = 100
 
 
-class History(msgspec.Struct, forbid_unknown_fields=True):
+class History(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """The marker object that names the log owning a prefix. ``history`` is 32 hex digits."""
 
     version: int
     cluster_id: str
     history: str
+    required_feature_level: int = UNMARKED_LEVEL
+    """The level that a reader needs. The tools of 0.5.0 reject a marker that has this field."""
+
+
+def marker_level(data: bytes) -> int:
+    """Return the feature level in a history marker. Raise BucketTooNew if it is not supported.
+
+    Callers detect and report a corrupt marker themselves.
+    """
+    try:
+        fields = orjson.loads(data)
+    except orjson.JSONDecodeError:
+        return UNMARKED_LEVEL
+    if not isinstance(fields, dict):
+        return UNMARKED_LEVEL
+    level = fields.get("required_feature_level", UNMARKED_LEVEL)
+    if not isinstance(level, int):
+        raise too_new_error(HISTORY_KEY, f"the unknown feature level {level!r}")
+    require_supported_level(level)
+    require_known_fields(HISTORY_KEY, fields, 1, History.__struct_fields__)
+    return max(level, UNMARKED_LEVEL)
 
 
 def clusters(store: ObjectStore, clock: Clock) -> Iterator[str]:
@@ -127,10 +167,11 @@ class Bucket:
     def history(self) -> History:
         """Read the marker object that identifies the log owning this prefix.
 
-        Raises ObjectNotFound if it is missing, and ObjectDamaged if it is invalid.
+        Raises BucketTooNew, ObjectNotFound if it is missing, and ObjectDamaged if it is invalid.
         """
+        marker_level(data := self.read(HISTORY_KEY))
         try:
-            found = msgspec.json.decode(self.read(HISTORY_KEY), type=prepared(History))
+            found = msgspec.json.decode(data, type=prepared(History))
         except msgspec.MsgspecError as error:
             raise ObjectDamaged(f"{HISTORY_KEY} cannot be read: {error}") from error
         if found.version != 1 or not _HEX_ID.fullmatch(found.history):
@@ -140,6 +181,37 @@ class Bucket:
                 f"{HISTORY_KEY} names cluster {found.cluster_id}, expected {self.cluster_id}"
             )
         return found
+
+    @cached_property
+    def feature_level(self) -> int:
+        """The result of ``check_format`` at the first access."""
+        return self.check_format()
+
+    def check_format(self) -> int:
+        """Return the feature level that the bucket requires now.
+
+        Raises BucketTooNew if that is not supported, or if the bucket has an unknown kind of object.
+        """
+        try:
+            level = marker_level(self.read(HISTORY_KEY))
+        except (ObjectNotFound, ObjectDamaged):
+            level = UNMARKED_LEVEL  # ``history`` reports it.
+        if unknown := self._list_internal_names() - INTERNAL_NAMES:
+            raise unknown_object_error(min(unknown))
+        return level
+
+    def _list_internal_names(self) -> set[str]:
+        """List the objects and folders directly under ``_sprawl/``, skipping the folders' contents."""
+        names, under, after = set[str](), self._prefix + INTERNAL_PREFIX, ""
+        while True:
+            deadline = _deadline(self._clock)
+            page = self._object_store.page(under, deadline, after=after, limit=_NAMES_PAGE_MAX)
+            matches = (_INTERNAL_NAME.match(one.key.removeprefix(self._prefix)) for one in page)
+            names.update(match[0] for match in matches if match)
+            if len(page) < _NAMES_PAGE_MAX:
+                return names
+            name, slash, _ = page[-1].key.removeprefix(under).partition("/")
+            after = under + name + (_AFTER_SLASH if slash else "")
 
 
 def parse_manifest_key(key: str) -> tuple[str, int] | None:

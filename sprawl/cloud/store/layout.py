@@ -20,6 +20,9 @@ ROOT_PREFIX: Final = "sprawl/"
 HISTORY_KEY: Final = "_sprawl/history"
 """The marker that identifies the log owning a cluster's prefix."""
 
+METADATA_KEY: Final = "_sprawl/metadata"
+"""The topics, offsets and subscriptions that the segments do not describe."""
+
 SUBSCRIPTIONS_KEY: Final = "_sprawl/subscriptions"
 """The progress of subscriptions and consumer groups at the time of the latest build."""
 
@@ -37,6 +40,23 @@ OWNER_LIVENESS_PROBE_KEY: Final = OWNER_PREFIX + "probe"
 CONDITIONAL_PUT_KEY: Final = OWNER_PREFIX + "conditional-put"
 MERGED_BUILD_PREFIX: Final = "f" * 12
 
+INTERNAL_PREFIX: Final = "_sprawl/"
+INTERNAL_NAMES: Final = frozenset(
+    {
+        HISTORY_KEY,
+        METADATA_KEY,
+        SUBSCRIPTIONS_KEY,
+        MERGE_PROGRESS_KEY,
+        MANIFESTS_PREFIX,
+        TOPICS_PREFIX,
+        RECEIPTS_PREFIX,
+        INVENTORY_PREFIX,
+        TRASH_PREFIX,
+        OWNER_PREFIX,
+    }
+)
+"""The objects and folders directly under ``INTERNAL_PREFIX``. The tools reject any other."""
+
 _SEGMENT_KEY: Final = re.compile(
     r"data/(?P<day>day=\d{4}-\d\d-\d\d)/(?P<cover>[0-9a-f]{32})-"
     r"(?P<part>\d{4}(?:r[0-9a-f]{24})?)\.parquet"
@@ -53,6 +73,11 @@ _LENGTH_PREFIX_STRUCT: Final = struct.Struct("<I")
 def cluster_prefix(cluster_id: str) -> str:
     """Return a cluster's key prefix. Several clusters can share a bucket."""
     return f"{ROOT_PREFIX}{cluster_id}/"
+
+
+def cluster_id_of(prefix: str) -> str:
+    """Undo ``cluster_prefix``."""
+    return prefix.removeprefix(ROOT_PREFIX).removesuffix("/")
 
 
 def segment_name(key: str) -> str:

@@ -14,6 +14,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from sprawl.cloud.store.bucket_reader import Bucket, parse_manifest_key
+from sprawl.cloud.store.compatibility import require_foreign, unknown_object_error
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
     MANIFESTS_PREFIX,
@@ -76,7 +77,7 @@ def list_segments(
 ) -> Listing:
     """List the segments of ``days``. ``fault`` gets corrupt merge records, whose outputs are ignored.
 
-    Raises Unavailable if a day changes during every attempt.
+    Raises BucketTooNew for an unknown key, and Unavailable if a day changes during every attempt.
     """
     progress.start("Listing the bucket", unit="objects")
     listing = Listing(_list_topics(bucket, progress))
@@ -117,8 +118,9 @@ def list_manifests(
     """Yield the manifest of each segment's highest revision, and the merge records."""
     listed = _list_objects(bucket, MANIFESTS_PREFIX, days, progress)
     for key, revisions in groupby(listed, lambda info: original_key(info.key)):
-        if parse_manifest_key(key) is not None:
-            yield list(revisions)[-1]
+        if parse_manifest_key(key) is None:
+            raise unknown_object_error(key)
+        yield list(revisions)[-1]
 
 
 def _list_objects(
@@ -131,6 +133,9 @@ def _list_objects(
         progress.advance(1)
         if day:
             yield info
+        elif prefix != DATA_PREFIX:
+            # A data file counts only through its manifest.
+            require_foreign(info.key)
 
 
 def _list_topics(bucket: Bucket, progress: Progress) -> dict[str, ObjectInfo]:

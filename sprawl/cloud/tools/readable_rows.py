@@ -9,11 +9,12 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from sprawl._native import SegmentManifest
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
+from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
 from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.compatibility import parse_manifest
 from sprawl.cloud.store.layout import (
+    METADATA_KEY,
     first_part,
     is_merge_record_key,
     manifest_key,
@@ -58,10 +59,11 @@ class ReadableRows(NamedTuple):
 def find_readable(
     bucket: Bucket, days: DayRange = ALL_DAYS, progress: Progress = NO_PROGRESS
 ) -> ReadableRows:
-    """Read a bucket's metadata. Raises ObjectDamaged or LogDamaged if it is corrupt.
+    """Read a bucket's metadata. Raises BucketTooNew, or ObjectDamaged or LogDamaged if corrupt.
 
     If ``days`` have no segment, the result has one of another day, which provides the schema.
     """
+    bucket.check_format()
     listing = list_segments(bucket, _raise_fault, progress, days)
     if not (segments := _complete_segments(listing)) and days != ALL_DAYS:
         segments = _complete_segments(list_segments(bucket, _raise_fault, progress))[-1:]
@@ -83,6 +85,8 @@ def find_readable(
     for topic_id, topic in topics.items():
         for number, offset in enumerate(topic.purged_below):
             starts[topic_id, number] = max(offset, starts.get((topic_id, number), 0))
+    # The level can rise while the bucket is listed.
+    bucket.check_format()
     return ReadableRows(
         segments,
         {topic_id: topic.name.decode() for topic_id, topic in topics.items()},
@@ -134,7 +138,7 @@ def _read_latest_uploads(
         bucket, {*by_recency[-_LATEST_MANIFESTS_COUNT:], *one_per_build.values()}
     ):
         with suppress(ObjectNotFound):
-            manifest = SegmentManifest(data.result())
+            manifest = parse_manifest(info.key, data.result())
             newest_ns = max(newest_ns, manifest.newest_ns)
             if any(last > metadata.covers.get(slot, -1) for slot, _, _, last in manifest.covers):
                 uncovered.add(build_of[info])
@@ -142,7 +146,8 @@ def _read_latest_uploads(
 
 
 def _newest_append_ns(bucket: Bucket, segments: Iterable[ObjectInfo]) -> int:
-    manifests = (SegmentManifest(bucket.read(manifest_key(info.key))) for info in segments)
+    keys = (manifest_key(info.key) for info in segments)
+    manifests = (parse_manifest(key, bucket.read(key)) for key in keys)
     return max((manifest.newest_ns for manifest in manifests), default=0)
 
 

@@ -15,9 +15,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import SegmentManifest, state_entries
-from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, decode_metadata
+from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import (
+    METADATA_KEY,
     RECEIPTS_PREFIX,
     SUBSCRIPTIONS_KEY,
     receipts_expiry_ns,
@@ -37,7 +38,8 @@ from sprawl.cloud.tools.restore_segments import read_segments
 from sprawl.cloud.tools.restore_time_index import TimeIndexBuilder
 from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
-from sprawl.errors import LogDamaged, ObjectDamaged
+from sprawl.cloud.tools.state_objects import decode_records
+from sprawl.errors import LogDamaged, ObjectDamaged, Unavailable
 from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
 from sprawl.log.catalogue.manifest_records import (
@@ -112,9 +114,10 @@ def restore_states(
 
     ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
     reason of each object that is skipped, and may raise to abort. Raises ObjectNotFound or
-    ObjectDamaged if the history marker is missing or invalid.
+    ObjectDamaged if the history marker is missing or invalid, and BucketTooNew. The log has the
+    level ``bucket.feature_level``.
     """
-    history = bucket.history()
+    level, history = bucket.feature_level, bucket.history()
     found = RestoreSummary(bucket.cluster_id, history.history)
     states, totals = _StateWriter(store), _UploadedRanges(read_metadata(bucket, fault))
     unfinished: set[str] = set()
@@ -170,6 +173,10 @@ def restore_states(
     states.put({HISTORY_STATE: new_history(), **takeover_state(history.history, {})})
     states.put(boot_state(start, 0))
     states.flush()
+    if bucket.check_format() != level:
+        raise Unavailable(
+            "the cluster finalized an upgrade during the restore; run it again", retry_after_s=1
+        )
     return found
 
 
@@ -385,8 +392,7 @@ def _read_state_object(bucket: Bucket, key: str, fault: Fault) -> tuple[dict[byt
     newest: dict[bytes, bytes | None] = {}
     try:
         data = bucket.read(key)
-        for value in unpack_values(data):
-            newest |= dict(state_entries(value))
+        decode_records(key, data, newest)
     except (LogDamaged, ObjectDamaged) as error:
         fault(key, error.detail)
     records = {name: record for name, record in newest.items() if record is not None}

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from sprawl._native import SegmentManifest
 from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.compatibility import parse_manifest
 from sprawl.cloud.store.layout import manifest_key
 from sprawl.cloud.tools.concurrency import run_concurrently
 from sprawl.cloud.tools.listing import Fault, ListedSegment
@@ -61,7 +62,7 @@ def _memory_bytes(batch: Sequence[ListedSegment]) -> int:
 def _read_segment(bucket: Bucket, segment: ListedSegment) -> ValidSegment | tuple[str, str]:
     """Return the segment, or the key of a faulty object and the reason."""
     try:
-        manifest = SegmentManifest(bucket.read(segment.manifest_key))
+        manifest = parse_manifest(segment.manifest_key, bucket.read(segment.manifest_key))
         if manifest_key(manifest.key) != segment.manifest_key:
             return segment.manifest_key, f"it describes {manifest.key}"
     except (LogDamaged, ObjectDamaged) as error:

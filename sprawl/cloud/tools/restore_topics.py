@@ -6,6 +6,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from sprawl.cloud.commit.metadata import BucketMetadata
+from sprawl.cloud.store.compatibility import too_new_error
 from sprawl.errors import ObjectDamaged
 
 # The fixed part of a topic record (docs/design/formats.md): version, flags, partitions, creation
@@ -75,7 +76,7 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
     topics: dict[bytes, Topic] = {}
     for source in sources:
         for key, record in source.items():
-            topic = _parse_topic_record(record)
+            topic = parse_topic_record(record)
             previous = topics.pop(key, topic)
             # Topics only grow, so a record with fewer partitions came from a node that lagged.
             topics[key] = topic if topic.partitions >= previous.partitions else previous
@@ -88,7 +89,10 @@ def merge_topics(sources: Iterable[Mapping[bytes, bytes]], now_ns: int) -> dict[
     }
 
 
-def _parse_topic_record(record: bytes) -> Topic:
+def parse_topic_record(record: bytes) -> Topic:
+    """Decode a record of ``$sys.topics``. Raises BucketTooNew or ObjectDamaged."""
+    if record and record[0] > _RECORD_VERSION:
+        raise too_new_error("a topic record", f"format version {record[0]}")
     (version, flags, partitions, created_ns, deleted_ns), rest = _unpack_prefix(
         _RECORD_HEADER_STRUCT, record
     )
@@ -98,7 +102,7 @@ def _parse_topic_record(record: bytes) -> Topic:
         )
     if flags & ~_KNOWN_FLAGS:
         # The name comes last, so it cannot be found after unknown fields.
-        raise ObjectDamaged(f"topic record flags {flags:#x} are not supported; upgrade sprawlctl")
+        raise too_new_error("a topic record", f"the unknown flags {flags & ~_KNOWN_FLAGS:#x}")
     rest = _skip_list(rest, _TTL_ENTRY_BYTES)
     purged = b""
     if flags & _HAS_PURGE:
@@ -138,4 +142,4 @@ def _mark_deleted(topic: Topic, now_ns: int) -> Topic:
     _DELETED_NS_STRUCT.pack_into(
         record, _RECORD_HEADER_STRUCT.size - _DELETED_NS_STRUCT.size, now_ns
     )
-    return _parse_topic_record(bytes(record))
+    return parse_topic_record(bytes(record))

@@ -1,8 +1,9 @@
 """Verify a bucket's objects against their manifests, without a node.
 
 Every segment is read in full. Per-partition and per-build data goes to a temporary database, which
-bounds memory use. Faults are reported as they are found; only a store failure aborts the run. A
-node may upload or delete concurrently, so differences between listings are rechecked.
+bounds memory use. Faults are reported as they are found; only a store failure or a bucket that is too
+new aborts the run. A node may upload or delete concurrently, so differences between listings are
+rechecked.
 """
 
 import hashlib
@@ -11,27 +12,31 @@ import struct
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 import xxhash
 
-from sprawl._native import SegmentManifest, state_entries, topic_id_text
+from sprawl._native import SegmentManifest, topic_id_text
 from sprawl.cloud.commit.inventory import decode_inventory
+from sprawl.cloud.commit.metadata import decode_metadata
 from sprawl.cloud.store.bucket_reader import (
     Bucket,
     parse_manifest_key,
 )
+from sprawl.cloud.store.compatibility import parse_manifest
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
     HISTORY_KEY,
     INVENTORY_PREFIX,
+    METADATA_KEY,
     RECEIPTS_PREFIX,
+    SUBSCRIPTIONS_KEY,
     TOPICS_PREFIX,
     build_name,
     first_part,
     manifest_key,
     topics_key,
-    unpack_values,
 )
 from sprawl.cloud.store.transaction_index import INDEX_KEY_PREFIX
 from sprawl.cloud.tools.concurrency import read_concurrently, run_concurrently
@@ -42,6 +47,8 @@ from sprawl.cloud.tools.listing import (
     list_segments,
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
+from sprawl.cloud.tools.restore_topics import parse_topic_record
+from sprawl.cloud.tools.state_objects import decode_records
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import BUCKET_CHUNK_BYTES, MANIFEST_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import original_key
@@ -91,6 +98,7 @@ class VerificationSummary:
 
 def verify(bucket: Bucket, fault: Fault, progress: Progress = NO_PROGRESS) -> VerificationSummary:
     """Verify everything under the cluster's prefix, calling ``fault`` for each problem."""
+    bucket.check_format()
     found = VerificationSummary(bucket.cluster_id)
 
     def report(key: str, why: str) -> None:
@@ -99,19 +107,22 @@ def verify(bucket: Bucket, fault: Fault, progress: Progress = NO_PROGRESS) -> Ve
 
     with closing(_ManifestDatabase()) as ledger:
         found.history = _read_history(bucket, report)
+        _check_metadata(bucket, report)
         listing = _verify_current_segments(bucket, ledger, report, progress)
         found.manifests, found.records, found.bytes, found.oldest_ns, found.newest_ns = (
             ledger.totals()
         )
         _check_topic_objects(bucket, listing, ledger, report, progress)
         progress.start("Checking receipts, offsets and the inventory")
-        _check_receipts(bucket, report)
+        _check_subscription_records(bucket, report)
         for key, why in ledger.faults():
             report(key, why)
         found.unnamed_objects = _check_segments_without_manifest(bucket, ledger, report)
         found.missing_segments = _check_inventory(bucket, ledger, report)
         found.builds, found.partitions, found.topics = ledger.counts()
         found.unfinished_builds, found.removed_segments = ledger.missing()
+    # The level can rise during the run.
+    bucket.check_format()
     return found
 
 
@@ -121,6 +132,16 @@ def _read_history(bucket: Bucket, report: Fault) -> str:
     except (ObjectNotFound, ObjectDamaged) as error:
         report(HISTORY_KEY, error.detail)
         return ""
+
+
+def _check_metadata(bucket: Bucket, report: Fault) -> None:
+    try:
+        for record in decode_metadata(bucket.read(METADATA_KEY)).topics.values():
+            parse_topic_record(record)
+    except ObjectNotFound:
+        return  # A restore can do without it.
+    except ObjectDamaged as error:
+        report(METADATA_KEY, error.detail)
 
 
 def _verify_current_segments(
@@ -154,7 +175,7 @@ def _verify_segments(
     def check(segment: ListedSegment) -> tuple[SegmentManifest, list[str]]:
         if segment.manifest_bytes > MANIFEST_BYTES_MAX:
             raise ObjectDamaged(f"{segment.manifest_bytes} bytes exceed {MANIFEST_BYTES_MAX}")
-        manifest = SegmentManifest(bucket.read(segment.manifest_key))
+        manifest = parse_manifest(segment.manifest_key, bucket.read(segment.manifest_key))
         if manifest_key(manifest.key) != segment.manifest_key:
             raise ObjectDamaged(f"it describes {manifest.key}")
         return manifest, list(_object_faults(bucket, manifest))
@@ -244,22 +265,27 @@ def _check_topic_objects(
     progress.start("Verifying topic configurations", len(objects), "objects")
     for info, data in read_concurrently(bucket, objects):
         progress.advance(1)
+        records: dict[bytes, bytes | None] = {}
         try:
-            for value in unpack_values(data.result()):
-                keys = (key for key, _ in state_entries(value))
-                ledger.add_topics(key for key in keys if not key.startswith(INDEX_KEY_PREFIX))
+            decode_records(info.key, data.result(), records)
+            for record in filter(None, records.values()):
+                parse_topic_record(record)
         except ObjectNotFound:
             continue  # Merged since the listing.
         except (LogDamaged, ObjectDamaged) as error:
             report(info.key, error.detail)
+        ledger.add_topics(key for key in records if not key.startswith(INDEX_KEY_PREFIX))
         ledger.finish(info.key.rpartition("/")[2])
 
 
-def _check_receipts(bucket: Bucket, report: Fault) -> None:
-    for info, data in read_concurrently(bucket, bucket.objects(RECEIPTS_PREFIX)):
+def _check_subscription_records(bucket: Bucket, report: Fault) -> None:
+    subscriptions = (
+        one for one in bucket.objects(SUBSCRIPTIONS_KEY) if one.key == SUBSCRIPTIONS_KEY
+    )
+    objects = chain(subscriptions, bucket.objects(RECEIPTS_PREFIX))
+    for info, data in read_concurrently(bucket, objects):
         try:
-            for value in unpack_values(data.result()):
-                state_entries(value)
+            decode_records(info.key, data.result(), {})
         except ObjectNotFound:
             continue  # Deleted since the listing.
         except (LogDamaged, ObjectDamaged) as error:

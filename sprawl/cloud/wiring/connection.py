@@ -8,7 +8,6 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.cloud.commit.manifest_log import ManifestLog
-from sprawl.cloud.commit.metadata import METADATA_KEY
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
 from sprawl.cloud.commit.receipt_uploader import ReceiptUploader
 from sprawl.cloud.commit.recorder import Recorder
@@ -20,13 +19,14 @@ from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.fencing_driver import Fencing
 from sprawl.cloud.connection.outage import OutageMonitor
 from sprawl.cloud.connection.session import BucketSession
+from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.store.client import RemoteStore
-from sprawl.cloud.store.layout import cluster_prefix
+from sprawl.cloud.store.layout import METADATA_KEY, cluster_prefix
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import SprawlError
@@ -55,6 +55,9 @@ class Connection:
         self.prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
         self.window_queries: Final = WindowQueries(log.store, log.windows, catalogue, log.disk)
         self.on_prefix_changed: Callable[[], None] = lambda: None
+        self._bucket_level: Final = BucketLevel(
+            self.prefix, lambda: self.session.history, membership.feature_level
+        )
         self._create_slot_leader()
         self._create_coordinator()
         self._create_session(cluster_id)
@@ -62,7 +65,9 @@ class Connection:
     def _create_slot_leader(self) -> None:
         log, manifests = self.log, ManifestLog(self.log)
         self.transaction_scanner = TransactionScanner(log, self.window_queries)
-        self.receipts = ReceiptUploader(log, manifests, self.prefix, self._history_if_owner)
+        self.receipts = ReceiptUploader(
+            log, manifests, self.prefix, self._history_if_owner, self._bucket_level
+        )
         self._recovery_point = RecoveryPoint(
             log,
             self.transaction_scanner,
@@ -84,6 +89,7 @@ class Connection:
             service=self.slots,
             peers=self.membership.peers,
             history=lambda: self.session.history,
+            bucket_level=self._bucket_level,
             # The session depends on the recorder, so it is looked up late.
             check_contact=lambda: self.session.check_connection(),  # noqa: PLW0108
             may_grant=lambda: (

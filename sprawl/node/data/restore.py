@@ -22,7 +22,6 @@ from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore import RestoreSummary, read_metadata, restore_states
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
-from sprawl.features import AUTOMATIC_LEVEL_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import LogStore
@@ -53,6 +52,7 @@ def restore_directory(
     object and may raise to abort. Raises StartError if the path is unusable; errors from reading
     the bucket propagate.
     """
+    level = bucket.feature_level
     # ``restore_states`` reports a corrupt object.
     broker_ids = read_metadata(bucket, lambda *_: None).broker_ids or derived_broker_ids(node_id)
     with (
@@ -64,7 +64,7 @@ def restore_directory(
             version,
             clock,
             broker_ids=broker_ids,
-            feature_level=AUTOMATIC_LEVEL_MAX,
+            feature_level=level,
         ) as (
             staging,
             identity,

@@ -71,6 +71,7 @@ def build_cloud_tier(
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             supports=lambda feature: view.cluster.supports(feature),  # noqa: PLW0108 - the view is replaced
+            feature_level=lambda: directory.feature_level,
             broker_ids=lambda: view.cluster.broker_ids,
             can_flush_metadata=lambda: (
                 has_quorum() and view.cluster.supports(Feature.METADATA_FLUSH)

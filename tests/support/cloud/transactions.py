@@ -6,7 +6,8 @@ from contextlib import closing
 import pytest
 
 from sprawl._native import SegmentManifest
-from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
+from sprawl.cloud.commit.metadata import decode_metadata
+from sprawl.cloud.store.layout import METADATA_KEY
 from tests.support.api.calls import call
 from tests.support.api.tiers import post
 from tests.support.cloud.queries import settings_of

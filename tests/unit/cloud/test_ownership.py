@@ -7,9 +7,12 @@ import msgspec
 import pytest
 
 from sprawl.cloud.fencing import generations
+from sprawl.cloud.fencing.history import BucketLevel, put_history, read_marker
 from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.layout import cluster_id_of
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import Unavailable
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import running, upload_until
@@ -90,3 +93,27 @@ async def test_the_newest_generation_is_found_from_any_hint(worker, place):
     for hint in range(16):
         for hints in ([hint], [hint, hint + 1]):
             assert (await generations.read_latest(prefix, hints)).number == 13
+
+
+@pytest.mark.parametrize("is_subscriptions", [False, True])
+async def test_a_higher_level_is_recorded_before_the_next_write(
+    recorder, monkeypatch, is_subscriptions
+):
+    level, path = SUPPORTED_FEATURE_LEVEL, recorder.prefix.path
+    remote, history = recorder.prefix.remote, recorder.ownership.record.history
+    assert await read_marker(remote, path) == (history, level)
+    await put_history(remote, cluster_id_of(path), history, create_only=False)
+    monkeypatch.setattr(recorder.bucket_level, "_recorded", None)
+    if is_subscriptions:
+        await recorder.subscriptions_object.upload({b"s" * 9: b"config"}, recorder.epoch)
+    else:
+        await recorder.ownership.acquire()
+    assert await read_marker(remote, path) == (history, level)
+
+
+async def test_the_marker_of_another_log_is_not_overwritten(recorder):
+    remote, path = recorder.prefix.remote, recorder.prefix.path
+    await put_history(remote, cluster_id_of(path), "e" * 32, create_only=False)
+    with pytest.raises(Unavailable, match="belongs to another log"):
+        await BucketLevel(recorder.prefix, lambda: "d" * 32, lambda: 12).record()
+    assert await read_marker(remote, path) == ("e" * 32, 11)

@@ -9,7 +9,7 @@ from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools.readable_rows import find_readable
 from sprawl.cloud.tools.restore_topics import merge_topics
-from sprawl.errors import ObjectDamaged
+from sprawl.errors import BucketTooNew, ObjectDamaged
 from tests.models import segment
 from tests.models.bucket import CLUSTER, FolderBucket, topic_record
 from tests.support.fakes.clock import ManualClock
@@ -69,7 +69,7 @@ def test_a_record_that_ends_before_its_name_is_rejected():
 def test_unknown_settings_are_rejected():
     record = bytearray(topic_record("a"))
     record[3] = 16
-    with pytest.raises(ObjectDamaged, match="flags 0x10"):
+    with pytest.raises(BucketTooNew, match="flags 0x10"):
         merge_topics([{b"id": bytes(record)}], 77)
 
 

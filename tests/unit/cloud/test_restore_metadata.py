@@ -6,12 +6,12 @@ import struct
 import pytest
 from msgspec.structs import replace
 
-from sprawl.cloud.commit.metadata import METADATA_KEY, BucketMetadata, encode_metadata
+from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.subscriptions_object import pack_states
-from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, build_name
+from sprawl.cloud.store.layout import METADATA_KEY, SUBSCRIPTIONS_KEY, build_name
 from sprawl.cloud.tools.readable_rows import find_readable
 from sprawl.cloud.tools.restore_topics import merge_topics
-from sprawl.errors import ObjectDamaged
+from sprawl.errors import BucketTooNew, ObjectDamaged
 from sprawl.log.checkpoint.records import subscription_states
 from tests.models import segment
 from tests.models.bucket import FolderBucket, filled, topic_record
@@ -53,7 +53,7 @@ def test_the_metadata_object_overrides_the_topics_of_a_pending_build(tmp_path):
 @pytest.mark.parametrize("is_superseded", [False, True])
 def test_the_newer_copy_of_the_subscriptions_is_restored(tmp_path, is_superseded):
     bucket = filled(tmp_path)
-    of_commit, of_metadata = {b"a": b"commit"}, {b"b": b"metadata"}
+    of_commit, of_metadata = {b"s" + key(1): b"commit"}, {b"s" + key(2): b"metadata"}
     data = pack_states(list(of_commit.items()))
     bucket.put(SUBSCRIPTIONS_KEY, data)
     sha256 = hashlib.sha256(data if is_superseded else b"").digest()
@@ -73,10 +73,10 @@ def test_the_newest_topic_keeps_a_reused_name():
     assert topics[key(9)].record == topic_record("a", deleted_ns=77, ttl_history=[(1, 60)])
 
 
-@pytest.mark.parametrize("version", [1, 3])
-def test_a_topic_record_of_another_version_is_rejected(version):
+@pytest.mark.parametrize(("version", "error"), [(1, ObjectDamaged), (3, BucketTooNew)])
+def test_a_topic_record_of_another_version_is_rejected(version, error):
     record = bytes([version]) + topic_record("a")[1:]
-    with pytest.raises(ObjectDamaged, match=f"version {version} is not supported"):
+    with pytest.raises(error, match=f"version {version}"):
         merge_topics([{key(9): record}], now_ns=1)
 
 
@@ -88,8 +88,8 @@ def test_a_stale_record_does_not_shrink_a_topic():
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"garbage", encode_metadata(EMPTY)[:-1], encode_metadata(replace(EMPTY, version=2))],
-    ids=["empty", "garbage", "truncated", "newer"],
+    [b"", b"garbage", encode_metadata(EMPTY)[:-1]],
+    ids=["empty", "garbage", "truncated"],
 )
 def test_an_unreadable_snapshot_fails_the_restore_unless_skipped(tmp_path, data):
     bucket = filled(tmp_path)

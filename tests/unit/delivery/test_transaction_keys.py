@@ -198,7 +198,9 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
             SimpleNamespace(store=store, now_ns=int),
             SimpleNamespace(led_epochs=lambda: {SLOT: 1}),
         )
-        uploader = ReceiptUploader(local, led, objects, AsyncMock(return_value="0" * 32))
+        uploader = ReceiptUploader(
+            local, led, objects, AsyncMock(return_value="0" * 32), AsyncMock()
+        )
         for first in (0, 50, 100):
             before = dict(log.records)
             for number in range(first, first + 50):
@@ -230,7 +232,10 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
 
 async def test_a_slow_receipt_upload_delays_only_one_flush(monkeypatch):
     monkeypatch.setattr("sprawl.cloud.commit.receipt_uploader._FLUSH_TIMEOUT_S", 0)
-    uploader, finished = ReceiptUploader(Mock(), Mock(), Objects(), AsyncMock()), asyncio.Event()
+    uploader, finished = (
+        ReceiptUploader(Mock(), Mock(), Objects(), AsyncMock(), AsyncMock()),
+        asyncio.Event(),
+    )
     uploader._upload = upload = AsyncMock(side_effect=finished.wait)
     for _ in range(3):
         await uploader.flush()
