@@ -334,7 +334,7 @@ class LocalBroker:
         self.dead_letter_writer.stop()
         for task in self._tasks:
             task.cancel()
-        self.delivery.writer.save_leases(tuple(self.delivery.table.loaded_subscriptions))
+        self.delivery.writer.write_all(tuple(self.delivery.table.loaded_subscriptions))
 
     async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""

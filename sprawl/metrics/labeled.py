@@ -21,6 +21,7 @@ class SubscriptionValues(NamedTuple):
     redelivered: int
     dead_lettered: int
     dead_letter_depth: int
+    due: int
 
 
 class GroupValues(NamedTuple):
@@ -105,6 +106,11 @@ _SUBSCRIPTION_METRICS: Final = (
         "sprawl_subscription_dead_letter_depth_messages",
         "gauge",
         "dead letters that are neither redriven nor purged, by subscription",
+    ),
+    Metric(
+        "sprawl_subscription_due_messages",
+        "gauge",
+        "unacknowledged messages that wait for no delay or retry, by subscription",
     ),
 )
 _REPLICATION_LAG: Final = Metric(

@@ -109,6 +109,6 @@ def test_leases_and_extensions_survive_an_immediate_crash(broker):
     broker.start()
     assert queue.pull() == []
     ends = [datetime.fromisoformat(one["until"]).timestamp() for one in listed(queue, "leased")]
-    assert round(ends[0] - time.time(), -2) == 900
+    assert [round(end - time.time(), -2) for end in ends] == [900, 600]
     queue.respond("ack", extended + response.json()["messages"])
     assert [(one["payload"], one["attempt"]) for one in queue.take(2)] == [("second", 1)] * 2

@@ -20,10 +20,14 @@ Consumer = tuple[LiveSubscription, PullOptions]
 
 
 class WorkerIdentity(NamedTuple):
-    """The name that a client gave itself, which may be empty, and its IP address."""
+    """The name that a client gave itself, which may be empty, and its IP address.
+
+    A worker that ``prefetches`` may lease messages before it can start them, and confirms starts.
+    """
 
     name: bytes
     address: str
+    prefetches: bool = False
 
 
 class Pulls:
@@ -66,17 +70,19 @@ class Pulls:
             bytes_max=bytes_max,
             lease_s=lease_s,
             is_stream=is_stream,
+            is_prefetch=identity.prefetches,
         )
-        worker = self._subscriptions.workers.touch(live, *identity)
+        worker = self._subscriptions.workers.touch(live, identity.name, identity.address)
         if form == "json" and live.config.ack == "explicit":
-            return live, worker.batch_options(options)
+            return live, worker.batch_options(options, is_prefetch=options.is_prefetch)
         # Credit and automatic acks apply per consumer, so this one keeps its own id.
         worker.add_consumer(live, options.consumer)
         return live, options
 
     def record_extension(self, name: str, identity: WorkerIdentity, lease_s: float) -> None:
         """Record that a worker extends leases. A busy worker may send no other request."""
-        worker = self._subscriptions.workers.touch(self._subscriptions.table.get(name), *identity)
+        live = self._subscriptions.table.get(name)
+        worker = self._subscriptions.workers.touch(live, identity.name, identity.address)
         worker.extended_until_ns = worker.seen_ns + int(lease_s * SECOND_NS)
 
     async def pull(

@@ -25,8 +25,12 @@ from sprawl.limits import (
 )
 from sprawl.native_types import ListedRecord
 
-Verb = Literal["ack", "nack", "defer", "extend", "term"]
-"""Ack actions. ``defer`` is a nack that does not count as a delivery attempt."""
+Verb = Literal["ack", "nack", "defer", "extend", "start", "term"]
+"""Ack actions. ``defer`` is a nack that does not count as a delivery attempt, and ``start`` is an
+extension that makes a prefetched lease count as one. It needs ``Feature.JOB_STATE``.
+"""
+
+EXTENDING_VERBS: Final = frozenset({"extend", "start"})
 
 Form = Literal["json", "ndjson", "sse", "ws-json"]
 """Output formats: JSON array elements, JSON lines, server-sent events or WebSocket frames."""
@@ -114,7 +118,7 @@ class Acknowledge(_Request, tag=2):
 
     def __post_init__(self) -> None:
         is_timed = self.seconds is not None
-        if self.verb != "nack" and is_timed != (self.verb in {"defer", "extend"}):
+        if self.verb != "nack" and is_timed != (self.verb in {"defer", "extend", "start"}):
             raise ValueError(f"invalid ack action {self.verb} with duration {self.seconds}")
 
 
@@ -239,11 +243,16 @@ class CommitLeases(_Request, tag=22):
     is_follower: bool
 
 
+class Prefetch(Pull, tag=23):
+    """Like ``Pull``, and mark the leases as unstarted."""
+
+
 Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
 Request = (
     Pull
+    | Prefetch
     | Acknowledge
     | AcknowledgeLate
     | AcknowledgeAsFollower

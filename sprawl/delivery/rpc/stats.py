@@ -80,7 +80,8 @@ class SubscriptionStats:
 
     Times are in Unix nanoseconds, or None if not applicable. ``partitions`` lists all partitions
     or, if there are too many, some that have a backlog. ``is_whole`` is False if a partition leader
-    did not respond, and ``health`` is None if one is too old to report it.
+    did not respond, and ``health`` is None if one is too old to report it. ``not_due`` is a lower
+    bound of the delayed and retrying messages, which can include unread ones that ``states`` omits.
     """
 
     partitions_count: int
@@ -101,6 +102,7 @@ class SubscriptionStats:
     dropped: int = 0
     filtered: int = 0
     blocked: int = 0
+    not_due: int = 0
     partitions: list[PartitionSummary] = field(default_factory=list)
     states: StateSummary = field(default_factory=StateSummary)
     health: DeliveryHealth | None = None
@@ -108,7 +110,7 @@ class SubscriptionStats:
     @property
     def due(self) -> int:
         """The backlog without the messages that wait for a delay or a retry."""
-        return max(0, self.backlog - self.states.delayed)
+        return max(0, self.backlog - max(self.not_due, self.states.delayed))
 
     @property
     def estimated(self) -> list[str]:
@@ -139,6 +141,7 @@ class SubscriptionStats:
         """Merge in the same subscription's statistics from another partition leader."""
         for name in _SUMMED_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
+        self.not_due += max(other.not_due, other.states.delayed)
         self._merge_times(other)
         self.states.join(other.states, leases_max)
         if self.health is None or other.health is None:
@@ -185,6 +188,8 @@ async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionS
         partitions = native.partition_stats(first, PARTITION_STATS_AT_ONCE)
         for one in partitions:
             stats.add(one)
+        due = native.due_count(first, PARTITION_STATS_AT_ONCE, live.now_ns())
+        stats.not_due += sum(one.backlog for one in partitions) - due
         indexes = first, first + PARTITION_STATS_AT_ONCE
         summary = native.summarize(
             indexes, STATS_CONSUMERS_MAX, leases_max, live.failure_reasons, live.now_ns()

@@ -33,6 +33,7 @@ from sprawl.delivery.rpc.messages import (
     ListHolds,
     ListMessages,
     NextChunk,
+    Prefetch,
     Promote,
     PromoteRetries,
     Pull,
@@ -288,6 +289,7 @@ class LocalShards:
             messages_max=take.messages_max,
             bytes_max=take.bytes_max,
             lease_ns=take.lease_ns,
+            is_prefetch=isinstance(take, Prefetch),
         )
         try:
             # Respond early during a slow disk read, so that the owner can try other shards.

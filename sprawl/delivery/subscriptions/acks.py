@@ -6,7 +6,7 @@ from typing import Final, cast
 
 from sprawl._native import ForwardedAcks
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.rpc.messages import EXTENDING_VERBS, Verb
 from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
@@ -70,7 +70,10 @@ class AckHandler:
         ``accepts_late`` also accepts an expired lease whose message was not delivered again.
         """
         live = self._table.get(name)
-        if verb != "extend" and seconds is not None and seconds > LEASE_S_MAX:
+        if verb == "start" and not live.allows_prefetch:
+            # Every lease counts as started, and older shards do not know the verb.
+            verb = "extend"
+        if verb not in EXTENDING_VERBS and seconds is not None and seconds > LEASE_S_MAX:
             require_feature(live.native, Feature.QUEUES, f"a delay_s above {LEASE_S_MAX}")
         reason = reason[:REASON_LENGTH_MAX]
         outcome, written = self.apply_local(
@@ -111,9 +114,9 @@ class AckHandler:
         live.wake_unblocked_consumers()
         if "ok" not in outcome:
             return outcome, None
-        if verb not in {"ack", "extend"}:
+        if verb != "ack" and verb not in EXTENDING_VERBS:
             self._scheduler.store_dead_letters(live)
-        return outcome, self._writer.write_soon(live, with_leases=verb == "extend")
+        return outcome, self._writer.write_soon(live, with_leases=verb in EXTENDING_VERBS)
 
     def ack(
         self, live: LiveSubscription, body: bytes

@@ -15,7 +15,10 @@ STALLED_CONSUMER_MESSAGE: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PullOptions:
-    """A consumer's pull parameters. For a stream, the limits apply to all unacked messages."""
+    """A consumer's pull parameters. For a stream, the limits apply to all unacked messages.
+
+    With ``is_prefetch``, a lease that expires before the consumer starts it uses no attempt.
+    """
 
     consumer: int
     form: Form = "json"
@@ -23,6 +26,7 @@ class PullOptions:
     bytes_max: int
     lease_ns: int
     is_stream: bool = False
+    is_prefetch: bool = False
 
 
 @dataclass(slots=True)

@@ -26,6 +26,7 @@ from sprawl.delivery.subscriptions.consumer import (
 from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.errors import NotFound, SprawlError, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import DISK_READ_S_MAX, SHARD_SLOW_PULL_S
 from sprawl.model import Slots
 from sprawl.native_types import DeliveryGap
@@ -183,6 +184,11 @@ class LiveSubscription:
         return self._close_error is None and not self.is_paused
 
     @property
+    def allows_prefetch(self) -> bool:
+        """Whether leases can be marked as unstarted."""
+        return self.config.consumers_settle and self.native.supports(Feature.JOB_STATE)
+
+    @property
     def is_throttled(self) -> bool:
         """Whether ``max_rate`` allows no delivery now. A waiter is woken when that ends."""
         return self.rate_limiter is not None and self.rate_limiter.is_throttled
@@ -271,7 +277,13 @@ class LiveSubscription:
         if self.shards is not None:
             self.shards.coordinate()
         data = self.native.pull(
-            options.form, messages_max, bytes_max, options.lease_ns, options.consumer, now_ns
+            options.form,
+            messages_max,
+            bytes_max,
+            options.lease_ns,
+            options.consumer,
+            now_ns,
+            options.is_prefetch,
         )
         if data is None:
             return None

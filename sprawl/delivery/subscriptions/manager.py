@@ -416,6 +416,7 @@ class Subscriptions:
         lease_s: float | None = None,
         is_stream: bool = False,
         is_push: bool = False,
+        is_prefetch: bool = False,
     ) -> tuple[LiveSubscription, PullOptions]:
         """Look up a subscription and build the pull request for a new consumer.
 
@@ -436,6 +437,7 @@ class Subscriptions:
             bytes_max=bytes_max,
             lease_ns=lease_ns,
             is_stream=is_stream,
+            is_prefetch=is_prefetch and live.allows_prefetch,
         )
 
     def new_consumer(self) -> int:

@@ -94,11 +94,12 @@ class DeliveryMetrics:
                     messages, due_ns, end, cost = live.native.measure_lag(
                         first, _PARTITIONS_PER_TICK_MAX
                     )
+                    due = live.native.due_count(first, end - first, self._now_ns())
                     if live.native.settle_removed(first, end):
                         live.mark_busy()
                         live.wake_unblocked_consumers()
                     first = end
-                    backlog.add(Backlog(messages, 0, due_ns))
+                    backlog.add(Backlog(messages, 0, due_ns, due_messages=due))
                     is_done = cost < _PARTITIONS_PER_TICK_MAX
                     spent += 1 + cost
                     if spent >= _PARTITIONS_PER_TICK_MAX:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from sprawl._native import write_progress
@@ -71,12 +71,8 @@ class ProgressWriter:
         else:
             written.set_result(None)
 
-    def save_leases(self, lives: Collection[LiveSubscription]) -> None:
-        """Append all unwritten progress and the end of every lease, before the node stops."""
-        self.write_all(lives)
-
     def write_all(self, lives: Iterable[LiveSubscription]) -> None:
-        """Append all unwritten progress for the next leader. A failure is only logged."""
+        """Append all unwritten progress for the next leader or start. A failure is only logged."""
         try:
             write_progress([live.native for live in lives], True, self._now_ns())
         except SprawlError as error:

@@ -36,6 +36,7 @@ from sprawl.delivery.rpc.messages import (
     MessageState,
     Poll,
     Position,
+    Prefetch,
     PromotedRetries,
     PromoteRetries,
     Pull,
@@ -294,7 +295,7 @@ class RemoteShards:
         self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
     ) -> Response:
         is_auto = self._live.config.ack == "auto" and node_id != self._router.node_id
-        request = Pull(
+        request = (Prefetch if options.is_prefetch else Pull)(
             self._router.new_consumer() if is_auto else options.consumer,
             options.form,
             min(options.messages_max, PULL_MESSAGES_MAX),

@@ -40,17 +40,19 @@ class Worker:
     other_consumers: list[int] = field(default_factory=list)
     _last_options: tuple[PullOptions, PullOptions] | None = None
 
-    def batch_options(self, limits: PullOptions) -> PullOptions:
+    def batch_options(self, limits: PullOptions, *, is_prefetch: bool = False) -> PullOptions:
         """Return the options of a batch pull with ``limits`` and this worker's consumer id."""
-        if self._last_options is None or self._last_options[0] is not limits:
+        last = self._last_options
+        if last is None or last[0] is not limits or last[1].is_prefetch != is_prefetch:
             options = PullOptions(
                 consumer=self.consumer,
                 messages_max=limits.messages_max,
                 bytes_max=limits.bytes_max,
                 lease_ns=limits.lease_ns,
+                is_prefetch=is_prefetch,
             )
-            self._last_options = limits, options
-        return self._last_options[1]
+            last = self._last_options = limits, options
+        return last[1]
 
     def add_consumer(self, live: LiveSubscription, consumer: int) -> None:
         """Attribute a consumer to this worker, and forget old ones in amortized constant time."""

@@ -17,6 +17,9 @@ from sprawl.limits import (
 _WORKER_NAME: Final = Parameter(
     "Worker-Name", str, "The name under which the caller is listed as a worker.", "header"
 )
+_PREFETCH: Final = Parameter(
+    "Prefetch", bool, "A lease that expires before its start uses no attempt.", "header"
+)
 _SETTINGS_ERRORS: Final = (
     "bad_json",
     "invalid_member",
@@ -106,6 +109,7 @@ def endpoints() -> Iterator[Endpoint]:
         handler=v1_subscriptions.pull,
         parameters=(
             _WORKER_NAME,
+            _PREFETCH,
             Parameter(
                 "Pull-Id",
                 str,
@@ -137,6 +141,7 @@ def endpoints() -> Iterator[Endpoint]:
             Parameter("lease_s", integer(1, LEASE_S_MAX), "Lease in seconds; also `5m`."),
             TICKET,
             _WORKER_NAME,
+            _PREFETCH,
         ),
         responses={200: responses.Deliveries},
         response_types=("text/event-stream", "application/x-ndjson"),

@@ -6,7 +6,7 @@ The HTTP handlers, the pull fast path and the subscription WebSocket share these
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
 
 import orjson
 from msgspec import UNSET, to_builtins
@@ -15,7 +15,7 @@ from sprawl._native import Credit
 from sprawl.broker.subscriptions.acks import AckCommand
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, WorkerIdentity
 from sprawl.broker.subscriptions.pull_ids import PullKey
-from sprawl.delivery.rpc.messages import Form
+from sprawl.delivery.rpc.messages import Form, Verb
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.json_body import convert
@@ -26,38 +26,30 @@ from sprawl.security.principal import Principal
 _PULL_ID_REGEX: Final = re.compile(rb"[!-~]{1,64}")
 
 
-class PullHeaders(NamedTuple):
-    """The headers ``Worker-Name`` and ``Pull-Id`` of a pull.
+def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
+    """Return the worker that sent a request, from its ``Worker-Name`` and ``Prefetch`` headers.
 
-    They have no ``Sprawl-`` prefix, for which earlier releases would warn and leave their fast path.
+    The headers of consumers have no ``Sprawl-`` prefix, for which earlier releases would warn and
+    leave their fast path.
     """
-
-    worker_name: bytes
-    pull_id: bytes | None
-
-    def key(self, live: LiveSubscription, principal: Principal | None) -> PullKey | None:
-        """Return the key under which a repeat finds the pull, or None if it has no id."""
-        if self.pull_id is None:
-            return None
-        return PullKey("" if principal is None else principal.name, live.number, self.pull_id)
-
-
-def parse_pull_headers(headers: Iterable[tuple[bytes, bytes]]) -> PullHeaders:
-    """Read the headers of a pull. Raises InvalidRequest."""
     by_name = dict(headers)
-    pull_id = by_name.get(b"pull-id")
-    if pull_id is not None and _PULL_ID_REGEX.fullmatch(pull_id) is None:
+    prefetches = by_name.get(b"prefetch", b"").lower() == b"true"
+    return WorkerIdentity(by_name.get(b"worker-name", b""), address, prefetches)
+
+
+def pull_key(
+    headers: Iterable[tuple[bytes, bytes]], live: LiveSubscription, principal: Principal | None
+) -> PullKey | None:
+    """Return the key of a pull that has a ``Pull-Id`` header. Raises InvalidRequest."""
+    if (pull_id := dict(headers).get(b"pull-id")) is None:
+        return None
+    if _PULL_ID_REGEX.fullmatch(pull_id) is None:
         raise InvalidRequest(
             f"Pull-Id is {pull_id[:80].decode('latin-1')!r}; use 1 to 64 printable ASCII "
             "characters without spaces",
             code="invalid_parameter",
         )
-    return PullHeaders(by_name.get(b"worker-name", b""), pull_id)
-
-
-def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
-    """Return the worker that sent a request with these headers."""
-    return WorkerIdentity(dict(headers).get(b"worker-name", b""), address)
+    return PullKey("" if principal is None else principal.name, live.number, pull_id)
 
 
 def pull_bytes_max(requested: int, principal: Principal | None) -> int:
@@ -108,23 +100,29 @@ def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckC
         return AckCommand("nack", ack_ids, delay_s, request.reason, accepts_late=request.late)
     if isinstance(request, Extend):
         lease_s = default_lease_s if request.lease_s is UNSET else request.lease_s
-        return AckCommand("extend", ack_ids, lease_s, accepts_late=request.late)
+        verb: Verb = "start" if request.started else "extend"
+        return AckCommand(verb, ack_ids, lease_s, accepts_late=request.late)
     if isinstance(request, Term):
         return AckCommand("term", ack_ids, reason=request.reason, accepts_late=request.late)
     return AckCommand("ack", ack_ids, accepts_late=request.late)
 
 
 def encode_pull_response(
-    batch: PulledBatch | None, topics: tuple[str, ...], ack_results: bytes = b""
+    batch: PulledBatch | None,
+    topics: tuple[str, ...],
+    ack_results: bytes = b"",
+    *,
+    is_prefetch: bool = False,
 ) -> bytes:
     """Encode the response to a pull from a subscription to ``topics``.
 
     ``ack_results`` is empty or ``,"results":[...]``.
     """
+    rest = b',"prefetched":true' + ack_results if is_prefetch else ack_results
     if batch is None:
-        return b'{"messages":[]%b}\n' % ack_results
+        return b'{"messages":[]%b}\n' % rest
     gaps = b',"gaps":' + orjson.dumps(batch.gaps) if batch.gaps else b""
-    return b'{"messages":[%b]%b%b%b}\n' % (batch.data, _topic_field(topics), gaps, ack_results)
+    return b'{"messages":[%b]%b%b%b}\n' % (batch.data, _topic_field(topics), gaps, rest)
 
 
 @lru_cache(maxsize=4_096)

@@ -200,9 +200,13 @@ class Nack(Ack):
 
 
 class Extend(Ack):
-    """Messages whose leases to extend. `lease_s` defaults to the subscription's setting."""
+    """Messages whose leases to extend. `lease_s` defaults to the subscription's setting.
+
+    With `started`, prefetched leases count as attempts from now on.
+    """
 
     lease_s: _Lease | UnsetType = UNSET
+    started: bool = False
 
 
 class Term(Ack):

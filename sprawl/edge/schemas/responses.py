@@ -238,22 +238,30 @@ class SubscriptionPage(TypedDict):
 
 
 class LeasedMessage(Message):
-    """A message delivered by a subscription. Acknowledge it with `ack_id` before `lease_until`."""
+    """A message delivered by a subscription. Acknowledge it with `ack_id` before `lease_until`.
+
+    With `confirm_start`, run it only after `:extend` with `started` has returned `ok`.
+    """
 
     ack_id: str
     attempt: Count
     lease_until: Time
+    confirm_start: NotRequired[bool]
+    idempotency_key: NotRequired[str]
+    idempotency_key_base64: NotRequired[str]
 
 
 class Deliveries(TypedDict):
     """Leased messages, and the results of any acks sent with the pull.
 
     `topic` is set if the subscription has a single topic. Its messages then omit the name.
+    `prefetched` is true if the `Prefetch` header was honoured.
     """
 
     messages: list[LeasedMessage]
     topic: NotRequired[str]
     gaps: NotRequired[list[JsonObject]]
+    prefetched: NotRequired[bool]
     results: NotRequired[list[AckResult]]
 
 

@@ -18,9 +18,10 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import (
     encode_pull_response,
+    identify_worker,
     open_consumer,
-    parse_pull_headers,
     pull_bytes_max,
+    pull_key,
 )
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
@@ -110,26 +111,27 @@ class PullFastPath:
         if live.config.ack != "explicit":
             # The other ack modes need work before or after the response is written.
             return False
+        headers = request.headers
+        principal = None if connection.guard is None else connection.guard.principal
         try:
-            headers = parse_pull_headers(request.headers)
+            key = pull_key(headers, live, principal)
         except InvalidRequest:
             return False
-        principal = None if connection.guard is None else connection.guard.principal
-        key = headers.key(live, principal)
         if key is not None and key in self._pulls.ids:
             return False
         body, acks = _split_acks(request.body)
-        sender, address = headers.worker_name, connection.peer[0]
-        decoded = live.parsed_pull_cache.get(body) or self._decode(
-            live, body, WorkerIdentity(sender, address)
-        )
+        sender = identify_worker(headers, connection.peer[0])
+        decoded = live.parsed_pull_cache.get(body) or self._decode(live, body, sender)
         if decoded is None:
             return False
         limits, wait_s = decoded
         if principal is not None and pull_bytes_max(limits.bytes_max, principal) < limits.bytes_max:
             # The cached limits are shared by all callers.
             return False
-        options = self._subscriptions.workers.touch(live, sender, address).batch_options(limits)
+        worker = self._subscriptions.workers.touch(live, sender.name, sender.address)
+        options = worker.batch_options(
+            limits, is_prefetch=sender.prefetches and live.allows_prefetch
+        )
         pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s, key)
         self.waiting[connection] = pull
         if not acks:
@@ -242,7 +244,12 @@ class _HttpPull(PendingPull):
             self._unsent = (batch,)
             return
         self._fast_path.waiting.pop(self._connection, None)
-        body = encode_pull_response(batch, self._live.config.topics, self._ack_results)
+        body = encode_pull_response(
+            batch,
+            self._live.config.topics,
+            self._ack_results,
+            is_prefetch=self.pull_options.is_prefetch,
+        )
         self._fast_path.respond(self._connection, body)
 
     def send_error(self, error: SprawlError) -> None:

@@ -22,6 +22,7 @@ from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_start import default_start_of_put
 from sprawl.broker.subscriptions.listing import subscriptions_page
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.delivery.rpc.messages import EXTENDING_VERBS
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -35,7 +36,7 @@ from sprawl.edge.request.consumer_requests import (
     encode_pull_response,
     identify_worker,
     open_consumer,
-    parse_pull_headers,
+    pull_key,
 )
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
@@ -184,7 +185,6 @@ async def pull(call: Call) -> Response:
     ``pull_fast_path``.
     """
     request = decode(call.take_body(), requests.Pull)
-    headers = parse_pull_headers(call.headers.raw)
     if (form := stream_format(call)) is not None:
         if request.ack_ids is not UNSET:
             raise InvalidRequest(
@@ -194,13 +194,15 @@ async def pull(call: Call) -> Response:
             )
         if request.wait_s:
             call.warnings.append(ignored("field", "wait_s", "a stream waits indefinitely"))
-        if headers.pull_id is not None:
+        if "pull-id" in call.headers:
             call.warnings.append(ignored("header", "Pull-Id", "a stream cannot be repeated"))
         return stream_response(call, form, request)
     pulls = call.broker.pulls
     worker = identify_worker(call.headers.raw, call.peer)
     live, pull_options = open_consumer(pulls, call.path["name"], worker, request, call.principal)
-    key = headers.key(live, call.principal) if live.config.ack == "explicit" else None
+    key = (
+        pull_key(call.headers.raw, live, call.principal) if live.config.ack == "explicit" else None
+    )
     results = []
     if request.ack_ids:
         results = await call.broker.acks.execute(live.name, AckCommand("ack", request.ack_ids))
@@ -214,7 +216,9 @@ async def pull(call: Call) -> Response:
         batch = await call.broker.idempotent_pulls.pull(
             live, pull_options, wait_s, key, has_acked=has_acked
         )
-    body = encode_pull_response(batch, live.config.topics, ack_results)
+    body = encode_pull_response(
+        batch, live.config.topics, ack_results, is_prefetch=pull_options.is_prefetch
+    )
     if not batch or live.config.ack != "auto":
         return Response(body, media_type="application/json")
 
@@ -335,7 +339,7 @@ async def _execute_ack(call: Call, model: type[requests.Ack]) -> Response:
     name = call.path["name"]
     request = decode(call.take_body(), model)
     command = ack_command(request, call.broker.delivery.table.get(name).config.lease_s)
-    if command.verb == "extend":
+    if command.verb in EXTENDING_VERBS:
         worker = identify_worker(call.headers.raw, call.peer)
         call.broker.pulls.record_extension(name, worker, command.seconds or 0)
     return json_response({"results": await call.broker.acks.execute(name, command)})
