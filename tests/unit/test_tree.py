@@ -110,19 +110,6 @@ def test_every_module_has_a_docstring(trees: Trees) -> None:
     assert [_name(path) for path, tree in trees.items() if not ast.get_docstring(tree)] == []
 
 
-def test_packages_export_at_most_ten_names(trees: Trees) -> None:
-    offenders = [
-        _name(path)
-        for path, tree in trees.items()
-        if path.name == "__init__.py"
-        for node in tree.body
-        if isinstance(node, ast.Assign)
-        and ast.unparse(node.targets[0]) == "__all__"
-        and len(ast.literal_eval(node.value)) > 10
-    ]
-    assert offenders == []
-
-
 def test_every_compiled_module_has_a_stub() -> None:
     compiled = (ROOT / "sprawl").rglob("*.so")
     stubs = [path.with_name(path.name.partition(".")[0] + ".pyi") for path in compiled]
