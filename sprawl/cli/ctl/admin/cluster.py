@@ -63,8 +63,6 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
             "http": f"{member.address}:{member.http_port}",
             "state": "decommissioned" if member.decommissioned else member.state,
             "liveness": member.liveness,
-            "version": member.version,
-            "level": member.feature_level,
             "leads": member.leads,
             "replicas": member.replicas,
             "appended_per_s": member.load and member.load.appended_per_s,
@@ -73,6 +71,8 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
             "memory_mib": member.load and round(member.load.memory_bytes / MIB, 1),
             "uptime_s": member.load and round(member.load.uptime_s),
             "clock_ahead_s": member.load and round(member.load.clock_ahead_s, 1),
+            "version": member.version,
+            "level": member.feature_level,
             **({"incoming": member.incoming, "outgoing": member.outgoing} if is_moving else {}),
             **({"snapshot": _snapshot_progress(member)} if is_copying else {}),
         }
