@@ -1,17 +1,14 @@
 """``sprawlctl backup create`` works between this version and 0.2.0, which has backup format 1."""
 
 import json
-import os
-import subprocess
-import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from sprawl._native import encode_batch
 from tests.compat.builds import with_release
 from tests.compat.cases import call, pull
+from tests.compat.versions import CURRENT, run_ctl_of
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import payloads, store
 from tests.support.api.dead_letters import listed
@@ -27,19 +24,12 @@ pytestmark = [
     with_release("0.2.0"),
 ]
 
-_ROOT = Path(__file__).resolve().parents[2]
 _TOPICS = [f"jobs-{number}" for number in range(8)]
 
 
 def _backup_command(root, *words, status=0):
     """Run the ``sprawlctl backup`` of a source tree, and return its error output."""
-    command = [sys.executable, "-m", "sprawl.cli.ctl", "backup", *map(str, words)]
-    variables = os.environ | {"PYTHONPATH": str(root)}
-    done = subprocess.run(
-        command, cwd=root, env=variables, check=False, capture_output=True, text=True
-    )
-    assert done.returncode == status, done.stderr
-    return done.stderr
+    return run_ctl_of(root, "backup", *words, status=status).stderr
 
 
 @pytest.mark.parametrize("versions", ["old", "new", "old old new"])
@@ -47,7 +37,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
     with closing(Nodes(tmp_path)) as nodes:
         for number, version in enumerate(versions.split()):
             node = nodes.make(f"n{number}", *nodes.all[:1])
-            node.root = release if version == "old" else _ROOT
+            node.root = release if version == "old" else CURRENT
             node.start()
         cluster = list(nodes.all)
         if len(cluster) > 1:
@@ -66,7 +56,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         assert is_old_format == (versions == "old")
         words = ("restore", tmp_path / "by-new", "--path", tmp_path / "downgraded")
         errors = _backup_command(release, *words, status=0 if is_old_format else 1)
-        assert is_old_format or f"backup format {3 if versions == 'new' else 2}" in errors
+        assert is_old_format or f"backup format {4 if versions == 'new' else 2}" in errors
 
         for name in ("by-new", "by-old"):
             restored = restore_and_start(nodes.make(f"from-{name}"), tmp_path / name)

@@ -1,45 +1,33 @@
 """A cluster of an earlier release is upgraded one node at a time, as docs/upgrading.md says."""
 
-import re
 from base64 import urlsafe_b64decode
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from sprawl.client.sync import Client
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from tests.compat.builds import with_release
 from tests.compat.cases import RELEASES, call, pull
 from tests.compat.traffic import Traffic
+from tests.compat.versions import CURRENT, assert_understood, restart_with, until_healthy
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.cluster_status import coordinator
 from tests.support.api.dead_letters import idempotency_key
 from tests.support.api.transactions import commit
+from tests.support.api.upgrades import finalize, until_level
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
 from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
-
-_ROOT = Path(__file__).resolve().parents[2]
-# What a node logs when it cannot understand a peer.
-_MISUNDERSTOOD = re.compile(
-    r"Traceback|is down: (invalid|malformed|unknown|no handler)|invalid Raft frames|does not know type"
-)
 
 
 @pytest.fixture
 def nodes(tmp_path):
     with closing(Nodes(tmp_path)) as made:
         yield made
-
-
-def _until_healthy(cluster):
-    """Wait for the state in which ``sprawlctl doctor`` passes and leadership is spread again."""
-    until_settled(cluster)
-    until(lambda: not any(ask(node, "/health")["problems"] for node in cluster), timeout_s=SETTLE_S)
 
 
 def _administer(cluster, step, *, has_bucket):
@@ -93,7 +81,7 @@ def _uploaded_count(cluster):
     return sum(ask(node, "/v1/tiers")["tiers"][2]["messages"] for node in cluster)
 
 
-@with_release("0.4.0", "0.3.0", "0.2.0")
+@with_release("0.5.0", "0.4.0", "0.3.0", "0.2.0")
 @pytest.mark.parametrize(
     ("count", "has_bucket"),
     [pytest.param(3, False, id="three-nodes"), pytest.param(4, True, id="sharded-with-bucket")],
@@ -106,7 +94,7 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         node.root = release
         node.spawn()
     cluster = nodes.all
-    _until_healthy(cluster)
+    until_healthy(cluster)
     committed = {}
 
     with Traffic(cluster) as traffic:
@@ -114,18 +102,19 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         for step, node in enumerate(cluster):
             assert node.stop() == 0
             traffic.wait_for_progress()
-            node.root = _ROOT
+            node.root = CURRENT
             node.start()
-            _until_healthy(cluster)
+            until_healthy(cluster)
             traffic.wait_for_progress()
             _administer(cluster, step, has_bucket=has_bucket)
             if release.name != RELEASES["0.2.0"] or node is cluster[-1]:
                 _use_transactions_and_schedules(cluster, step, committed)
+        finalize(cluster[0])
+        until_level(cluster, SUPPORTED_FEATURE_LEVEL)
+        traffic.wait_for_progress()
+        _use_transactions_and_schedules(cluster, "finalized", committed)
         traffic.finish()
-
-    for node in cluster:
-        lines = node.log.read_text().splitlines()
-        assert not list(filter(_MISUNDERSTOOD.search, lines)), node.name
+    assert_understood(cluster)
 
 
 @with_release("0.3.0", "0.2.0")
@@ -136,13 +125,10 @@ def test_both_versions_recognize_a_dead_letter_that_is_already_stored(release, n
         node.root = release
         node.spawn()
     cluster = old, _, upgraded = nodes.all
-    _until_healthy(cluster)
+    until_healthy(cluster)
     call(old, "PUT", "/v1/topics/jobs", {"partitions": 32})
     call(old, "PUT", "/v1/subscriptions/work", {"topics": ["jobs"], "from": "latest"})
-    assert upgraded.stop() == 0
-    upgraded.root = _ROOT
-    upgraded.start()
-    _until_healthy(cluster)
+    restart_with(CURRENT, upgraded, cluster)
     for partition in range(32):
         store(old, "jobs", "job", params={"partition": partition})
 
@@ -168,26 +154,20 @@ def test_first_subscription_is_created_during_the_upgrade(release, nodes, has_ne
         node.root = release
         node.spawn()
     cluster = nodes.all
-    _until_healthy(cluster)
+    until_healthy(cluster)
     leader = coordinator(cluster[0])
     *followers, last = order = sorted(cluster, key=lambda node: node.name == leader)
 
-    def restart(node, root):
-        assert node.stop() == 0
-        node.root = root
-        node.start()
-        _until_healthy(cluster)
-
     # The first subscriptions are created after the first of these restarts.
-    restarts = [(node, _ROOT) for node in order]
+    restarts = [(node, CURRENT) for node in order]
     if has_new_coordinator:
         for node in followers:
-            restart(node, _ROOT)
+            restart_with(CURRENT, node, cluster)
         # An upgraded node takes over slot 0 from a node that returns with 0.2.0.
-        restarts = [(last, release), (last, _ROOT)]
+        restarts = [(last, release), (last, CURRENT)]
     names = []
     for step, (restarted, root) in enumerate(restarts):
-        restart(restarted, root)
+        restart_with(root, restarted, cluster)
         if step == 0:
             assert (coordinator(cluster[0]) != leader) == has_new_coordinator
         for node in order:
@@ -204,6 +184,5 @@ def test_first_subscription_is_created_during_the_upgrade(release, nodes, has_ne
             call(
                 cluster[(at + 1) % 3], "POST", f"/v1/subscriptions/{name}:ack", {"ack_ids": ack_ids}
             )
-        assert not call(restarted, "POST", "/v1/cluster:upgrade")["changed"]
     for name in names:
         assert call(cluster[0], "GET", f"/v1/subscriptions/{name}")["backlog"] == 0
