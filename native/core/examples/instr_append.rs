@@ -1,12 +1,19 @@
 //! One record of 100 bytes appended to a hot topic; 64 appends share a tick.
 mod common;
 
-use sprawl_core::log::{Log, NewRecord, Options};
+use sprawl_core::log::{Log, NewRecord, Options, Receipt};
+use sprawl_core::problem::Problem;
+use std::hint::black_box;
+
+type Publish = fn(&mut Log, u32, &NewRecord<'_>, &Options, i64) -> Result<Receipt, Problem>;
 
 fn append(log: &mut Log, topic: u32, count: usize) {
     let record = NewRecord { value: &[b'x'; 100], ..NewRecord::default() };
+    let options = Options::default();
+    // With one visible caller and constant input, the count would depend on what the compiler inlines.
+    let publish = black_box(Log::publish as Publish);
     for at in 0..count {
-        log.publish(topic, &record, &Options::default(), common::NOW).expect("taken");
+        publish(log, topic, &record, &options, common::NOW).expect("taken");
         if at % 64 == 63 {
             log.end_tick(common::NOW);
         }
