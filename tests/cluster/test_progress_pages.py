@@ -81,10 +81,11 @@ def test_an_edit_keeps_the_pages_that_it_names(nodes):
     taken = queue.take(900)
     queue.respond("ack", taken[1::2])
     queue.respond("nack", taken[::2], delay_s=0.2)
-    queue.take(450)
+    leased = queue.take(450)
     queue.edit(hold_retention=True)
     node.kill()
     node.start()
+    queue.respond("nack", leased, untried=True)
     assert sorted(job["offset"] for job in drain(queue)) == list(range(0, 900, 2))
     assert "are missing" not in node.log.read_text()
 

@@ -150,12 +150,17 @@ class PendingPull(ABC):
         """End the pull for its repeat. The result completes once it can lease nothing more."""
         stopped: asyncio.Future[None] = self._scheduler.loop.create_future()
         self._stop()
+
+        def on_stopped(_: object) -> None:
+            if not stopped.cancelled():
+                stopped.set_result(None)
+
         if self._is_done:
             self._send(None)
             stopped.set_result(None)
         else:
             assert self._task is not None, "only a request to a shard delays the stop"
-            self._task.add_done_callback(lambda _: stopped.done() or stopped.set_result(None))
+            self._task.add_done_callback(on_stopped)
         return stopped
 
     def _stop(self) -> None:

@@ -208,7 +208,7 @@ def test_cross_origin_page_cannot_read_or_write(browser: "Chrome", node: Running
 def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
     browser: "Chrome", start: Start, page: str, count: int
 ) -> None:
-    """Only messages that were unacknowledged at the crash are redelivered."""
+    """The page's acks survive the crash, and it reconnects for the other messages."""
     node = start()
     # No lease expires during this test.
     made = {"topics": ["jobs"], "lease_s": 3_600}
@@ -222,9 +222,16 @@ def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
         timeout_s=120,
     )
     until(lambda: of_page(browser, "told") == ["ok"] * 10, "responses to 10 acks", timeout_s=120)
+    url = f"{node.url}/v1/subscriptions/work"
+    httpx.post(f"{url}:pause", json={}).raise_for_status()
     node.kill()
     browser.execute_script("given.length = told.length = 0; mayAck = 1000")
     node.start()
+    assert httpx.get(url).json()["backlog"] == 20
+    # End the leases, which outlast the crash.
+    position = {"topic": "jobs", "offset": 10}
+    httpx.post(f"{url}:seek", json={"offsets": [position]}).raise_for_status()
+    httpx.post(f"{url}:resume", json={}).raise_for_status()
     until(
         lambda: len(of_page(browser, "told")) >= 20, "responses to the other 20 acks", timeout_s=120
     )
