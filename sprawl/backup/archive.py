@@ -160,7 +160,8 @@ def read_manifest(path: Path) -> Manifest:
         found = msgspec.json.decode(data, type=prepared(_Versioned)).format
         if not LMDB_FORMAT <= found <= FORMAT:
             raise ObjectDamaged(
-                f"{path} has backup format {found}; this version reads {LMDB_FORMAT} to {FORMAT}"
+                f"{path} has backup format {found}; this version reads {LMDB_FORMAT} to {FORMAT}, "
+                "so use a newer sprawlctl"
             )
         manifest = msgspec.json.decode(data, type=prepared(Manifest))
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -77,7 +77,7 @@ def test_existing_files_are_never_overwritten(source, backup, tmp_path):
         ("backup.json", None, "not a complete backup"),
         ("backup.json", lambda data: data.replace(b"false", b"true"), "checksum mismatch"),
         ("backup.json", lambda data: data.replace(b"log/entries", b"../entries"), "unexpected"),
-        ("backup.json", lambda data: data.replace(b'"format": 3', b'"format": 4'), "format 4"),
+        ("backup.json", lambda data: data.replace(b'"format": 4', b'"format": 5'), "format 5"),
     ],
 )
 def test_a_corrupt_backup_is_reported_and_not_restored(backup, tmp_path, name, change, message):

@@ -6,11 +6,15 @@ from contextlib import suppress
 
 import httpx
 import pytest
+from msgspec import structs
 
+from sprawl.backup.archive import MANIFEST_NAME, STATES_FILE, commit, read_manifest
+from sprawl.backup.feature_level import LEVEL_STATE
+from sprawl.backup.state_files import read_states, write_states
 from sprawl.features import AUTOMATIC_LEVEL_MAX as OLD
 from sprawl.features import SUPPORTED_FEATURE_LEVEL as NEW
 from sprawl.node.data.identity import read_identity
-from tests.support.api.backups import create_backup, restore_and_start
+from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import DISKLESS, until_both_replicate
@@ -82,6 +86,20 @@ def test_a_restored_directory_keeps_the_level_of_its_backup(nodes, tmp_path):
         restored = restore_and_start(nodes.make(f"from-{backup.name}"), backup)
         assert ask(restored, "/v1/cluster")["feature_level"] == level
         assert payloads(restored, "t") == ["kept"]
+
+
+def test_a_backup_of_a_later_level_is_neither_verified_nor_restored(nodes, tmp_path):
+    create_backup(nodes.start("source"), backup := tmp_path / "backup")
+    manifest = read_manifest(backup)
+    states = dict(read_states(backup / STATES_FILE)) | {LEVEL_STATE: b"%d" % (NEW + 1)}
+    (backup / STATES_FILE).unlink()
+    files = manifest.files | {STATES_FILE: write_states(backup, states.items())}
+    (later := tmp_path / "later").mkdir()
+    (backup / MANIFEST_NAME).unlink()
+    commit(backup.rename(later / "staging"), structs.replace(manifest, files=files))
+    for words in ("verify", later), ("restore", later, "--path", tmp_path / "data"):
+        assert "too new for this sprawlctl" in sprawlctl("backup", *words, status=1).stderr
+    assert not (tmp_path / "data").exists()
 
 
 @pytest.mark.long
