@@ -169,8 +169,8 @@ def _assert_in_progress(cluster):
     assert versions == [described["version"], PREVIOUS, PREVIOUS]
     response = httpx.post(f"{new.url}/v1/cluster:upgrade", timeout=60)
     assert (response.status_code, response.json()["code"]) == (409, "older_version")
-    # The release reports success to this request.
-    assert "upgrade every node first" in ctl(old, "cluster", "upgrade").stderr
+    for option in "--yes", "--dry-run":
+        assert "upgrade every node first" in ctl(old, "cluster", "upgrade", option).stderr
 
 
 def test_released_tools_work_until_finalization_and_a_new_member_rolls_back(

@@ -11,7 +11,7 @@ from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, 
 from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, InvalidRequest
 
 _PATH: Final = "/v1/cluster:upgrade"
 _EFFECT: Final = (
@@ -49,9 +49,14 @@ def upgrade(finish: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], outp
 
 
 async def _request(client: Client, path: str) -> dict[str, object]:
-    row = read(await client.post(path), dict[str, object])
+    """Send the request. An earlier node rejects a dry run, and otherwise reports a false success."""
+    try:
+        row = read(await client.post(path), dict[str, object])
+    except InvalidRequest as error:
+        if error.code != "invalid_parameter":
+            raise
+        row = {}
     if "feature_level" not in row:
-        # Such a node reports success without doing anything.
         raise Conflict(
             "a node runs version 0.5.0 or earlier: upgrade every node first", code="older_version"
         )
