@@ -5,6 +5,7 @@ import { get } from "../lib/api.js";
 import { NONE, bytes, count, duration, plural, sentence, sum } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
+import { VERSION_COLUMNS } from "./overview-upgrade.js";
 
 function usage(percent) {
   if (!Number.isFinite(percent)) return NONE;
@@ -41,6 +42,7 @@ export function Nodes({ cluster, nodeId, withLoad }) {
   const columns = [
     ["Node", name],
     ["Status", status],
+    ...VERSION_COLUMNS,
     ["Address", ({ url }) => html`<a href="${url}/console/">${url.split("//")[1]}</a>`],
     ["Slots led", (member) => count(member.leads), "number"],
     ["Replicas", replicas, "number"],

@@ -11,6 +11,7 @@ import { Anomalies, Forecast } from "./overview-forecast.js";
 import { HealthBadge } from "./overview-health.js";
 import { LeaderMoves } from "./overview-moves.js";
 import { Nodes, Storage } from "./overview-nodes.js";
+import { UpgradeNotice } from "./overview-upgrade.js";
 import { MirrorWarnings, useStalledMirrors } from "./topic-mirror.js";
 
 const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
@@ -78,6 +79,7 @@ export function Overview() {
     <${Header} title="Overview" badge=${badge}>
       ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
     <//>
+    <${UpgradeNotice} cluster=${cluster.data} />
     <${ConsumerWarnings} warnings=${subscriptions.data} />
     <${ConsumerWarnings} warnings=${groups.data} />
     <${MirrorWarnings} stalled=${mirrors.data} />

@@ -1,0 +1,64 @@
+"""The overview shows each node's version and level through an upgrade."""
+
+from contextlib import closing
+
+import pytest
+
+import sprawl
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from tests.compat.builds import release, with_release
+from tests.support.api.upgrades import finalize
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import until_settled
+
+__all__ = ["release"]
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(1_800),
+    pytest.mark.needs("chromium", "chromedriver", "selenium", "older-revision"),
+]
+
+
+def expect_nodes(page, *rows):
+    def shown():
+        columns = (page.texts(f"td[data-label={label}]") for label in ("Version", "Level"))
+        return tuple(zip(*columns, strict=False))
+
+    page.wait(lambda: shown() == rows)
+
+
+@with_release("0.5.0")
+def test_overview_follows_an_upgrade_until_it_is_finalized(page, release, tmp_path):
+    old, new = ("0.5.0", "11"), (sprawl.__version__, "11")
+
+    def upgrade(*upgraded):
+        for node in upgraded:
+            assert node.stop() == 0
+            node.root = current
+            node.start()
+            until_settled(nodes.all)
+
+    with closing(Nodes(tmp_path)) as nodes:
+        for number in range(3):
+            node = nodes.make(f"n{number}", *nodes.all[:1])
+            current, node.root = node.root, release
+            node.spawn()
+        until_settled(nodes.all)
+        first, *others = nodes.all
+
+        upgrade(first)
+        page.open(first)
+        expect_nodes(page, new, old, old)
+        page.expect("An upgrade is in progress", ".notice")
+        assert "sprawlctl cluster upgrade" not in page.text()
+
+        upgrade(*others)
+        expect_nodes(page, new, new, new)
+        page.expect(
+            "level 11. To enable the new features, run sprawlctl cluster upgrade.", ".notice"
+        )
+
+        finalize(first)
+        expect_nodes(page, *[(sprawl.__version__, str(SUPPORTED_FEATURE_LEVEL))] * 3)
+        assert "upgrade" not in " ".join(page.texts(".notice"))
