@@ -54,6 +54,7 @@ def main(address: str, port: str, node_port: str, directory: str) -> None:
     proxy = _Proxy(address, int(node_port), Path(directory))
     app = web.Application()
     app.router.add_post("/v1/cluster/members/{action:.+}", proxy.forward)
+    app.router.add_post("/v1/cluster:upgrade", proxy.forward)
     app.router.add_delete("/v1/{kind:topics|subscriptions}/{name}", proxy.forward)
     context = None
     if (proxy.secrets / "server-tls.crt").exists():

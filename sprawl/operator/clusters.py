@@ -7,7 +7,7 @@ import aiohttp
 from lightkube import ApiError
 
 from sprawl.limits import REPLICAS_WANTED_COUNT
-from sprawl.operator import credentials, manifests
+from sprawl.operator import credentials, manifests, upgrades
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import (
     CLUSTER_LABEL,
@@ -146,6 +146,10 @@ async def _execute(kube: Kube, nodes: NodeApi, resource: Json, state: State, ste
             await kube.patch(
                 "PersistentVolumeClaim", claim_name, {"spec": {"resources": resources}}
             )
+        case Action.FINALIZE:
+            # This step is irreversible. The update fails if the spec has changed since it was read.
+            await kube.update(resource, {"status": upgrades.status_fields(cluster, state)})
+            await nodes.request(state.pods[0].address, "POST", "/v1/cluster:upgrade")
         case Action.AUTOSCALE:
             await kube.update(resource, {"spec": {"replicas": step.size}})
 
@@ -184,6 +188,7 @@ def _status_fields(resource: Json, state: State, step: Step) -> Json:
         "updatedReplicas": sum(not pod.is_outdated for pod in pods),
         "selector": f"{CLUSTER_LABEL}={cluster.name}",
         "url": cluster.url,
+        **upgrades.status_fields(cluster, state),
         "nodeIds": old.get("nodeIds", {})
         | {cluster.pod_name(pod.ordinal): pod.node_id for pod in pods if pod.node_id},
     }

@@ -136,10 +136,13 @@ async def _query_node(nodes: NodeApi, pod: Pod) -> Pod:
             member["node_id"]: Member(
                 member["liveness"] not in ("dead", "left"),
                 member["replicas"] + member.get("incoming", 0),
+                member.get("feature_level", 0),
             )
             for member in membership["members"]
         },
         problems=frozenset(problem["code"] for problem in health["problems"]),
         is_reassigning=any(map(reassignment.get, ("pending_slots", "under_replicated_slots"))),
+        version=membership["version"],
+        upgrade=membership.get("upgrade", "none"),
     )
     return replace(pod, node_id=identity["node_id"], view=view)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from sprawl.limits import REPLICAS_WANTED_COUNT
 from sprawl.operator.model import Cluster, Json
 from sprawl.operator.state import Removal, State
+from sprawl.operator.upgrades import is_finalization_requested, pending_advice
 
 # Nodes need this long to report a follower as lagging.
 _STABLE_S: Final = 6
@@ -45,6 +46,7 @@ class Action(StrEnum):
     DELETE_CLAIM = "DeletingVolume"
     END_REMOVAL = "ScaledDown"
     EXPAND_CLAIM = "ExpandingVolume"
+    FINALIZE = "FinalizingUpgrade"
     AUTOSCALE = "Autoscaling"
 
 
@@ -85,9 +87,12 @@ def plan(cluster: Cluster, state: State) -> Step:
         pod = state.pods[max(outdated)]
         message = f"restarting {cluster.pod_name(pod.ordinal)}"
         return Step(Action.RESTART, message, pod.ordinal, pod.node_id)
+    if is_finalization_requested(cluster, state):
+        return Step(Action.FINALIZE, f"finalizing the upgrade to {cluster.spec['finalizeVersion']}")
     if (size := advised_replicas(cluster.spec, state)) != cluster.spec["replicas"]:
         return Step(Action.AUTOSCALE, f"setting replicas to {size}", size=size)
-    return Step(Action.NONE, "all pods are up to date and replication is healthy")
+    message, advice = "all pods are up to date and replication is healthy", pending_advice(state)
+    return Step(Action.NONE, f"{message}; {advice}" if advice else message)
 
 
 def max_unavailable(state: State) -> int:

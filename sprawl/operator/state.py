@@ -6,20 +6,26 @@ from typing import NamedTuple
 
 
 class Member(NamedTuple):
-    """A cluster member and the number of slots that it replicates or is receiving."""
+    """A cluster member and the number of slots that it replicates or is receiving.
+
+    ``feature_level`` is 0 in the view of a node before 0.6.0.
+    """
 
     is_alive: bool
     replicas: int
+    feature_level: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One node's view of the cluster."""
+    """One node's view of the cluster. ``version`` is its own, and ``upgrade`` is as in its API."""
 
     cluster_id: str
     members: Mapping[str, Member]
     problems: frozenset[str] = frozenset()
     is_reassigning: bool = False
+    version: str = ""
+    upgrade: str = "none"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

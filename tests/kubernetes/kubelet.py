@@ -23,7 +23,7 @@ from sprawl.operator.status import timestamp
 from tests.support.programs.child_process import ROOT
 
 IMAGE = "sprawl:test"
-"""The only image that can be pulled."""
+"""The image of this source tree."""
 
 _PROGRAMS = {
     "/app/sprawl": [str(Path(sys.executable).with_name("sprawl"))],
@@ -35,11 +35,15 @@ _VOLUME_SYNC_S = 3
 
 
 class Kubelet:
-    """Serves three hosts in three zones. ``pods`` has the running pods by uid."""
+    """Serves three hosts in three zones. ``pods`` has the running pods by uid.
+
+    ``images`` has the source tree of each image that can be pulled.
+    """
 
     def __init__(self, plane):
         self.plane = plane
         self.pods = {}
+        self.images = {IMAGE: ROOT}
         numbers = itertools.count()
         self.addresses = defaultdict(lambda: "127.1.{}.1{:02}".format(*divmod(next(numbers), 100)))
         # Like the kubelet's probes, these do not verify certificates.
@@ -146,7 +150,7 @@ class _Pod:
             self.volumes = {
                 volume["name"]: self._mount(volume) for volume in spec.get("volumes", [])
             }
-        if any(container["image"] != IMAGE for container in spec["containers"]):
+        if any(container["image"] not in self._kubelet.images for container in spec["containers"]):
             self._report("Pending", "ImagePullBackOff", False)
         elif any(self._run(init, is_init=True) != 0 for init in spec.get("initContainers", [])):
             self._report("Pending", "PodInitializing", False)
@@ -227,7 +231,7 @@ class _Pod:
         # There is no network namespace, so the default of 0.0.0.0 would leave loopback.
         environment = {
             "PATH": os.defpath,
-            "PYTHONPATH": str(ROOT),
+            "PYTHONPATH": str(self._kubelet.images[container["image"]]),
             "HOME": str(self._directory),
             "SPRAWL_HTTP_ADDR": self.address,
         }

@@ -21,6 +21,7 @@ def listener(**fields):
     [
         ("replicas", {"replicas": 0}),
         ("image", {"image": ""}),
+        ("finalizeVersion", {"finalizeVersion": "true"}),
         ("storage.size", {"storage": {"size": "10GB"}}),
         ("resources.limits.memory", {"resources": {"limits": {"memory": "lots"}}}),
         ("autoscaling.maxReplicas", {"autoscaling": {"minReplicas": 5, "maxReplicas": 4}}),

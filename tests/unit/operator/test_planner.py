@@ -7,6 +7,7 @@ import pytest
 from sprawl.operator.model import Cluster
 from sprawl.operator.planner import Action, max_unavailable, plan
 from sprawl.operator.state import Claim, Member, Pod, Removal, State, View
+from sprawl.operator.upgrades import status_fields
 
 _DOWN = {"is_ready": False, "is_running": False, "view": None}
 
@@ -118,6 +119,47 @@ def test_autoscaling(size, recommended, cooldown_s, expected):
     assert (found.action, found.size) == (
         (Action.NONE, 0) if expected == size else (Action.AUTOSCALE, expected)
     )
+
+
+def upgraded(version="0.6.0", upgrade="pending", **options):
+    return healthy(3, version=version, upgrade=upgrade, **options)
+
+
+@pytest.mark.parametrize(
+    ("state", "action"),
+    [
+        (upgraded(), Action.FINALIZE),
+        (upgraded(upgrade="in_progress"), Action.FINALIZE),
+        (upgraded(upgrade="none"), Action.NONE),
+        (upgraded("0.7.0"), Action.NONE),
+        (with_pod(upgraded(), 1, view=upgraded("0.5.0", "none").views[0]), Action.NONE),
+        (with_pod(upgraded(), 1, **_DOWN), Action.WAIT),
+        (with_pod(upgraded(), 1, ready_s=1), Action.WAIT),
+        (upgraded(problems=frozenset({"replica_lagging"})), Action.WAIT),
+        # The image has just been reverted.
+        (upgraded(is_outdated=True), Action.RESTART),
+        (replace(upgraded(), is_current=False), Action.WAIT),
+    ],
+)
+def test_only_a_healthy_cluster_of_the_named_version_is_finalized(state, action):
+    assert step(state, finalizeVersion="0.6.0").action is action
+    assert step(state).action is not Action.FINALIZE
+
+
+def test_a_pending_upgrade_names_the_value_that_finalizes_it():
+    message = step(upgraded("0.7.0"), finalizeVersion="0.6.0").message
+    assert message.endswith("set spec.finalizeVersion to 0.7.0")
+
+
+def test_status_has_what_is_known_about_each_node_during_a_rollout():
+    levels = {f"n{n}": Member(True, 9, 11) for n in range(3)}
+    state = with_pod(upgraded("0.5.0", "none"), 1, **_DOWN)
+    state = with_pod(state, 2, view=upgraded(upgrade="in_progress", members=levels).views[0])
+    cluster = Cluster("c", "default", "uid", {})
+    status = status_fields(cluster, state)
+    assert status["nodeSummary"] == "c-0=0.5.0/11,c-1=?/11,c-2=0.6.0/11"
+    assert (status["version"], status["upgrade"]) == ("0.5.0,0.6.0", "InProgress")
+    assert status_fields(cluster, replace(state, pods={})) == {}
 
 
 def test_unschedulable_pod_is_recreated_only_if_its_claim_is_missing():

@@ -22,7 +22,11 @@ spec:
         - { name: Up-to-date, type: integer, jsonPath: .status.updatedReplicas }
         - { name: Available, type: string, jsonPath: '.status.conditions[?(@.type=="Available")].status' }
         - { name: Status, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].reason' }
+        - { name: Version, type: string, jsonPath: .status.version }
+        - { name: Level, type: integer, jsonPath: .status.featureLevel }
+        - { name: Upgrade, type: string, jsonPath: .status.upgrade }
         - { name: Age, type: date, jsonPath: .metadata.creationTimestamp }
+        - { name: Nodes, type: string, priority: 1, jsonPath: .status.nodeSummary }
         - { name: Message, type: string, priority: 1, jsonPath: '.status.conditions[?(@.type=="Ready")].message' }
       schema:
         openAPIV3Schema:
@@ -60,6 +64,13 @@ spec:
               properties:
                 image: { type: string, pattern: '^\S+$' }
                 imagePullPolicy: { type: string, enum: [Always, IfNotPresent, Never], default: IfNotPresent }
+                finalizeVersion:
+                  description: >-
+                    Finalizes an upgrade once every pod is ready and runs exactly this version, such
+                    as 0.6.0. After that, image cannot be reverted to an earlier release.
+                  type: string
+                  maxLength: 64
+                  pattern: '^[0-9]+\.[0-9]+\.[0-9]+\S*$'
                 replicas:
                   type: integer
                   minimum: 1
@@ -268,6 +279,27 @@ spec:
                 selector: { type: string }
                 url: { type: string }
                 nodeIds: *strings
+                version:
+                  description: The versions that the responding nodes run, separated by commas.
+                  type: string
+                featureLevel:
+                  description: The lowest feature level of any node. Nodes before 0.6.0 report none.
+                  type: integer
+                upgrade:
+                  description: Pending means that every node is upgraded, and can still be rolled back.
+                  type: string
+                  enum: [None, InProgress, Pending]
+                nodes:
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      pod: { type: string }
+                      version: { type: string }
+                      featureLevel: { type: integer }
+                nodeSummary:
+                  description: The same as nodes, as POD=VERSION/LEVEL.
+                  type: string
                 lastScaleTime: { type: string, format: date-time }
                 removal:
                   description: The pod that a scale-down is removing.
