@@ -277,7 +277,8 @@ fn subscriptions_go_to_the_coordinator_unless_routing_by_name_is_enabled() {
     assert_eq!(routing_of(&mut edge, &line, ""), Routing::Served);
     edge.log.replication.leadership.delivers_by_name = false;
     assert_eq!(routing_of(&mut edge, &line, ""), Routing::To(0));
-    assert_eq!(routing_of(&mut edge, "POST /v1/cluster:upgrade", ""), Routing::To(0));
+    assert_eq!(routing_of(&mut edge, "POST /v1/cluster:rebalance", ""), Routing::To(0));
+    assert_eq!(routing_of(&mut edge, "POST /v1/cluster:upgrade", ""), Routing::Served);
 }
 
 #[test]

@@ -61,12 +61,7 @@ impl Edge {
             "messages" => one()
                 .and_then(|one| ids::MessageId::parse(without_verb(&one).as_bytes()).ok())
                 .map(|id| self.slot_of_message(&id)),
-            _ if ["rebalance", "upgrade"]
-                .into_iter()
-                .any(|verb| strip_verb(list, verb) == Some("cluster")) =>
-            {
-                None
-            }
+            _ if strip_verb(list, "rebalance") == Some("cluster") => None,
             _ if without_verb(list) == "mirrors" => return Some(COORDINATOR_SLOT),
             "store" if rest.starts_with("tiers") && head.method == Method::Post => None,
             _ => return None,
