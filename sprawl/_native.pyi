@@ -418,6 +418,9 @@ def find_key(parts: Sequence[_Buffer], keyed: _Buffer, key: str) -> list[tuple[i
     Returns (topic id, partition, offset) tuples in log order. Releases the GIL from 64 KiB.
     """
 
+def is_generated_key(key: str) -> bool:
+    """Return whether an idempotency key has a form that the clients generate for one call."""
+
 def key_hash(key: str) -> bytes:
     """Return the 16-byte hash by which index section 6 sorts an idempotency key."""
 
@@ -1322,8 +1325,55 @@ class Engine:
     def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
         """Return whether a publish with this key must wait for a disk lookup, and request it."""
 
+    def enable_key_checks(self) -> None:
+        """Keep job ids beyond their window, and request key checks, which the caller must run."""
+
+    def begin_key_checks(self) -> list[tuple[int, tuple[int, int], int, bytes]]:
+        """Take the requested checks: a round, a partition, its last layout change and key hashes."""
+
+    def finish_key_check(
+        self,
+        check: tuple[int, tuple[int, int], int, bytes],
+        found: Sequence[tuple[int, int, int, int, bool]] | None,
+        is_drained: bool,
+        now_ns: int,
+    ) -> None:
+        """Make the result of a check available to publishes. None means that it failed."""
+
+    def find_keys(
+        self, partition: tuple[int, int], changed_ns: int, keys: bytes, now_ns: int
+    ) -> tuple[list[tuple[tuple[int, int, int, int, bool], bool]], bool] | None:
+        """Serve a check as the leader, or return None until a disk lookup ends. Raises Unavailable.
+
+        Returns each match with whether it may be a job, and whether the partition is drained.
+        """
+
+    def partitions_with_job_ids(self, count_max: int) -> list[tuple[int, int]]:
+        """Return the next partitions, in turn, whose settled offsets the engine needs."""
+
+    def set_settled_offset(
+        self, partition: tuple[int, int], offset: int | None, now_ns: int
+    ) -> None:
+        """Let the engine forget the job ids below ``offset``. None means no subscription."""
+
+    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int]]:
+        """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys."""
+
+    def job_ids_checkpoint(
+        self, now_ns: int
+    ) -> tuple[int, int, list[tuple[tuple[int, int], int]]] | None:
+        """Return the arguments for ``restore_job_ids``, or None if no job ids are kept."""
+
+    def restore_job_ids(
+        self,
+        since_ns: int,
+        listed_before_ns: int,
+        partitions: Sequence[tuple[tuple[int, int], int]],
+    ) -> None:
+        """Select the job ids that ``index_keys`` loads in recovery, and enable key checks."""
+
     def has_key_lookups(self) -> bool:
-        """Return whether a disk lookup of idempotency keys is requested or in progress."""
+        """Return whether a lookup or check of idempotency keys is requested or in progress."""
 
     def begin_key_search(self, now_ns: int) -> KeySearch | None:
         """Take the requested lookups. Return None if there are none or a search is in progress."""
@@ -1641,10 +1691,10 @@ class Engine:
 
     def parse_transaction(
         self, body: bytes
-    ) -> list[tuple[str, int | None, bytes | None, int, bytes]]:
+    ) -> list[tuple[str, int | None, bytes | None, int, bytes, int]]:
         """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
 
-        Returns the topic, partition, key, content hash and JSON text of each message.
+        Returns each message's topic, partition, key, content hash, JSON text and full hash.
         """
 
     def check_transaction_messages(

@@ -102,8 +102,11 @@ cdef class Listener:
         self.port.read_disk = read_disk
 
     def use_key_lookups(self, start):
-        """Call ``start()`` after each tick in which publishes wait for a disk lookup of their keys."""
-        self.port.start_key_lookups = start
+        """Call ``start()`` after each tick in which publishes wait for a lookup of their keys.
+
+        The disk tier and the broker each add a function.
+        """
+        self.port.start_key_lookups = (*(self.port.start_key_lookups or ()), start)
 
     def after_key_lookup(self, callback):
         """Call ``callback()`` when the next lookup of idempotency keys has finished."""

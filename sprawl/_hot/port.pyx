@@ -90,7 +90,8 @@ cdef class Port:
         if not self.extend_tick():
             self.commit_tick(started)
         if self.start_key_lookups is not None and self.engine.has_key_lookups():
-            self.start_key_lookups()
+            for start in self.start_key_lookups:
+                start()
         if self.send_remote_requests is not None:
             self.send_remote_requests()
         cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started

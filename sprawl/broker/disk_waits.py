@@ -37,6 +37,12 @@ class DiskCallbacks(Protocol):
     def schedule_tick(self) -> None:
         """End the current tick soon, which makes its appends visible on a node without a disk tier."""
 
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        """Call ``start`` after each tick in which publishes wait for a lookup of their keys."""
+
+    def key_lookup_finished(self) -> None:
+        """Retry the publishes that wait for a lookup of idempotency keys."""
+
     def after_key_lookup(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the next lookup of idempotency keys has finished."""
 
@@ -109,8 +115,18 @@ class DiskWaits:
         assert self._disk_callbacks is not None, "attach must be called first"
         self._disk_callbacks.when_synced(mark, callback, is_patient)
 
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        """Call ``start`` after each tick in which publishes wait for a lookup of their keys."""
+        assert self._disk_callbacks is not None, "attach must be called first"
+        self._disk_callbacks.use_key_lookups(start)
+
+    def key_lookup_finished(self) -> None:
+        """Retry the publishes that wait for a lookup of idempotency keys."""
+        assert self._disk_callbacks is not None, "attach must be called first"
+        self._disk_callbacks.key_lookup_finished()
+
     async def key_lookup(self) -> None:
-        """Wait until a disk lookup of idempotency keys finishes. One must be pending."""
+        """Wait until a lookup or check of idempotency keys finishes. One must be pending."""
         assert self._disk_callbacks is not None, "attach must be called first"
         finished = asyncio.Event()
         self._disk_callbacks.after_key_lookup(finished.set)

@@ -405,8 +405,42 @@ class Engine(Protocol):
     def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
         """Return whether a publish with an idempotency key must wait for a disk lookup."""
 
+    def enable_key_checks(self) -> None:
+        """Keep job ids beyond their window, and request key checks, which the caller must run."""
+
+    def begin_key_checks(self) -> list[tuple[int, tuple[int, int], int, bytes]]:
+        """Take the requested checks: a round, a partition, its last layout change and key hashes."""
+
+    def finish_key_check(
+        self,
+        check: tuple[int, tuple[int, int], int, bytes],
+        found: Sequence[tuple[int, int, int, int, bool]] | None,
+        is_drained: bool,
+        now_ns: int,
+    ) -> None:
+        """Make the result of a check available to publishes. None means that it failed."""
+
+    def find_keys(
+        self, partition: tuple[int, int], changed_ns: int, keys: bytes, now_ns: int
+    ) -> tuple[list[tuple[tuple[int, int, int, int, bool], bool]], bool] | None:
+        """Serve a check as the leader, or return None until a disk lookup ends. Raises Unavailable.
+
+        Returns each match with whether it may be a job, and whether the partition is drained.
+        """
+
+    def partitions_with_job_ids(self, count_max: int) -> list[tuple[int, int]]:
+        """Return the next partitions, in turn, whose settled offsets the engine needs."""
+
+    def set_settled_offset(
+        self, partition: tuple[int, int], offset: int | None, now_ns: int
+    ) -> None:
+        """Let the engine forget the job ids below ``offset``. None means no subscription."""
+
+    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int]]:
+        """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys."""
+
     def has_key_lookups(self) -> bool:
-        """Return whether a disk lookup of idempotency keys is requested or in progress."""
+        """Return whether a lookup or check of idempotency keys is requested or in progress."""
 
     def publish_records(
         self, topic: str, batch: bytes, now_ns: int
@@ -419,10 +453,10 @@ class Engine(Protocol):
 
     def parse_transaction(
         self, body: bytes
-    ) -> list[tuple[str, int | None, bytes | None, int, bytes]]:
+    ) -> list[tuple[str, int | None, bytes | None, int, bytes, int]]:
         """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
 
-        Returns the topic, partition, key, content hash and JSON text of each message.
+        Returns each message's topic, partition, key, content hash, JSON text and full hash.
         """
 
     def check_transaction_messages(

@@ -25,6 +25,8 @@ from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.groups.monitor import GroupMonitor
+from sprawl.broker.idempotency.key_checks import KeyChecks
+from sprawl.broker.idempotency.settled_offsets import SettledOffsets
 from sprawl.broker.loss_warnings.service import LossWarnings, log_topic_warnings
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
@@ -33,6 +35,7 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.access import Change, OperationAccess
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig, ListGroups
+from sprawl.broker.operations.requests.idempotency_keys import CheckKeys, FindSettledOffsets
 from sprawl.broker.operations.requests.messages import (
     FindAppendTimes,
     FindOffsets,
@@ -98,6 +101,7 @@ from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.acknowledged import AcknowledgedRetention
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
+from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.broker.transactions.revocation import RevocationMonitor
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
@@ -212,6 +216,10 @@ class LocalBroker:
         )
         self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
         self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
+        self._settled_offsets: Final = SettledOffsets(engine, view, self.delivery, router)
+        self._key_checks: Final = KeyChecks(
+            self._settled_offsets, self.cancellation, self.disk_waits, spawn
+        )
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
         self.schedules: Final = ScheduleAdmin(
             engine, view, router, self.delivery, self.wait_durable
@@ -290,6 +298,7 @@ class LocalBroker:
         self.delivery.table.attach(notifications)
         self.delivery.broker = self
         self.delivery.scheduler.dead_letters = self.dead_letter_writer
+        self._key_checks.start()
         self.push.start()
         self.redrives.start()
         self.schedule_publisher.start()
@@ -305,6 +314,8 @@ class LocalBroker:
             self._spawn("broker.group-expiry", group_expiry.run()),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
+            self._spawn("broker.job-ids", self._settled_offsets.run()),
+            self._spawn("broker.partitioner-warnings", log_partitioner_mismatches(self.engine)),
             self._spawn("broker.replies", self._reply_forwarder.run()),
             self._spawn("broker.time-index", self.timestamps.run_indexing()),
             self._spawn("broker.record-time-retention", self.timestamps.run_retention()),
@@ -415,6 +426,10 @@ class LocalBroker:
                 result = await publish_records_local(
                     self.engine, self.disk_waits, operation, now_ns
                 )
+            case CheckKeys():
+                result = await self._key_checks.serve(operation)
+            case FindSettledOffsets():
+                result = await self._settled_offsets.serve(operation)
             case PutReply(topic, reply_id, reply, author):
                 self.replies.put(topic, reply_id, reply, author)
             case AppendTransaction():

@@ -85,6 +85,14 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "duplicates": ("duplicate publishes that returned the original receipt", ""),
     "dedup_lookups": ("idempotency keys that were looked up on disk", ""),
     "dedup_false_positives": ("disk lookups of idempotency keys that found nothing", ""),
+    "dedup_job_id_evictions": (
+        "ids of unsettled jobs that were forgotten for lack of capacity",
+        "",
+    ),
+    "partitioner_mismatches": (
+        "sampled Kafka batches with a key that HTTP publishes put in another partition",
+        "",
+    ),
     "dedup_rejections": (
         "publishes rejected because their topic has too many keys or producers",
         "",
@@ -216,6 +224,7 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "held_answers_bytes": ("bytes of responses waiting for a commit", "bytes"),
     "unsent_bytes": ("bytes of large responses not yet sent to clients", "bytes"),
     "dedup_keys": ("idempotency keys tracked for deduplication", ""),
+    "dedup_job_ids": ("idempotency keys on disk that are kept for unsettled jobs", ""),
     "dedup_excess_producers": ("producer ids tracked beyond 4,096 per partition", ""),
     "dedup_memory_bytes": ("bytes of memory used for idempotency keys", "bytes"),
     "dedup_capacity_used_percent": (

@@ -74,9 +74,9 @@ def test_an_id_in_two_topics_needs_the_topic_or_the_subscription(cluster, tier):
 def test_an_id_that_repeats_in_a_topic_means_its_only_unsettled_message(cluster):
     node = cluster[-1]
     call(node, "PUT", "topics/twice", dedup_window_s=1)
-    Queue(node, "twice", topics=["twice"])
     first = send(node, "twice", "twice")
     until(lambda: send(node, "twice", "twice") != first, "the key expires")
+    Queue(node, "twice", topics=["twice"])
     newer, older = (one["id"] for one in rejected(node, "twice", topic="twice")["matches"])
     assert (older, states(node, first)) == (first, ["waiting"])
     assert cancel(node, newer)[0]

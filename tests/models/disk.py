@@ -4,6 +4,7 @@ Lookups are linear. The recovery scan has no model: tests derive its expected re
 corruption they inject.
 """
 
+import re
 import struct
 from dataclasses import dataclass, replace
 from typing import TypeVar
@@ -29,6 +30,8 @@ TRANSACTION = struct.Struct("<QQqqqIIhHHBx")
 PRODUCER_BATCHES = 5
 """Batches retained per producer and partition for deduplication."""
 
+TRACE_HEADERS = (b"traceparent", b"tracestate", b"baggage")
+
 SUBSCRIPTIONS = 4
 STATES = (2, 3, SUBSCRIPTIONS)
 """Envelope kinds for topic, manifest and subscription state."""
@@ -44,6 +47,10 @@ class Stored:
     envelope: envelope_model.Envelope
     batch: bytes
     flags: int = 0
+
+    @property
+    def has_job_ids(self) -> bool:
+        return bool(self.flags & envelope_model.FLAG_JOB_IDS)
 
     @property
     def is_marker(self) -> bool:
@@ -90,19 +97,40 @@ def key_hash(key: str) -> bytes:
     return digest
 
 
-def content_hash(record: batch_model.Record) -> int:
+def is_generated_key(key: str) -> bool:
+    """Return whether a key has one of the forms that the clients generate."""
+    if re.fullmatch(r"[0-9a-f]{24}[0-9a-z]{1,7}", key):
+        return True
+    prefix = key[:16]
+    return bool(
+        re.fullmatch(r"[A-Za-z0-9_-]{16}[1-9a-f][0-9a-f]{0,7}", key)
+        and min(len(re.findall(case, prefix)) for case in (r"[A-Z]", r"[a-z]")) >= 3
+        and re.search(r"[A-Z][^a-z]", prefix)
+    )
+
+
+def job_fields(item: Stored, record: batch_model.Record) -> tuple[int, int]:
+    """Return 1 and the delay of a job id, or else zeros. Only delays in seconds are modelled."""
+    if not item.has_job_ids or is_generated_key(record.idempotency_key or ""):
+        return 0, 0
+    delays = (value or b"" for name, value in record.headers if not name)
+    return 1, int(next(delays, b"0").removeprefix(b"sprawl-delay="))
+
+
+def content_hash(record: batch_model.Record, *, ignores_tracing: bool) -> int:
     """Hash the content, to detect reuse of an idempotency key for a different message."""
     parts = [record.key, (record.content_type or "").encode(), record.value]
     value, prefix = record.value or b"", b"\xffSPRAWLE\x01"
     if value[:-1].startswith(prefix) and (length := len(value) - 38 - 88 * value[9]) >= 0:
         parts[2:] = [prefix, struct.pack("<Q", length)]
-    parts += [part for header in record.headers for part in header]
+    ignored = TRACE_HEADERS if ignores_tracing else ()
+    parts += [part for one in record.headers if one[0].lower() not in ignored for part in one]
     joined = b"".join(struct.pack("<Q", len(part or b"")) + (part or b"") for part in parts)
     return int(xxhash.xxh3_64_intdigest(joined))
 
 
-def keys(log: list[Stored]) -> list[tuple[bytes, int, int, int, int, int]]:
-    """Return (key hash, topic, partition, offset, append time, content hash) per keyed record."""
+def keys(log: list[Stored]) -> list[tuple[bytes, int, int, int, int, int, tuple[int, int]]]:
+    """Return (key hash, topic, partition, offset, append time, content hash, job) per keyed record."""
     return sorted(
         (
             key_hash(record.idempotency_key),
@@ -110,7 +138,8 @@ def keys(log: list[Stored]) -> list[tuple[bytes, int, int, int, int, int]]:
             item.envelope.partition,
             offset,
             item.envelope.append_ns,
-            content_hash(record),
+            content_hash(record, ignores_tracing=item.has_job_ids),
+            job_fields(item, record),
         )
         for item in log
         if item.envelope.kind not in STATES and not item.is_marker
@@ -257,8 +286,8 @@ def build(first: int, log: bytes) -> list[tuple[bytes, bytes]]:
         add(5, key, _value(5, len(some), body))
     for known in _split(keys(items), (VALUE_BYTES_MAX - HEAD) // KEY.size):
         body = b"".join(
-            KEY.pack(hashed, topic_id, offset, append_ns, content, partition, 0, 0)
-            for hashed, topic_id, partition, offset, append_ns, content in known
+            KEY.pack(hashed, topic_id, offset, append_ns, content, partition, *job)
+            for hashed, topic_id, partition, offset, append_ns, content, job in known
         )
         hashed, *place = known[0][:4]
         add(6, hashed + struct.pack(">QHQ", *place), _value(6, len(known), body))

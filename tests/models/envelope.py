@@ -16,6 +16,7 @@ FLAG_PLAIN = 1
 FLAG_TRANSACTIONAL = 2
 FLAG_CONTROL = 4
 FLAG_IMPORTED = 8
+FLAG_JOB_IDS = 16
 
 
 @dataclass(frozen=True)
@@ -58,7 +59,10 @@ def check(data: bytes) -> tuple[Envelope, bytes]:
     if xxhash.xxh3_64_intdigest(rest, seed) != checksum:
         raise ValueError("checksum")
     epoch, partition, flags, sequence, topic_id, *times, count, spare = REST.unpack_from(rest)
-    if flags & ~(FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL | FLAG_IMPORTED) or spare:
+    if (
+        flags & ~(FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL | FLAG_IMPORTED | FLAG_JOB_IDS)
+        or spare
+    ):
         raise ValueError("unknown flags or spare bytes")
     append_ns, expiry_ns = times
     fields = (kind, slot, epoch, partition, sequence, topic_id, append_ns, expiry_ns, count)

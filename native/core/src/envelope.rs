@@ -42,8 +42,11 @@ pub const FLAG_CONTROL: u16 = 4;
 /// Flag: the batch was imported, and its offsets without a record are hidden. With [`FLAG_CONTROL`],
 /// it is a gap entry, all of whose offsets are hidden.
 pub const FLAG_IMPORTED: u16 = 8;
+/// Flag: the batch has idempotency keys, whose index entries mark job ids and whose content hashes
+/// leave out trace headers.
+pub const FLAG_JOB_IDS: u16 = 16;
 /// The defined flags. Any other is rejected, so a new one needs a feature level and a log format.
-const FLAGS_KNOWN: u16 = FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL | FLAG_IMPORTED;
+const FLAGS_KNOWN: u16 = FLAG_PLAIN | FLAG_TRANSACTIONAL | FLAG_CONTROL | FLAG_IMPORTED | FLAG_JOB_IDS;
 const CHECKED_FROM: usize = 16;
 const SECOND_NS: i64 = 1_000_000_000;
 
@@ -406,7 +409,7 @@ mod tests {
         let mut good = Vec::new();
         envelope.write_into(b"", &mut good);
         for (at, value) in
-            [(0, 63), (3, 0xff), (4, 2), (5, 0), (7, 0x10), (22, 16), (23, 1), (60, 1), (63, 1)]
+            [(0, 63), (3, 0xff), (4, 2), (5, 0), (7, 0x10), (22, 32), (23, 1), (60, 1), (63, 1)]
         {
             let mut bytes = good.clone();
             bytes[at] = value;

@@ -109,7 +109,7 @@ impl Engine {
 
     fn remembered_since(&self, now_ns: i64) -> i64 {
         let log = &self.lock().edge.log;
-        log.storage.dedup.dedup_window_start_ns(now_ns, &log.storage.clock)
+        log.storage.dedup.keys_needed_since_ns(now_ns, &log.storage.clock)
     }
 
     fn window_sealed(&self, end_lsn: u64) {

@@ -7,15 +7,16 @@ use pyo3::types::{PyBytes, PyString};
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::TransactionBatch;
 use sprawl_core::json::transaction::{split_messages, Message};
+use sprawl_core::log::Feature;
 use sprawl_core::problem::{Code, Problem};
 
-/// A message's topic, partition, key, content hash and raw JSON.
-type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, Bound<'py, PyBytes>);
+/// A message's topic, partition, key, content hash, raw JSON, and content hash with trace headers.
+type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, Bound<'py, PyBytes>, u64);
 
 #[pymethods]
 impl Engine {
-    #[allow(clippy::unused_self)] // part of the engine's Python interface
     fn parse_transaction<'py>(&self, py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
+        let ignores_tracing = self.lock().edge.log.replication.features.supports(Feature::JOB_IDS);
         let mut parsed = Vec::new();
         for (index, text) in split_messages(body).map_err(to_py)?.into_iter().enumerate() {
             let message = Message::parse(index, text).map_err(to_py)?;
@@ -23,7 +24,9 @@ impl Engine {
             let key = message.key(&item).map(|key| PyBytes::new(py, key));
             // A Python string can need four bytes per character, and a UTF-8 copy as well.
             let text = PyBytes::new(py, text.as_bytes());
-            parsed.push((message.topic.clone(), message.partition, key, message.content_hash(&item), text));
+            let hash = message.content_hash(&item, ignores_tracing);
+            let full_hash = if item.headers.is_empty() { hash } else { message.content_hash(&item, false) };
+            parsed.push((message.topic.clone(), message.partition, key, hash, text, full_hash));
         }
         Ok(parsed)
     }

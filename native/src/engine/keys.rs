@@ -53,8 +53,8 @@ impl Engine {
         value: View,
         now_ns: i64,
     ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let indexed = &self.lock().edge.log.storage.dedup.indexed;
-        let kept = disk::filter_keys(&value, |entry| indexed.may_contain(entry.topic_id, entry.key, now_ns));
+        let dedup = &self.lock().edge.log.storage.dedup;
+        let kept = disk::filter_keys(&value, |entry| dedup.needs_entry(entry, now_ns));
         Ok(kept.map_err(|corruption| to_py(corruption.into()))?.map(|kept| PyBytes::new(py, &kept)))
     }
 
@@ -74,7 +74,8 @@ impl Engine {
     }
 
     fn has_key_lookups(&self) -> bool {
-        self.lock().edge.log.storage.dedup.lookups.is_pending()
+        let dedup = &self.lock().edge.log.storage.dedup;
+        dedup.lookups.is_pending() || dedup.checks.is_pending()
     }
 
     fn begin_key_search(&self, now_ns: i64) -> Option<KeySearch> {

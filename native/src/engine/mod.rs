@@ -6,6 +6,7 @@ mod follower_commit;
 mod http_transactions;
 mod isolation;
 mod kafka_config;
+mod key_checks;
 mod keys;
 mod leadership;
 mod messages;

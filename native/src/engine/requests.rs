@@ -78,6 +78,7 @@ impl Engine {
         let mut out = std::mem::take(&mut inner.out);
         let from = address.map(Address::parse);
         let accepted = inner.edge.log.partitions().accepted_count();
+        inner.edge.log.storage.dedup.checks.begin_publish(None);
         inner.edge.publish_line(topic, line, &PublishOptions::default(), from, now_ns, &mut out);
         inner.out = out;
         let mark = inner.edge.take_hold();

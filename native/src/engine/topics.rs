@@ -85,6 +85,11 @@ fn list_candidates<'a>(
 
 #[pymethods]
 impl Engine {
+    fn take_partitioner_mismatches(&self) -> Vec<(String, &'static str, u32, u32)> {
+        let pending = std::mem::take(&mut self.lock().edge.partitioner_mismatches.pending);
+        pending.into_iter().map(|it| (it.topic, it.partitioner.as_str(), it.partition, it.expected)).collect()
+    }
+
     fn topic_entry(&self, name: &str) -> Option<TopicEntry> {
         let log = &mut self.lock().edge.log;
         log.topic(name.as_bytes()).map(|index| topic_entry(log.topics().get(index)))

@@ -61,7 +61,7 @@ def group_by_partition(requests: Sequence[TransactionRequest], unkeyed: dict[str
     layout, numbers, index = Layout([], []), dict[tuple[str, int], int](), 0
     for request in requests:
         batch_numbers = []
-        for name, chosen, key, _, text in request.messages:
+        for name, chosen, key, _, text, _ in request.messages:
             topic = request.topics[name]
             if chosen is not None:
                 partition = chosen

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -9,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
+from sprawl._native import is_generated_key
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.topics import TopicDescription
 from sprawl.broker.operations.requests.transactions import BatchReceipt
@@ -36,6 +38,8 @@ class Message(NamedTuple):
     key: bytes | None
     content_hash: int
     text: bytes
+    full_hash: int = 0
+    """The content hash with trace headers, which is stored below feature level 12."""
 
 
 class TransactionRequest:
@@ -46,6 +50,7 @@ class TransactionRequest:
     """
 
     __slots__ = (
+        "_is_key_generated",
         "_on_finished",
         "address",
         "key_id",
@@ -77,6 +82,7 @@ class TransactionRequest:
         self.address: Final = caller.address
         self.key_id: Final = "" if idempotency_key is None else _key_id(self.owner, idempotency_key)
         """Identifies the credential's idempotency key, and selects its slot. Empty without one."""
+        self._is_key_generated: Final = _is_generated(idempotency_key or "")
         self.topics: Mapping[str, TopicDescription] = {}
         self.window_s = 0
         """How long the key is remembered. 0 means that the request is not deduplicated."""
@@ -91,11 +97,16 @@ class TransactionRequest:
         self.topics = topics
         if self.key_id:
             window_s = max([topic.config["dedup_window_s"] for topic in topics.values()])
-            self.window_s = window_s and max(_WINDOW_S_MIN, window_s)
+            self.window_s = (
+                max(_WINDOW_S_MIN, window_s) if window_s or self._is_key_generated else 0
+            )
 
-    def fingerprint(self) -> bytes:
+    def fingerprint(self, *, includes_tracing: bool = False) -> bytes:
         """Return a digest that is equal for a transaction and its retry."""
-        identities = [(one.topic, one.partition, one.content_hash) for one in self.messages]
+        identities = [
+            (one.topic, one.partition, one.full_hash if includes_tracing else one.content_hash)
+            for one in self.messages
+        ]
         return hashlib.sha256(msgpack.encode(identities)).digest()[:16]
 
     def succeed(
@@ -118,7 +129,7 @@ class TransactionRequest:
     def replay(self, encoded: bytes) -> None:
         """Finish with an earlier attempt's ``RequestReceipts``, or fail if it had other messages."""
         stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
-        if stored.fingerprint == self.fingerprint():
+        if stored.fingerprint in {self.fingerprint(), self.fingerprint(includes_tracing=True)}:
             offsets = base_offsets(stored.batches)
             self.succeed(stored.batches, stored.batch_numbers, offsets, is_duplicate=True)
         else:
@@ -132,6 +143,11 @@ class TransactionRequest:
             self.result.cancel()
         elif not self.result.done():
             self.result.set_exception(error)
+
+
+def _is_generated(idempotency_key: str) -> bool:
+    """Return whether a client may have generated the key. JavaScript uses 32 hex digits."""
+    return is_generated_key(idempotency_key) or bool(re.fullmatch("[0-9a-f]{32}", idempotency_key))
 
 
 def _key_id(owner: str, idempotency_key: str) -> str:

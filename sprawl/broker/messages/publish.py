@@ -62,7 +62,10 @@ async def publish_local(
     while engine.awaits_key_lookup(request.topic, request.idempotency_key, now_ns):
         await disk.key_lookup()
     result, mark = engine.publish_record(request.topic, request.batch, now_ns)
-    receipt = orjson.loads(result)
+    while (receipt := orjson.loads(result)).get("code") == "busy" and engine.has_key_lookups():
+        # The key may be in a partition with another leader.
+        await disk.key_lookup()
+        result, mark = engine.publish_record(request.topic, request.batch, now_ns)
     # The caller relies on the record with which its key conflicts, so that must be durable too.
     if (code := receipt.get("code")) in (None, "idempotency_conflict"):
         await disk.synced(mark or engine.mark())

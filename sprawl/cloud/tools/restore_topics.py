@@ -25,6 +25,10 @@ _HAS_KAFKA_SETTINGS: Final = 4
 # The number of hints, whose names and values follow these fields.
 _KAFKA_SETTINGS: Final = struct.Struct("<2xB40x")
 _RETENTION_ACKNOWLEDGED: Final = 8
+_HAS_EARLIER_LAYOUTS: Final = 16
+# The time of the last change, which precedes the list of layouts.
+_LAYOUTS_HEADER_BYTES: Final = 8
+_LAYOUT_BYTES: Final = 3
 _HAS_MIRROR: Final = 64
 # The lengths of the source's two ids, which follow these fields.
 _MIRROR: Final = struct.Struct("<xBB")
@@ -34,6 +38,7 @@ _KNOWN_FLAGS: Final = (
     | _HAS_KEY_SETTINGS
     | _HAS_KAFKA_SETTINGS
     | _RETENTION_ACKNOWLEDGED
+    | _HAS_EARLIER_LAYOUTS
     | _HAS_MIRROR
     | _USES_RECORD_TIME
 )
@@ -116,6 +121,8 @@ def parse_topic_record(record: bytes) -> Topic:
         (hints_count,), rest = _unpack_prefix(_KAFKA_SETTINGS, rest)
         for _ in range(2 * hints_count):
             rest = _skip_list(rest, 1)
+    if flags & _HAS_EARLIER_LAYOUTS:
+        rest = _skip_list(rest[_LAYOUTS_HEADER_BYTES:], _LAYOUT_BYTES)
     if flags & _HAS_MIRROR:
         lengths, rest = _unpack_prefix(_MIRROR, rest)
         rest = rest[sum(lengths) :]

@@ -98,7 +98,8 @@ _PUBLISH_PARAMETERS: Final = (
     Parameter(
         "Prefer",
         str,
-        "`respond-async`: do not wait for durability. `use-reserve`: accept up to 99% of the disk limit.",
+        "`respond-async`: do not wait for durability. `use-reserve`: accept up to 99% of the disk limit. "
+        "`resend=N`: this repeats a publish whose first attempt was N seconds ago.",
         "header",
     ),
 )

@@ -274,7 +274,7 @@ class Listener(Watcher, ReadListener, Protocol):
         """Return one open stream or waiting read for each pattern that is being read."""
 
     def use_key_lookups(self, start: Callable[[], None]) -> None:
-        """Attach the disk tier's callback that starts the lookups of idempotency keys."""
+        """Add a callback that starts the lookups or checks of idempotency keys."""
 
     def after_key_lookup(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` when the next lookup of idempotency keys has finished."""

@@ -15,6 +15,7 @@ from sprawl.limits import (
     START_OFFSETS_TAKEN_MAX,
 )
 from sprawl.log.checkpoint.dedup_expiry import DedupExpiry
+from sprawl.log.checkpoint.job_ids import JobIdsWriter
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import lag_state, time_state
 from sprawl.log.checkpoint.publisher_ids import excess_publisher_id_keys, publisher_id_states
@@ -50,6 +51,7 @@ class Checkpointer:
         self._now_ns: Final = now_ns
         self._key_sources: Final = key_sources
         self._dedup_expiry: Final = DedupExpiry(store.state, engine, committer, run)
+        self._job_ids: Final = JobIdsWriter(engine, committer)
         self._purged_topic_ids: list[int] = []
         self._pending_time_write: asyncio.Future[None] | None = None
         self._next_trim_ns = 0
@@ -158,7 +160,7 @@ class Checkpointer:
     async def dedup_checkpoint(self, window: Window) -> Sequence[Mapping[bytes, bytes]]:
         """Return a window's idempotency keys and producer sequences as state records.
 
-        The result is empty if the window is older than the deduplication period.
+        The result is empty if the window is older than the deduplication period and every job id.
         """
         if window.newest_ns < self._dedup_since_ns():
             return ()
@@ -166,6 +168,7 @@ class Checkpointer:
 
     async def expire_dedup_states(self) -> None:
         """Delete expired deduplication checkpoints, and the expired keys of older ones."""
+        self._job_ids.submit(self._now_ns())
         self._key_sources.forget_checkpoints(self._dedup_since_ns())
         await self._dedup_expiry.run(self._now_ns())
 

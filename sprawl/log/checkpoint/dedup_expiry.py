@@ -1,7 +1,7 @@
 """Delete deduplication checkpoints when they expire, and trim those that stay for long.
 
-A checkpoint is kept for the longest deduplication window of any topic. Without trimming, one topic
-with a window of a day would keep the keys of all other topics on disk for a day.
+A checkpoint is kept for the longest deduplication window of any topic, and while an older job id is
+needed. Without trimming, one such topic or job would keep the keys of all others on disk.
 """
 
 import asyncio

@@ -26,6 +26,7 @@ from sprawl.log.catalogue.manifest_records import (
     window_ends,
 )
 from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.checkpoint.job_ids import restore_job_ids
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.node_time import load_lag, load_time, time_state
@@ -322,6 +323,8 @@ def _restore_dedup(engine: Engine, store: LogStore, found: ScannedLog, now_ns: i
     Call this after adding all downtime intervals, which do not count towards the deduplication
     period, and before the first publish.
     """
+    producers_since_ns = engine.remembered_since(now_ns)
+    restore_job_ids(engine, store.state)
     since_ns = engine.remembered_since(now_ns)
     key_sources = KeySources(engine, store)
     saved: dict[int, list[bytes]] = {}
@@ -334,7 +337,7 @@ def _restore_dedup(engine: Engine, store: LogStore, found: ScannedLog, now_ns: i
             states = ((name, value) for name in names if (value := store.state.get(name)))
             if checkpoint.section == Section.KEYS:
                 key_sources.load_checkpoint(states, now_ns)
-            else:
+            elif checkpoint.newest_ns >= producers_since_ns:
                 for _, value in states:
                     engine.recovery.restore_producers(first_lsn, value)
         if (window := recent.get(first_lsn)) is None:
@@ -344,6 +347,8 @@ def _restore_dedup(engine: Engine, store: LogStore, found: ScannedLog, now_ns: i
         if not (window.cleaned_bytes and first_lsn in saved):
             for value in store.index.values(first_lsn, Section.KEYS):
                 engine.index_keys(first_lsn, value, now_ns)
+        if window.newest_ns < producers_since_ns:
+            continue
         for value in store.index.values(first_lsn, Section.PRODUCERS):
             engine.recovery.restore_producers(first_lsn, value)
     return key_sources

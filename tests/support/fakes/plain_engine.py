@@ -338,6 +338,15 @@ class PlainEngine:
     def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
         return False
 
+    def enable_key_checks(self) -> None:
+        pass
+
+    def partitions_with_job_ids(self, count_max: int) -> list[tuple[int, int]]:
+        return []
+
+    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int]]:
+        return []
+
     def has_key_lookups(self) -> bool:
         return False
 

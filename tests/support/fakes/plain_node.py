@@ -196,6 +196,12 @@ class PlainWatcher:
     ) -> None:
         self.unsynced.append((mark, callback))
 
+    def use_key_lookups(self, start: Callable[[], None]) -> None:
+        pass
+
+    def key_lookup_finished(self) -> None:
+        pass
+
     def after_key_lookup(self, callback: Callable[[], None]) -> None:
         callback()
 

@@ -31,7 +31,7 @@ batches = st.tuples(
     st.integers(1, 3),
     st.integers(0, 3),
     st.sampled_from([(), (), (5,), (5, 0), (5, 0, 60)]),
-    st.sampled_from([b"", b"", b"k", b"other"]),
+    st.sampled_from([b"", b"", b"", b"k", b"other", b"0" * 25, b"qZ3-xKT_p0aBv9Lm1"]),
     st.sampled_from([-1, -1, 0, 1 << 62]),
 )
 
@@ -67,10 +67,13 @@ def log_of(
         )
         lives = itertools.cycle(ttls if expiry_ns else (0,))
         known = [(b"\2", id_)] if id_ and kind == 1 else []
+        if known and step > 1:
+            known += [(b"TraceParent", b"00"), (b"", b"sprawl-delay=%d" % step)]
+        flags = envelope_model.FLAG_JOB_IDS if known and after_ns % 2 else 0
         records = [(key, value, ttl_header(next(lives)) + known, 0) for value in values]
         producer = (producer_id, 3, number) if producer_id >= 0 else None
         encoded = _native.encode_batch(records, 0, producer)
-        out += envelope_model.seal(fields, base.to_bytes(8, "big") + encoded[8:])
+        out += envelope_model.seal(fields, base.to_bytes(8, "big") + encoded[8:], flags=flags)
     return out
 
 

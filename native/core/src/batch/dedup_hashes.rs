@@ -2,7 +2,9 @@
 //!
 //! A publish and its stored bytes hash identically, so deduplication state can be rebuilt from the
 //! log.
-use super::{records, BatchError};
+use super::{records, BatchError, RecordRef};
+use crate::delay;
+use crate::envelope::{Envelope, FLAG_JOB_IDS};
 use xxhash_rust::xxh3::{xxh3_128, Xxh3};
 
 /// A record with an idempotency key.
@@ -14,12 +16,50 @@ pub struct Keyed {
     pub key: u128,
     /// Hash of the record's content.
     pub content: u64,
+    /// The record's delay in seconds, if the key is a job id.
+    pub job_delay_s: Option<u32>,
 }
 
 /// Hash of an idempotency key.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> u128 {
     xxh3_128(key)
+}
+
+/// Returns whether a key has a form that the Python and JavaScript clients generate for one call: a
+/// random prefix and a counter. A request does not say who chose its key.
+///
+/// The prefix is 24 hex digits, or 16 base64url characters in asynchronous Python clients up to
+/// 0.5.0. That form needs several letters of each case, which names rarely have.
+#[must_use]
+pub fn is_generated_key(key: &[u8]) -> bool {
+    let is_hex = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    match key.len() {
+        25..=31 => {
+            let (prefix, counter) = key.split_at(24);
+            prefix.iter().all(is_hex) && counter.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
+        }
+        17..=24 => {
+            let (prefix, counter) = key.split_at(16);
+            let count = |is_case: fn(&u8) -> bool| prefix.iter().filter(|byte| is_case(byte)).count();
+            counter[0] != b'0'
+                && counter.iter().all(is_hex)
+                && prefix.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+                && count(u8::is_ascii_uppercase).min(count(u8::is_ascii_lowercase)) >= 3
+                && !is_camel_case(prefix)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether every uppercase letter starts a word, as in `NewOrderCreated`.
+fn is_camel_case(text: &[u8]) -> bool {
+    text.windows(2).all(|pair| !pair[0].is_ascii_uppercase() || pair[1].is_ascii_lowercase())
+}
+
+/// Returns whether a header carries W3C trace context, which differs between two attempts.
+fn is_trace_header(name: &[u8]) -> bool {
+    ["traceparent", "tracestate", "baggage"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// Magic bytes and version of an end-to-end encrypted value (`docs/reference/encryption.md`).
@@ -38,12 +78,14 @@ fn plaintext_len(value: &[u8]) -> Option<usize> {
 /// Hashes the fields that must match in a retry: key, content type, value, and headers in order.
 ///
 /// A publisher that repeats an encrypted message produces different ciphertext, so only the
-/// plaintext length of such a value is hashed.
+/// plaintext length of such a value is hashed. Stored hashes include trace headers, unless their batch
+/// has [`FLAG_JOB_IDS`].
 pub fn content_hash<'a>(
     key: Option<&[u8]>,
     content_type: Option<&[u8]>,
     value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ignores_tracing: bool,
 ) -> u64 {
     let mut hash = Xxh3::new();
     let mut take = |part: &[u8]| {
@@ -58,24 +100,62 @@ pub fn content_hash<'a>(
     } else {
         take(value.unwrap_or_default());
     }
-    for (name, value) in headers {
+    for (name, value) in headers.filter(|(name, _)| !(ignores_tracing && is_trace_header(name))) {
         take(name);
         take(value);
     }
     hash.digest()
 }
 
-/// The records of a batch that have idempotency keys; `scratch` as in [`records`].
-pub fn keyed(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Vec<Keyed>, BatchError> {
-    let mut out = Vec::new();
-    let records = records(bytes, scratch)?;
-    let base = records.header().base_offset;
+/// Returns the [`content_hash`] of a decoded record.
+#[must_use]
+pub fn record_hash(record: &RecordRef<'_>, ignores_tracing: bool) -> u64 {
+    let content_type = record.content_type.map(str::as_bytes);
+    content_hash(record.key, content_type, record.value, record.headers, ignores_tracing)
+}
+
+/// Returns the records of a stored batch that have idempotency keys.
+pub fn keyed(envelope: &Envelope, bytes: &[u8]) -> Result<Vec<Keyed>, BatchError> {
+    let (mut out, mut scratch) = (Vec::new(), Vec::new());
+    let records = records(bytes, &mut scratch)?;
+    let (base, has_job_ids) = (records.header().base_offset, envelope.flags & FLAG_JOB_IDS != 0);
     for record in records {
         let record = record?;
         let Some(key) = record.idempotency_key else { continue };
-        let content_type = record.content_type.map(str::as_bytes);
-        let content = content_hash(record.key, content_type, record.value, record.headers);
-        out.push(Keyed { delta: record.offset.wrapping_sub(base) as u32, key: key_hash(key), content });
+        let delay_s = || {
+            let due_ns = delay::due_ns(record.headers, envelope.append_ns).unwrap_or(envelope.append_ns);
+            u32::try_from((due_ns - envelope.append_ns) / 1_000_000_000).unwrap_or(u32::MAX)
+        };
+        out.push(Keyed {
+            delta: record.offset.wrapping_sub(base) as u32,
+            key: key_hash(key),
+            content: record_hash(&record, has_job_ids),
+            job_delay_s: (has_job_ids && !is_generated_key(key)).then(delay_s),
+        });
     }
     Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_clients_are_told_from_keys_of_users() {
+        for key in ["0123456789abcdef012345670", "0123456789abcdef01234567zz9", "qZ3-xKT_p0aBv9Lm1f"] {
+            assert!(is_generated_key(key.as_bytes()), "{key}");
+        }
+        for key in [
+            "trial-42",
+            "order-00000000001",
+            "NewOrderCreated-1",
+            "INVOICE-2027-EU-15",
+            "507f1f77bcf86cd799439011",
+            "9e107d9d372bb6826bd81d3542a419d6",
+            "123e4567-e89b-12d3-a456-426614174000",
+            "01ARZ3NDEKTSV4RRFFQ69G5FAV",
+        ] {
+            assert!(!is_generated_key(key.as_bytes()), "{key}");
+        }
+    }
 }

@@ -33,12 +33,14 @@ pub struct KeyEntry {
     pub append_ns: i64,
     /// Hash of the record's content.
     pub content: u64,
+    /// The record's delay in seconds, if the key is a job id.
+    pub job_delay_s: Option<u32>,
 }
 
 impl KeyEntry {
     /// Appends an entry to `out` for each record in the batch that has an idempotency key.
     pub(super) fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Corruption> {
-        let found = batch::keyed(bytes, &mut Vec::new()).map_err(|error| {
+        let found = batch::keyed(envelope, bytes).map_err(|error| {
             Corruption::new(format!("cannot read the idempotency keys of a batch: {error}"))
         })?;
         let base = u64::from_be_bytes(field(bytes, 0));
@@ -49,6 +51,7 @@ impl KeyEntry {
             offset: base + u64::from(record.delta),
             append_ns: envelope.append_ns,
             content: record.content,
+            job_delay_s: record.job_delay_s,
         }));
         Ok(())
     }
@@ -61,6 +64,8 @@ impl KeyEntry {
         out[32..40].copy_from_slice(&self.append_ns.to_le_bytes());
         out[40..48].copy_from_slice(&self.content.to_le_bytes());
         out[48..50].copy_from_slice(&self.partition.to_le_bytes());
+        out[50] = u8::from(self.job_delay_s.is_some());
+        out[52..56].copy_from_slice(&self.job_delay_s.unwrap_or_default().to_le_bytes());
     }
 
     fn read(bytes: &[u8]) -> Self {
@@ -71,6 +76,7 @@ impl KeyEntry {
             append_ns: i64_at(bytes, 32),
             content: u64_at(bytes, 40),
             partition: u16_at(bytes, 48),
+            job_delay_s: (bytes[50] == 1).then(|| u32_at(bytes, 52)),
         }
     }
 }

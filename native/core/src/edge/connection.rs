@@ -210,6 +210,8 @@ pub struct Connection {
     pub(super) is_blocked: bool,
     /// Whether the next request is blocked until the driver retries it; see [`Self::awaits_leader`].
     pub(super) awaits_leader: bool,
+    /// The round of key checks for which the next request first waited.
+    pub(super) key_check_round: Option<u64>,
     /// When the wait for a leader began, or 0. Slot table changes do not reset it.
     pub(super) leaderless_ns: i64,
     /// When the next request began to wait for topic metadata.
@@ -252,6 +254,7 @@ impl Connection {
             held_from: None,
             is_blocked: false,
             awaits_leader: false,
+            key_check_round: None,
             leaderless_ns: 0,
             awaits_topic_ns: None,
             read_barrier: None,

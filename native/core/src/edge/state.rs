@@ -3,6 +3,7 @@
 use super::connection::{Connection, State};
 use super::cors::Origins;
 use super::fair_budget::FairBudget;
+use super::kafka::PartitionerMismatches;
 use super::kafka::RequestBudgets;
 use super::proxy::replica_selection::ReplicaSelector;
 use super::rate_limits::Admission;
@@ -31,6 +32,8 @@ pub struct Edge {
     pub clock: Clock,
     /// Request and byte counters.
     pub stats: Stats,
+    /// The keys that Kafka producers have put in other partitions than HTTP publishes do.
+    pub partitioner_mismatches: PartitionerMismatches,
     /// Durations of the publishes that this node appended.
     pub publish_latency: PublishLatency,
     /// Whether publishes are rejected because the node is shutting down.
@@ -85,6 +88,7 @@ impl Edge {
             log,
             clock: Clock::default(),
             stats: Stats::default(),
+            partitioner_mismatches: PartitionerMismatches::default(),
             publish_latency: PublishLatency::default(),
             is_draining: false,
             no_quorum: None,

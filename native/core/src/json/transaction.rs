@@ -110,10 +110,16 @@ impl Message {
 
     /// Hashes the fields that must match in a retry, as for the idempotency key of a publish.
     #[must_use]
-    pub fn content_hash(&self, item: &Item<'_>) -> u64 {
+    pub fn content_hash(&self, item: &Item<'_>, ignores_tracing: bool) -> u64 {
         let headers = item.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let content_type = item.content_type.as_deref().map(str::as_bytes);
-        batch::content_hash(self.key(item), content_type, Some(item.content.as_bytes()), headers)
+        batch::content_hash(
+            self.key(item),
+            content_type,
+            Some(item.content.as_bytes()),
+            headers,
+            ignores_tracing,
+        )
     }
 }
 

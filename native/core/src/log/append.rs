@@ -1,18 +1,20 @@
 //! Appending: single records that share a batch per tick, and whole batches.
 
 use super::clock::{millis, seconds};
-use super::dedup::keys::DedupEntry;
+use super::dedup::originals::{BatchKeys, KeyQuery, Original};
 use super::dedup::producers::{Producer, SequenceCheck};
 use super::disk::durability_level::Level;
 use super::partitions::partition::{IndexEntry, NOT_PENDING};
 use super::partitions::visibility::VisibilityUpdate;
 use super::storage::admission::message_bytes;
-use super::topics::config::{check_compactable, DEDUP_WINDOW_S_DEFAULT};
+use super::topics::config::check_compactable;
 use super::topics::new_record::{NewRecord, Options};
 use super::Log;
 use crate::batch::{self, Builder, Keyed, Record, Verified, HEADER_LEN};
 use crate::disk::TransactionEntry;
-use crate::envelope::{Envelope, ENVELOPE_LEN, FLAG_CONTROL, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH};
+use crate::envelope::{
+    Envelope, ENVELOPE_LEN, FLAG_CONTROL, FLAG_JOB_IDS, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH,
+};
 use crate::log::Feature;
 use crate::problem::{Code, Problem};
 use std::collections::HashMap;
@@ -70,14 +72,28 @@ pub(crate) fn encoded<'a>(record: &NewRecord<'a>, timestamp_ms: i64) -> Record<'
     }
 }
 
-fn conflict(offset: impl std::fmt::Display) -> Problem {
+fn conflict(Original { offset, .. }: Original) -> Problem {
     let detail = format!("this idempotency key was already used for a different message at offset {offset}");
     Problem::new(Code::IdempotencyConflict, detail)
 }
 
-fn content_hash(record: &NewRecord<'_>) -> u64 {
+fn content_hash(record: &NewRecord<'_>, ignores_tracing: bool) -> u64 {
     let headers = record.headers.iter().copied();
-    batch::content_hash(record.key, record.content_type, Some(record.value), headers)
+    batch::content_hash(record.key, record.content_type, Some(record.value), headers, ignores_tracing)
+}
+
+/// What an idempotency key means for its record.
+enum KeyUse {
+    Duplicate(Original),
+    /// The record's hashes, and whether they replace those of an earlier record.
+    New((Keyed, bool)),
+}
+
+impl Original {
+    fn receipt(&self, topic: u32) -> Receipt {
+        let Self { partition, offset, append_ms, .. } = *self;
+        Receipt { topic, partition: partition.into(), offset, append_ms, duplicate: true }
+    }
 }
 
 pub(super) struct OpenBatch {
@@ -152,19 +168,16 @@ impl Log {
         }
         let mut remember = None;
         if let Some(key) = record.idempotency_key {
-            let (key, content) = (batch::key_hash(key), content_hash(record));
-            let scope = self.storage.key_scope(handle);
-            if let Some(known) = self.storage.dedup.find(scope, key, now_ns, &self.storage.clock)? {
-                if known.content != content {
-                    return Err(conflict(known.offset));
+            match self.check_key(handle, (record, key), options, now_ns)? {
+                KeyUse::Duplicate(original) => {
+                    self.storage.partitions.counters.duplicates += 1;
+                    return Ok(original.receipt(topic));
                 }
-                self.storage.partitions.counters.duplicates += 1;
-                return Ok(stored(known.offset, known.append_ms, true));
+                KeyUse::New(new) => remember = Some(new),
             }
             if !is_admitted {
-                self.storage.dedup.reserve(scope, 1, now_ns)?;
+                self.storage.dedup.reserve(self.storage.key_scope(handle), 1, now_ns)?;
             }
-            remember = Some((key, scope.topic_id, content));
         }
         if let Some(SequenceCheck::Duplicate { base, append_ms }) =
             self.storage.partitions.check_sequence(handle, options.producer, 1, false)?
@@ -183,23 +196,11 @@ impl Log {
                 &self.replication,
             )?;
         }
-        let (topic_ttl, window_s) = match self.storage.topics.get(topic).config.as_deref() {
-            Some(config) => (config.ttl_s, config.dedup_window_s),
-            None => (0, DEDUP_WINDOW_S_DEFAULT),
-        };
+        let topic_ttl = self.storage.topics.get(topic).config.as_deref().map_or(0, |config| config.ttl_s);
         let (offset, append_ns) = self.add_to_batch(handle, record, topic_ttl, now_ns, options.producer)?;
         let append_ms = millis(append_ns);
-        if let Some((key, topic_id, content)) = remember {
-            let until_ns = append_ns + seconds(window_s);
-            self.storage.dedup.keys.insert(DedupEntry {
-                key,
-                topic_id,
-                handle,
-                content,
-                offset,
-                append_ms,
-                until_ns,
-            });
+        if let Some(new) = remember {
+            self.remember_key(handle, new, offset, append_ns);
         }
         if let Some(producer) = options.producer {
             self.storage.record_producer(handle, producer, 1, offset, append_ms);
@@ -208,6 +209,24 @@ impl Log {
         self.storage.partitions.counters.value_bytes += record.value.len() as u64;
         self.activity.traffic.add(topic, self.storage.topics.get(topic), 1, record.value.len());
         Ok(stored(offset, append_ms, false))
+    }
+
+    /// Decides whether a record with the idempotency key `key` is a duplicate.
+    #[inline(never)] // keeps appends without a key short
+    fn check_key(
+        &mut self,
+        handle: u32,
+        (record, key): (&NewRecord<'_>, &[u8]),
+        options: &Options,
+        now_ns: i64,
+    ) -> Result<KeyUse, Problem> {
+        let (query, ignores_tracing) = (KeyQuery::new(key, record.key, options), self.stores_job_ids());
+        let search = self.find_original(handle, &query, now_ns)?;
+        let content = content_hash(record, ignores_tracing);
+        let original =
+            search.duplicate(content, || content_hash(record, !ignores_tracing)).map_err(conflict)?;
+        let keyed = Keyed { delta: 0, key: query.hash, content, job_delay_s: None };
+        Ok(original.map_or(KeyUse::New((keyed, search.is_reused)), KeyUse::Duplicate))
     }
 
     /// Appends records to one partition atomically. All are validated before any is stored.
@@ -241,13 +260,21 @@ impl Log {
                 return Err(Problem::new(Code::InvalidMember, detail).at(format!("/messages/{at}")));
             }
             if let Some(key) = record.idempotency_key {
-                let (key, content) = (batch::key_hash(key), content_hash(record));
-                let scope = self.storage.key_scope(handle);
-                let known = self.storage.dedup.find(scope, key, now_ns, &self.storage.clock)?;
-                new_keys += usize::from(known.is_none() && !keyed.contains_key(&key));
-                if let Some(known) = known.filter(|known| known.content != content) {
-                    return Err(conflict(known.offset).at(format!("/messages/{at}")));
-                }
+                let key_use = self.check_key(handle, (record, key), options, now_ns).map_err(|problem| {
+                    let is_conflict = problem.code == Code::IdempotencyConflict;
+                    if is_conflict {
+                        problem.at(format!("/messages/{at}"))
+                    } else {
+                        problem
+                    }
+                })?;
+                let (key, content) = match key_use {
+                    KeyUse::Duplicate(original) => (batch::key_hash(key), original.content),
+                    KeyUse::New((Keyed { key, content, .. }, _)) => {
+                        new_keys += usize::from(!keyed.contains_key(&key));
+                        (key, content)
+                    }
+                };
                 if *keyed.entry(key).or_insert(content) != content {
                     let detail = "this idempotency key is used for a different message in the same publish";
                     return Err(Problem::new(Code::IdempotencyConflict, detail).at(format!("/messages/{at}")));
@@ -324,9 +351,10 @@ impl Log {
             &self.storage.partitions,
         )?;
         let count = u32::try_from(header.records_count).unwrap_or_default();
-        let receipt = |offset: u64, append_ms: i64, duplicate: bool| {
-            let partition = u32::from(self.storage.partitions[handle].number);
-            BatchReceipt { first: Receipt { topic, partition, offset, append_ms, duplicate }, count }
+        let partition = u32::from(self.storage.partitions[handle].number);
+        let receipt = |offset: u64, append_ms: i64, duplicate: bool| BatchReceipt {
+            first: Receipt { topic, partition, offset, append_ms, duplicate },
+            count,
         };
         if let Some(SequenceCheck::Duplicate { base, append_ms }) = self.storage.partitions.check_sequence(
             handle,
@@ -338,14 +366,14 @@ impl Log {
             self.storage.partitions.counters.duplicates += 1;
             return Ok(receipt);
         }
-        let keys = if verified.has_keys { batch::keyed(bytes, &mut Vec::new())? } else { Vec::new() };
-        let scope = self.storage.key_scope(handle);
-        if let Some(first) =
-            self.storage.dedup.find_duplicate_batch(scope, &keys, count, now_ns, &self.storage.clock)?
-        {
-            let receipt = receipt(first.offset, first.append_ms, true);
+        let BatchKeys { keys, duplicate, is_reused } = if verified.has_keys {
+            self.find_batch_originals(handle, (bytes, count), &options, now_ns)?
+        } else {
+            BatchKeys::default()
+        };
+        if let Some(first) = duplicate {
             self.storage.partitions.counters.duplicates += 1;
-            return Ok(receipt);
+            return Ok(BatchReceipt { first: first.receipt(topic), count });
         }
         self.storage.check_batch_records(topic, bytes)?;
         if verified.has_delays {
@@ -356,13 +384,15 @@ impl Log {
                 .features
                 .require(Feature::EXTENDED_BATCHES, "a batch beyond the limits of HTTP publishes")?;
         }
-        let (topic_ttl, window_s, uses_append_time) = match self.storage.topics.get(topic).config.as_deref() {
-            Some(config) => (config.ttl_s, config.dedup_window_s, config.uses_append_time()),
-            None => (0, DEDUP_WINDOW_S_DEFAULT, false),
+        let (topic_ttl, uses_append_time) = match self.storage.topics.get(topic).config.as_deref() {
+            Some(config) => (config.ttl_s, config.uses_append_time()),
+            None => (0, false),
         };
         let restamped = uses_append_time.then(|| batch::with_timestamp(bytes, millis(now_ns))).transpose()?;
         let bytes = restamped.as_deref().unwrap_or(bytes);
-        self.storage.dedup.reserve(scope, keys.len(), now_ns)?;
+        if !keys.is_empty() {
+            self.storage.dedup.reserve(self.storage.key_scope(handle), keys.len(), now_ns)?;
+        }
         let receipt = receipt(0, 0, false);
         if !IS_TRANSACTIONAL {
             self.storage.reserve_producer(handle, producer, now_ns)?;
@@ -390,6 +420,9 @@ impl Log {
         // Version 0.2.0 rejects flags. It cannot join a cluster whose members are all at level 9.
         let is_plain = verified.is_plain && self.replication.features.supports(Feature::ENVELOPE_FLAGS);
         let mut flags = if is_plain { FLAG_PLAIN } else { 0 };
+        if !keys.is_empty() && self.stores_job_ids() {
+            flags |= FLAG_JOB_IDS;
+        }
         if IS_TRANSACTIONAL {
             flags |= FLAG_TRANSACTIONAL;
             let partition = &self.storage.partitions[handle];
@@ -428,18 +461,8 @@ impl Log {
         if let Some(producer) = producer {
             self.storage.record_producer(handle, producer, header.records_count, base, append_ms);
         }
-        let (topic_id, until_ns) = (scope.topic_id, now_ns + seconds(window_s));
-        for Keyed { delta, key, content } in keys {
-            let offset = base + u64::from(delta);
-            self.storage.dedup.keys.insert(DedupEntry {
-                key,
-                topic_id,
-                handle,
-                content,
-                offset,
-                append_ms,
-                until_ns,
-            });
+        for keyed in keys {
+            self.remember_key(handle, (keyed, is_reused), base, now_ns);
         }
         self.storage.partitions.counters.records += u64::from(count);
         self.storage.partitions.counters.value_bytes += bytes.len() as u64;
@@ -532,7 +555,8 @@ impl Log {
         let builder = &done.builder;
         let producer =
             done.producer.map(|p| batch::Producer { id: p.id, epoch: p.epoch, sequence: p.sequence });
-        self.store(handle, done.base, count, done.append_ns, done.expiry_ns, 0, size, |out, epoch| {
+        let flags = if done.has_keys && self.stores_job_ids() { FLAG_JOB_IDS } else { 0 };
+        self.store(handle, done.base, count, done.append_ns, done.expiry_ns, flags, size, |out, epoch| {
             builder.finish_in_place(out, base, epoch, producer);
         });
         if done.has_keys {

@@ -10,6 +10,7 @@ use super::clock::seconds;
 use super::partitions::partition::NOT_PENDING;
 use super::replication::leadership::SlotLeader;
 use super::topics::config::{check_config, CleanupPolicy, Config};
+use super::topics::earlier_layouts::{EarlierLayouts, Layout};
 use super::topics::internal::INTERNAL_ID_MAX;
 use super::topics::{name_hash, PartitionHandles, Topic};
 use super::Log;
@@ -143,7 +144,8 @@ impl Log {
         if config.mirror.is_some() || config.uses_record_time {
             self.replication.features.require(Feature::MIRRORS, "a topic with mirror or time_basis")?;
         }
-        self.storage.dedup.record_dedup_window(config.dedup_window_s);
+        let config = &self.with_earlier_layouts(name, config, now_ns);
+        self.storage.dedup.record_topic_config(config);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
         let Some(index) = self.topic(name) else {
             let index = self.create(name, boxed, now_ns)?;
@@ -207,6 +209,19 @@ impl Log {
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.apply_retention(index, now_ns);
         Ok(PutOutcome::Updated)
+    }
+
+    /// Returns `config` with the layouts that the topic has had before it.
+    fn with_earlier_layouts(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Config {
+        let earlier_layouts = self.topic(name).and_then(|index| {
+            let old = self.storage.topics.get(index).config();
+            let moves_keys = config.partitions > 1 && Layout::of(config) != Layout::of(&old);
+            if moves_keys && self.stores_job_ids() {
+                return Some(EarlierLayouts::after(&old, now_ns.max(self.storage.clock.now_ns())).into());
+            }
+            old.earlier_layouts
+        });
+        Config { earlier_layouts, ..config.clone() }
     }
 
     /// Checks that `config` may enable compaction on an existing topic. If a key's latest record

@@ -10,6 +10,7 @@ use sprawl_core::log::Config;
 use sprawl_core::log::Producer;
 use sprawl_core::log::{
     KeySearch, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex, IDLE_PRODUCERS_MAX,
+    RETRY_WINDOW_S,
 };
 use sprawl_core::problem::Code;
 use sprawl_core::slot_table::SlotTable;
@@ -399,7 +400,7 @@ fn a_search_that_missed_a_newer_index_is_repeated() {
     node.commit_and_seal();
     let mut search = node.begin_search("a");
     node.read_indexes(&mut search);
-    node.now_ns += 100 * SECOND;
+    node.now_ns += RETRY_WINDOW_S as i64 * SECOND;
     let index = node.log.topic(name(0)).unwrap();
     let record = NewRecord { value: b"v", idempotency_key: Some(b"a"), ..NewRecord::default() };
     assert!(!node.log.publish(index, &record, &Options::default(), node.now_ns).unwrap().duplicate);
@@ -423,10 +424,23 @@ fn a_key_in_an_unreadable_index_is_rejected_until_it_can_be_read() {
 }
 
 #[test]
+fn a_generated_key_outlives_a_short_window_on_disk() {
+    let (mut node, generated) = (Node::new(), "0123456789abcdef012345670");
+    assert_eq!([node.publish_key(0, generated), node.publish_key(0, "a")], [Ok((0, false)), Ok((1, false))]);
+    node.commit_and_seal();
+    node.now_ns += RETRY_WINDOW_S as i64 * SECOND - 1;
+    assert_eq!([node.publish_key(0, generated), node.publish_key(0, "a")], [Ok((0, true)), Ok((2, false))]);
+    node.now_ns += 1;
+    assert_eq!(node.publish_key(0, generated), Ok((3, false)));
+}
+
+#[test]
 fn indexed_keys_keep_their_window_when_it_is_shortened() {
     let mut node = Node::new();
     node.publish_key(1, "a").unwrap();
-    node.log.put_topic(name(1), &Config { dedup_window_s: 1, ..Config::default() }, node.now_ns).unwrap();
+    node.log
+        .put_topic(name(1), &Config { dedup_window_s: RETRY_WINDOW_S, ..Config::default() }, node.now_ns)
+        .unwrap();
     node.commit_and_seal();
     node.now_ns += 600 * SECOND - 1;
     assert_eq!(node.publish_key(1, "a"), Ok((0, true)));
@@ -452,7 +466,7 @@ fn a_topic_that_fills_its_share_does_not_block_another() {
         assert_eq!(node.publish_key(0, "new"), Err(Code::TooManyRequests));
         assert!((88..=90).contains(&node.log.storage.dedup.used_percent()));
         assert_eq!([node.publish_key(0, "0"), node.publish_key(1, "0")], [Ok((0, true)), Ok((0, false))]);
-        node.now_ns += 100 * SECOND;
+        node.now_ns += RETRY_WINDOW_S as i64 * SECOND;
         node.log.sweep(node.now_ns);
         assert_eq!(node.publish_key(0, "new"), Ok((count, false)));
     }

@@ -147,6 +147,8 @@ struct Topic {
     /// Whether the configuration changed since the last check.
     is_changed: bool,
     config: Config,
+    /// The partition counts that it has had before, oldest first.
+    earlier_counts: Vec<u32>,
     parts: Vec<Part>,
 }
 
@@ -223,6 +225,7 @@ impl Twin {
             was_pinned: false,
             is_changed: false,
             config,
+            earlier_counts: Vec::new(),
             parts,
         });
         self.topics.len() - 1
@@ -297,7 +300,20 @@ impl Twin {
         };
         let number = number.unwrap_or(0) as usize;
         let handle = self.handle(at, number);
-        let known = id.and_then(|id| self.ids.get(&(handle, id))).filter(|k| k.until_ns > self.now_ns);
+        // The original may be in any partition that the record has mapped to.
+        let hashed = key.as_ref().map(|k| &k[..]).or(record.idempotency_key).unwrap_or_default();
+        let counts = [partitions].into_iter().chain(self.topics[at].earlier_counts.iter().rev().copied());
+        let mut numbers: Vec<_> = counts.map(|count| partition_of_key(hashed, count) as usize).collect();
+        if !numbers.contains(&number) {
+            numbers.clear();
+        }
+        // Under a short window, the last part of a key's life is only for resends.
+        let window_s = self.topics[at].config.dedup_window_s;
+        let retention_s = window_s.max(sprawl_core::log::RETRY_WINDOW_S);
+        let taken_ns = self.now_ns + (retention_s - window_s) as i64 * SECOND;
+        let known = [number].into_iter().chain(numbers).find_map(|number| {
+            self.ids.get(&(self.handle(at, number), id?)).filter(|k| k.until_ns > taken_ns)
+        });
         let known = known.map(|k| (k.offset, k.size == size && k.key == key));
         let is_empty = {
             let part = self.log.partition(handle);
@@ -320,7 +336,7 @@ impl Twin {
                 assert_eq!(receipt.partition as usize, number);
                 self.largest = self.largest.max(size);
                 if let Some(id) = id {
-                    let until_ns = self.now_ns + self.topics[at].config.dedup_window_s as i64 * SECOND;
+                    let until_ns = self.now_ns + retention_s as i64 * SECOND;
                     self.ids.insert((handle, id), Remembered { offset: receipt.offset, until_ns, size, key });
                 }
                 self.keep(at, number, receipt.offset, receipt.append_ms, value, ttl_s);
@@ -463,6 +479,9 @@ impl Twin {
                         assert_eq!(put == PutOutcome::Same, topic.config == config);
                         topic.parts.resize_with(config.partitions as usize, Part::default);
                         topic.is_changed = put == PutOutcome::Updated;
+                        if topic.config.partitions < config.partitions {
+                            topic.earlier_counts.push(topic.config.partitions);
+                        }
                         topic.config = config;
                         // Records dropped under the old retention need not satisfy the new
                         // configuration.

@@ -2020,7 +2020,8 @@ fn replicas_remove_expired_idempotency_keys() {
     put_config(&mut world, 0, &Config { dedup_window_s: 5, ..Config::default() });
     world.heal();
     for key in 0..200_u8 {
-        world.now_ns += SECOND;
+        // Keys are remembered for 120 s, which is five steps.
+        world.now_ns += 24 * SECOND;
         world.publish(0, 0, 1, Some(key % 100), None);
         pass(&mut world, &[0, 1, 2]);
     }
@@ -2029,7 +2030,7 @@ fn replicas_remove_expired_idempotency_keys() {
         |world: &World| world.nodes.iter().map(|node| node.log.storage.dedup.key_count()).collect::<Vec<_>>();
     // The third node has only just received everything.
     assert!(counts(&world)[..2].iter().all(|count| (5..20).contains(count)), "{:?}", counts(&world));
-    world.now_ns += 100 * SECOND;
+    world.now_ns += 500 * SECOND;
     sweep(&mut world);
     assert_eq!(counts(&world), [0; NODES]);
 }

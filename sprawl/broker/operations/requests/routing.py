@@ -3,6 +3,7 @@
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig, ListGroups
+from sprawl.broker.operations.requests.idempotency_keys import CheckKeys, FindSettledOffsets
 from sprawl.broker.operations.requests.messages import (
     FindAppendTimes,
     FindOffsets,
@@ -77,6 +78,8 @@ AnyOperation = (
     | ReservePartitions
     | PublishRecord
     | PublishRecords
+    | CheckKeys
+    | FindSettledOffsets
     | PutReply
     | ReadPartition
     | ExplainDelivery
@@ -133,6 +136,8 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slots[0]
         case (
             ListGroups(leader_of)
+            | CheckKeys(leader_of)
+            | FindSettledOffsets(leader_of)
             | ListDiagnoses(leader_of)
             | ListOpenTransactions(leader_of)
             | ReportActivity(leader_of=leader_of)

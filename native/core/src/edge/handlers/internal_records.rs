@@ -40,6 +40,13 @@ impl Edge {
         })
     }
 
+    /// Returns the options for a record of the broker. Its key is never reused, so any remembered
+    /// match is an earlier attempt, and no result of a key check can be outdated.
+    pub(super) fn begin_internal_publish(&mut self) -> Options {
+        self.log.storage.dedup.checks.begin_publish(Some(0));
+        Options { resend_age_s: u16::MAX, ..Options::default() }
+    }
+
     fn append_internal(&mut self, topic: u32, record: &RecordRef<'_>, now_ns: i64) -> Result<(), Problem> {
         let headers: Option<Vec<_>> =
             record.headers.nullable().map(|(name, value)| Some((name, value?))).collect();
@@ -53,7 +60,7 @@ impl Edge {
             idempotency_key: record.idempotency_key,
         };
         // Until its dead letter is stored, a message can keep all later ones on a full disk.
-        let options = Options { uses_reserve: true, ..Options::default() };
+        let options = Options { uses_reserve: true, ..self.begin_internal_publish() };
         if headers.is_some() && !batch::is_extended(record, 0) {
             self.log.storage.check_delay(topic, &new, Code::InvalidBatch, now_ns)?;
             match self.log.publish(topic, &new, &options, now_ns) {

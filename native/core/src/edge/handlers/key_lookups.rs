@@ -1,10 +1,10 @@
-//! Delays a publish until its idempotency keys have been looked up on disk.
+//! Delays a publish until its idempotency keys have been looked up on disk, or checked.
 //!
 //! A body is checked before any of it is stored, so it can be served again from the start and its
-//! messages keep their order. Only a topic with indexed keys pays for parsing a body twice. Whatever
-//! is invalid is skipped here, and reported by the publish handler.
+//! messages keep their order. A body is parsed twice only if one of its keys could make it wait.
+//! Whatever is invalid is skipped here, and reported by the publish handler.
 
-use crate::batch::{self, Keyed};
+use crate::batch::{self, Header};
 use crate::edge::connection::{Connection, Lines, State};
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
@@ -12,104 +12,177 @@ use crate::edge::request::route::{is_media_type, FastRoute, BATCH, MESSAGES_JSON
 use crate::edge::state::Edge;
 use crate::http::Known;
 use crate::json::ndjson::{last_line_end, parse_line, split_lines};
-use crate::json::publish::{for_each_message, parse_legacy};
+use crate::json::publish::{for_each_message, parse_legacy, Item};
+use crate::log::{KeyQuery, Log, NewRecord, Options, Producer};
+use memchr::memmem;
 use std::ops::ControlFlow;
 
 /// Input bytes of an NDJSON stream whose keys join a lookup that an earlier line needs.
 const LINES_AHEAD_BYTES: usize = 256 * 1_024;
 
+/// Requests the lookups and checks for the keys of one publish.
+struct KeyRequests {
+    topic: u32,
+    /// Whether disk lookups may not be enough.
+    needs_full_search: bool,
+    now_ns: i64,
+    is_waiting: bool,
+}
+
+impl KeyRequests {
+    /// Returns `None` if no publish to the topic has to wait.
+    fn for_topic(log: &mut Log, name: &str, now_ns: i64) -> Option<Self> {
+        let topic = log.topic(name.as_bytes())?;
+        let needs_full_search = log.needs_full_search(topic);
+        let now_ns = now_ns.max(log.now_ns());
+        (needs_full_search || log.storage.dedup.has_indexed_keys_of(log.topics().get(topic).id))
+            .then_some(Self { topic, needs_full_search, now_ns, is_waiting: false })
+    }
+
+    /// Adds a record. In a binary batch, its keys do not select the partition.
+    fn add(&mut self, log: &mut Log, record: &NewRecord<'_>, is_in_batch: bool, options: &Options) {
+        let Some(key) = record.idempotency_key else { return };
+        let query = KeyQuery::new(key, record.key, options);
+        self.is_waiting |= if self.needs_full_search {
+            let placed = if is_in_batch { NewRecord::default() } else { *record };
+            log.awaits_original((self.topic, &placed), &query, options, self.now_ns)
+        } else {
+            let topic_id = log.topics().get(self.topic).id;
+            log.storage.dedup.request_lookups(topic_id, [query.hash], self.now_ns)
+        };
+    }
+
+    fn add_item(&mut self, log: &mut Log, item: &Item<'_>, options: &Options) {
+        self.add(log, &with_keys(item.key.as_deref(), item.idempotency_key.as_deref()), false, options);
+    }
+
+    fn add_lines(&mut self, log: &mut Log, text: &[u8], requested: &PublishOptions) {
+        if may_have_keys(text) {
+            for item in split_lines(text).filter_map(|line| parse_line(line, requested.line_format).ok()) {
+                self.add_item(log, &item, &requested.options);
+            }
+        }
+    }
+
+    /// Adds the lines that `input` completes, without consuming it.
+    fn add_next_lines(&mut self, log: &mut Log, lines: &Lines, input: &[u8]) {
+        let (_, is_last, data, _) = lines.rest.clone().take(input);
+        if let Some(end) = if is_last { Some(data.len()) } else { last_line_end(&data) } {
+            self.add_lines(log, &[&lines.partial, &data[..end]].concat(), &lines.requested);
+        }
+    }
+}
+
+fn with_keys<'a>(key: Option<&'a str>, idempotency_key: Option<&'a str>) -> NewRecord<'a> {
+    let (key, idempotency_key) = (key.map(str::as_bytes), idempotency_key.map(str::as_bytes));
+    NewRecord { key, idempotency_key, ..NewRecord::default() }
+}
+
+/// Returns false if JSON text has no field `idempotency_key`, even with escaped letters.
+fn may_have_keys(text: &[u8]) -> bool {
+    ["idempotency_key", r"\u00"].iter().any(|part| memmem::find(text, part.as_bytes()).is_some())
+}
+
 impl Edge {
-    /// Returns true if a fully received publish must wait for a lookup, which is then requested.
+    /// Returns true if a fully received publish must wait for a lookup or a check, which is then
+    /// requested.
+    #[inline(never)]
     pub(crate) fn request_awaits_keys(
         &mut self,
+        connection: &mut Connection,
         exchange: &Exchange<'_>,
         route: Option<&FastRoute<'_>>,
         body: &[u8],
     ) -> bool {
-        if self.log.storage.dedup.indexed.count() == 0 {
-            return false;
-        }
-        let found = match route {
-            Some(FastRoute::Publish(topic)) => {
-                self.topic_with_indexed_keys(topic).map(|id| (id, self.keys_of_body(exchange, body)))
-            }
+        let round = self.log.storage.dedup.checks.begin_publish(connection.key_check_round);
+        let requests = match route {
+            Some(FastRoute::Publish(topic)) => self.request_keys_of_body(exchange, topic, body),
             Some(FastRoute::LegacyPublish) => parse_legacy(body).ok().and_then(|legacy| {
-                let key = batch::key_hash(legacy.id?.as_bytes());
-                Some((self.topic_with_indexed_keys(&legacy.topic)?, vec![key]))
+                let record = with_keys(legacy.key.as_deref(), Some(legacy.id.as_deref()?));
+                let mut requests = KeyRequests::for_topic(&mut self.log, &legacy.topic, exchange.now_ns)?;
+                requests.add(&mut self.log, &record, false, &Options::default());
+                Some(requests)
             }),
             _ => None,
         };
-        found.is_some_and(|(id, keys)| self.log.storage.dedup.request_lookups(id, keys, exchange.now_ns))
+        connection.key_check_round = requests.is_some_and(|it| it.is_waiting).then_some(round);
+        connection.key_check_round.is_some()
     }
 
     /// Like [`Edge::request_awaits_keys`], for the lines that end in the next `length` bytes of an
     /// NDJSON stream.
     pub(crate) fn lines_await_keys(
         &mut self,
-        connection: &Connection,
+        connection: &mut Connection,
         input: &[u8],
         length: usize,
         now_ns: i64,
     ) -> bool {
-        let State::Lines(lines) = &connection.state else { return false };
-        let Some(topic_id) = self.topic_with_indexed_keys(&lines.topic) else { return false };
-        let mut request = |length: usize| {
-            let keys = keys_of_next_lines(lines, &input[..input.len().min(length)]);
-            self.log.storage.dedup.request_lookups(topic_id, keys, now_ns)
-        };
-        request(length) && request(LINES_AHEAD_BYTES)
+        let (State::Lines(lines), log) = (&connection.state, &mut self.log) else { return false };
+        let round = log.storage.dedup.checks.begin_publish(connection.key_check_round.take());
+        let Some(mut requests) = KeyRequests::for_topic(log, &lines.topic, now_ns) else { return false };
+        requests.add_next_lines(log, lines, &input[..length]);
+        if requests.is_waiting {
+            requests.add_next_lines(log, lines, &input[..input.len().min(LINES_AHEAD_BYTES)]);
+            connection.key_check_round = Some(round);
+        }
+        requests.is_waiting
     }
 
-    /// Returns the id of a topic, if any of its keys are on disk only.
-    fn topic_with_indexed_keys(&mut self, name: &str) -> Option<u64> {
-        let index = self.log.topic(name.as_bytes())?;
-        Some(self.log.topics().get(index).id).filter(|id| self.log.storage.dedup.indexed.count_of(*id) > 0)
-    }
-
-    /// Returns the key hashes of a body of `POST /v1/topics/{topic}/messages`.
-    fn keys_of_body(&mut self, exchange: &Exchange<'_>, body: &[u8]) -> Vec<u128> {
-        let content_type = exchange.head.get(Known::ContentType);
-        let mut keys = Vec::new();
+    /// Adds the records of a body of `POST /v1/topics/{topic}/messages`.
+    fn request_keys_of_body(
+        &mut self,
+        exchange: &Exchange<'_>,
+        topic: &str,
+        body: &[u8],
+    ) -> Option<KeyRequests> {
+        let mut requests = KeyRequests::for_topic(&mut self.log, topic, exchange.now_ns)?;
+        let (head, levels) = (exchange.head, self.log.storage.levels(&self.log.replication));
+        let (content_type, parse) =
+            (head.get(Known::ContentType), || PublishOptions::parse(exchange, levels).ok());
         if is_media_type(content_type, BATCH) {
-            let (mut rest, mut inflated) = (body, 0);
+            let (options, mut rest, mut inflated) = (parse()?.options, body, 0);
             while let Ok(Some(verified)) = self.verify_next(rest, &mut inflated) {
                 let bytes;
                 (bytes, rest) = rest.split_at(verified.length);
                 if verified.has_keys {
-                    let found = batch::keyed(bytes, &mut self.inflated).unwrap_or_default();
-                    keys.extend(found.iter().map(|Keyed { key, .. }| key));
+                    self.request_keys_of_batch(&mut requests, (bytes, &verified.header), options);
                 }
             }
         } else if is_media_type(content_type, MESSAGES_JSON) {
+            let options = may_have_keys(body).then(parse)??.options;
             let _ = for_each_message(body, |_, item| {
-                let key = item.ok().and_then(|item| item.idempotency_key);
-                keys.extend(key.map(|key| batch::key_hash(key.as_bytes())));
+                if let Ok(item) = item {
+                    requests.add_item(&mut self.log, &item, &options);
+                }
                 ControlFlow::Continue(())
             });
         } else if is_media_type(content_type, NDJSON) {
-            if let Ok(options) =
-                PublishOptions::parse(exchange, self.log.storage.levels(&self.log.replication))
-            {
-                keys = keys_of_lines(body, &options);
-            }
+            let requested = parse()?;
+            requests.add_lines(&mut self.log, body, &requested);
         } else {
-            keys.extend(exchange.head.get(Known::IdempotencyKey).map(batch::key_hash));
+            let (key, idempotency_key) = (head.get(Known::SprawlKey), Some(head.get(Known::IdempotencyKey)?));
+            let options = if requests.needs_full_search { parse()?.options } else { Options::default() };
+            let record = NewRecord { key, idempotency_key, ..NewRecord::default() };
+            requests.add(&mut self.log, &record, false, &options);
         }
-        keys
+        Some(requests)
     }
-}
 
-fn keys_of_lines(text: &[u8], options: &PublishOptions) -> Vec<u128> {
-    let keys =
-        split_lines(text).filter_map(|line| parse_line(line, options.line_format).ok()?.idempotency_key);
-    keys.map(|key| batch::key_hash(key.as_bytes())).collect()
-}
-
-/// Returns the key hashes of the lines that `input` completes, without consuming it.
-fn keys_of_next_lines(lines: &Lines, input: &[u8]) -> Vec<u128> {
-    let (_, is_last, data, _) = lines.rest.clone().take(input);
-    let Some(end) = (if is_last { Some(data.len()) } else { last_line_end(&data) }) else {
-        return Vec::new();
-    };
-    keys_of_lines(&[&lines.partial, &data[..end]].concat(), &lines.requested)
+    fn request_keys_of_batch(
+        &mut self,
+        requests: &mut KeyRequests,
+        (bytes, header): (&[u8], &Header),
+        options: Options,
+    ) {
+        let options = Options { producer: Producer::of(header), ..options };
+        for record in batch::records(bytes, &mut self.inflated).into_iter().flatten().flatten() {
+            let record = NewRecord {
+                key: record.key,
+                idempotency_key: record.idempotency_key,
+                ..NewRecord::default()
+            };
+            requests.add(&mut self.log, &record, true, &options);
+        }
+    }
 }

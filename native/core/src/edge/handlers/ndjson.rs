@@ -106,7 +106,7 @@ impl Edge {
             return served;
         }
         let bytes = input.len().min(LINES_CHUNK_BYTES);
-        if self.lines_await_keys(connection, input, bytes, now_ns)
+        if (self.log.storage.dedup.may_wait && self.lines_await_keys(connection, input, bytes, now_ns))
             || self.throttle.delay_ns(&mut connection.publisher, bytes, now_ns) > 0
         {
             return connection.await_retry();

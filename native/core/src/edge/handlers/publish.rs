@@ -404,7 +404,7 @@ impl Edge {
                 NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };
             let handle = edge.log.topics().partition_for(index, &keys, &Options::default())?;
             let partition = handle.map(|handle| edge.log.partition(handle).number.into());
-            let options = Options { partition, ..Options::default() };
+            let options = Options { partition, ..edge.begin_internal_publish() };
             Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
         });
         self.write_outcome(receipt, None, out);

@@ -2,6 +2,7 @@
 
 use super::error::{ErrorCode, Rejection};
 use super::partition::{led_partition, resolve_name};
+use super::partitioner_check::{self, SAMPLE_INTERVAL_NS};
 use super::validation::validate;
 use super::verification::{Verdict, Verification, VerificationRequest};
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
@@ -162,6 +163,8 @@ pub(super) struct Producer {
     /// Describes the latest batch that a retry cannot fix.
     pub rejection: Option<String>,
     verification: Option<Box<Verification>>,
+    /// When the next batch is checked against its topic's partitioner.
+    next_sample_ns: i64,
 }
 
 impl Producer {
@@ -384,6 +387,10 @@ impl Producer {
                 edge.log.publish_batch(topic, bytes, &verified, &options, now_ns)
             }
         })?;
+        if now_ns >= self.next_sample_ns {
+            self.next_sample_ns = now_ns + SAMPLE_INTERVAL_NS;
+            partitioner_check::sample(edge, position.topic, position.number.into(), bytes);
+        }
         let log_start_offset = edge.log.partition(position.handle).retained_start;
         let append_time_ms = if uses_append_time { receipt.first.append_ms } else { -1 };
         Ok(Appended {

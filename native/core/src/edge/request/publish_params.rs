@@ -34,6 +34,14 @@ pub struct PublishOptions {
     pub line_format: LineFormat,
 }
 
+/// Returns N of the preference `resend=N`, at least 1, or 0 without a valid one.
+#[cold]
+fn resend_age_s(prefer: &[u8]) -> u16 {
+    let text = prefer.split(|b| *b == b',').find_map(|one| one.trim_ascii().strip_prefix(b"resend="));
+    let age_s = text.and_then(|text| std::str::from_utf8(text).ok()?.parse::<u64>().ok());
+    age_s.map_or(0, |age_s| u16::try_from(age_s.max(1)).unwrap_or(u16::MAX))
+}
+
 pub(crate) fn invalid(name: &str, value: &[u8], expected: &str) -> Problem {
     let excerpt: String = String::from_utf8_lossy(value).chars().take(80).collect();
     Problem::new(Code::InvalidHeader, format!("header {name} is \"{excerpt}\", expected {expected}"))
@@ -128,6 +136,7 @@ impl PublishOptions {
             let prefers = |token: &[u8]| value.split(|b| *b == b',').any(|p| p.trim_ascii() == token);
             requested.is_async = prefers(b"respond-async");
             requested.options.uses_reserve = prefers(b"use-reserve");
+            requested.options.resend_age_s = resend_age_s(value);
         }
         requested.options.producer = producer(exchange)?;
         Ok(requested)

@@ -151,7 +151,9 @@ impl Edge {
             number: connection.requests + 1,
             is_legacy,
         };
-        if self.request_awaits_keys(&exchange, fast_route.as_ref(), body) {
+        if self.log.storage.dedup.may_wait
+            && self.request_awaits_keys(connection, &exchange, fast_route.as_ref(), body)
+        {
             return connection.await_retry();
         }
         let mut step = match fast_route {

@@ -17,9 +17,11 @@ const GROUPS_PER_DOUBLING: usize = 512;
 const PURGED_MAX: usize = 256 * 1024;
 
 /// The keys of one topic in one group.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct TopicKeys {
     count: usize,
+    /// Append time of the oldest key.
+    oldest_ns: i64,
     /// How long after its append a key is remembered, excluding downtime.
     window_ns: i64,
 }
@@ -122,18 +124,22 @@ impl IndexedKeys {
     }
 
     /// Adds a key that is remembered for `window_ns` after its append, which ends at `until_ns`.
-    pub(super) fn insert(&mut self, source: u64, entry: &KeyEntry, window_ns: i64, until_ns: i64) {
+    /// Returns the number of its group.
+    pub(super) fn insert(&mut self, source: u64, entry: &KeyEntry, window_ns: i64, until_ns: i64) -> u16 {
         let number = self.group_for(source, window_ns);
         let group = self.groups[usize::from(number)].as_mut().expect("the group is live");
         group.newest_ns = group.newest_ns.max(entry.append_ns);
         group.until_ns = group.until_ns.max(until_ns);
-        let keys = group.topics.entry(entry.topic_id).or_default();
+        let first = TopicKeys { count: 0, oldest_ns: entry.append_ns, window_ns };
+        let keys = group.topics.entry(entry.topic_id).or_insert(first);
+        keys.oldest_ns = keys.oldest_ns.min(entry.append_ns);
         keys.count += 1;
         keys.window_ns = keys.window_ns.max(window_ns);
         *self.counts.entry(entry.topic_id).or_default() += 1;
         self.count += 1;
         let hash = self.hash(entry.topic_id, entry.key);
         self.fingerprints.insert(hash, number, |other| self.groups[usize::from(other)].is_some());
+        number
     }
 
     /// Returns a live group that lists `source`. Sources share groups as numbers become scarce.
@@ -187,17 +193,45 @@ impl IndexedKeys {
         }
     }
 
+    /// Returns the append time of the oldest key, in one topic or in all.
+    pub(super) fn oldest_ns(&self, topic_id: Option<u64>) -> Option<i64> {
+        let groups = self.groups.iter().flatten();
+        match topic_id {
+            Some(id) => groups.filter_map(|group| group.topics.get(&id)).map(|keys| keys.oldest_ns).min(),
+            None => groups.flat_map(|group| group.topics.values()).map(|keys| keys.oldest_ns).min(),
+        }
+    }
+
+    /// Returns the number of the group that expires first.
+    pub(super) fn first_to_expire(&self) -> Option<u16> {
+        let numbered = (0_u16..).zip(&self.groups);
+        numbered.filter_map(|(number, group)| Some((group.as_ref()?.until_ns, number))).min().map(|it| it.1)
+    }
+
+    /// Removes a live group, and returns the number of its keys.
+    pub(super) fn remove_group(&mut self, number: u16) -> usize {
+        let count_before = self.count;
+        for (topic_id, keys) in self.groups[usize::from(number)].take().expect("the group is live").topics {
+            super::subtract(&mut self.counts, topic_id, keys.count);
+            self.count -= keys.count;
+        }
+        self.newest.retain(|_, newest| *newest != number);
+        self.expired.push(number);
+        count_before - self.count
+    }
+
     /// Removes the groups that have expired, and some of their fingerprints.
     pub(super) fn expire(&mut self, now_ns: i64) {
-        for (number, slot) in (0_u16..).zip(&mut self.groups) {
-            let Some(group) = slot.take_if(|group| group.until_ns <= now_ns) else { continue };
-            for (topic_id, keys) in group.topics {
-                super::subtract(&mut self.counts, topic_id, keys.count);
-                self.count -= keys.count;
+        for number in 0..self.groups.len() {
+            if self.groups[number].as_ref().is_some_and(|group| group.until_ns <= now_ns) {
+                self.remove_group(number as u16);
             }
-            self.newest.retain(|_, newest| *newest != number);
-            self.expired.push(number);
         }
+        self.purge_removed();
+    }
+
+    /// Frees some of the fingerprints of removed groups.
+    pub(super) fn purge_removed(&mut self) {
         if self.count > 0 {
             self.purge(PURGED_MAX);
         } else if !self.groups.is_empty() {
@@ -229,7 +263,15 @@ mod tests {
     /// Adds key `number` with source `number`, appended at second `at_s`.
     fn insert(keys: &mut IndexedKeys, topic_id: u64, number: u64, at_s: u64, window_s: u64) {
         let (key, append_ns) = (key_hash(&number.to_le_bytes()), seconds(at_s));
-        let entry = KeyEntry { key, topic_id, partition: 0, offset: number, append_ns, content: 0 };
+        let entry = KeyEntry {
+            key,
+            topic_id,
+            partition: 0,
+            offset: number,
+            append_ns,
+            content: 0,
+            job_delay_s: None,
+        };
         keys.insert(number, &entry, seconds(window_s), seconds(at_s + window_s));
     }
 

@@ -1,9 +1,10 @@
 //! The table of the idempotency keys that are not indexed on disk yet.
 
+use super::job_ids::SettledOffsets;
 use super::key_shard::{table_hash, Shard};
 use hashbrown::{HashMap, HashSet};
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
 /// A publish removes this many more expired keys than it adds. The cap keeps the first publish
@@ -12,6 +13,9 @@ const EXPIRED_MORE_COUNT: usize = 8;
 
 /// Memory is released when the expiry heap has this many times more items than there are keys.
 const STALE_FACTOR: usize = 4;
+
+/// Keys of settled jobs that one sweep removes.
+const SETTLED_MAX: usize = 16_384;
 
 /// Number of hash table shards, one per byte value.
 const TABLES_COUNT: usize = 256;
@@ -33,6 +37,14 @@ pub struct DedupEntry {
     pub append_ms: i64,
     /// Expiry time of the entry, ns since the Unix epoch.
     pub until_ns: i64,
+    /// Whether the entry outlives its expiry while its message may be unsettled.
+    pub may_be_job: bool,
+}
+
+impl DedupEntry {
+    fn is_kept_at(&self, now_ns: i64) -> bool {
+        self.until_ns > now_ns || self.may_be_job
+    }
 }
 
 /// Idempotency keys with their receipts, each kept until it is indexed on disk or expires.
@@ -43,6 +55,13 @@ pub struct Keys {
     /// Min-heap of (expiry, table hash). Windows differ by topic, so insertion order is not expiry
     /// order. It also has stale items, of keys that were removed or extended.
     by_end: BinaryHeap<Reverse<(i64, u64)>>,
+    /// By partition handle, the table hash and offset of the expired keys that are kept for their
+    /// jobs, oldest first. It also has stale items.
+    overdue: HashMap<u32, VecDeque<(u64, u64)>>,
+    /// Expired keys are kept only while the table is smaller than this, so they reject no publish.
+    overdue_below: usize,
+    /// Keys that were removed for that reason, although their jobs may be unsettled.
+    pub evicted_count: u64,
     /// The number of keys by topic id.
     counts: HashMap<u64, usize>,
     /// Secret seed that keeps clients from choosing colliding keys.
@@ -55,10 +74,19 @@ fn table_of(hash: u64) -> usize {
 }
 
 impl Keys {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(keys_max: usize) -> Self {
         let seed = RandomState::new().hash_one(0);
         let tables = vec![Shard::new(seed); TABLES_COUNT].into_boxed_slice();
-        Self { tables, count: 0, by_end: BinaryHeap::new(), counts: HashMap::new(), seed }
+        Self {
+            tables,
+            count: 0,
+            by_end: BinaryHeap::new(),
+            overdue: HashMap::new(),
+            overdue_below: keys_max / 2,
+            evicted_count: 0,
+            counts: HashMap::new(),
+            seed,
+        }
     }
 
     /// Returns the number of keys of one topic.
@@ -69,7 +97,8 @@ impl Keys {
     /// Returns the allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         let tables: usize = self.tables.iter().map(Shard::bytes).sum();
-        tables + self.by_end.capacity() * size_of::<(i64, u64)>()
+        let overdue: usize = self.overdue.values().map(VecDeque::capacity).sum();
+        tables + (self.by_end.capacity() + overdue) * size_of::<(i64, u64)>()
     }
 
     /// Returns the number of tracked keys.
@@ -84,10 +113,10 @@ impl Keys {
         self.count == 0
     }
 
-    /// Returns the unexpired entry for a key in one partition.
+    /// Returns the entry for a key in one partition, if it is unexpired or may be a job's.
     #[must_use]
     pub fn find(&self, key: u128, handle: u32, now_ns: i64) -> Option<DedupEntry> {
-        let known = |e: &DedupEntry| e.key == key && e.handle == handle && e.until_ns > now_ns;
+        let known = |e: &DedupEntry| e.key == key && e.handle == handle && e.is_kept_at(now_ns);
         let hash = table_hash(self.seed, key);
         self.tables[table_of(hash)].find(hash, known).copied()
     }
@@ -101,7 +130,6 @@ impl Keys {
     }
 
     /// Inserts a key that has no unexpired entry in its partition.
-    #[inline(never)] // keeps appends without a key short
     pub fn insert(&mut self, entry: DedupEntry) {
         let hash = table_hash(self.seed, entry.key);
         self.by_end.push(Reverse((entry.until_ns, hash)));
@@ -110,9 +138,16 @@ impl Keys {
         *self.counts.entry(entry.topic_id).or_default() += 1;
     }
 
+    /// Inserts a key in place of its partition's entries for it.
+    pub(super) fn replace(&mut self, entry: DedupEntry) {
+        let hash = table_hash(self.seed, entry.key);
+        while self.take(hash, |e| e.key == entry.key && e.handle == entry.handle).is_some() {}
+        self.insert(entry);
+    }
+
     /// Inserts a key read from the log. If a partition has the key twice, the later record wins.
     pub fn restore(&mut self, entry: DedupEntry, now_ns: i64) {
-        if entry.until_ns <= now_ns {
+        if !entry.is_kept_at(now_ns) {
             return;
         }
         let same = |e: &DedupEntry| e.key == entry.key && e.handle == entry.handle;
@@ -146,15 +181,18 @@ impl Keys {
     }
 
     fn rebuild_heap(&mut self) {
-        let entries = self.tables.iter().flat_map(Shard::entries);
-        self.by_end = entries.map(|e| Reverse((e.until_ns, table_hash(self.seed, e.key)))).collect();
+        let seed = self.seed;
+        let overdue: HashSet<_> = self.overdue.values().flatten().collect();
+        let entries = self.tables.iter().flat_map(Shard::entries).map(|e| (e, table_hash(seed, e.key)));
+        let entries = entries.filter(|(e, hash)| !overdue.contains(&(*hash, e.offset)));
+        self.by_end = entries.map(|(e, hash)| Reverse((e.until_ns, hash))).collect();
     }
 
     /// Extends all keys that are live at `start_ns` by the length of the downtime
     /// `start_ns..end_ns`.
     pub fn extend_by_downtime(&mut self, start_ns: i64, end_ns: i64) {
-        self.retain(|entry| entry.until_ns > start_ns);
-        for entry in self.tables.iter_mut().flat_map(Shard::entries_mut) {
+        self.retain(|entry| entry.is_kept_at(start_ns));
+        for entry in self.tables.iter_mut().flat_map(Shard::entries_mut).filter(|e| e.until_ns > start_ns) {
             entry.until_ns = entry.until_ns.saturating_add((end_ns - start_ns).max(0));
         }
         self.rebuild_heap();
@@ -175,6 +213,7 @@ impl Keys {
 
     /// Removes the keys of purged partitions.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
+        self.overdue.retain(|handle, _| !handles.contains(handle));
         if !self.is_empty() {
             self.retain(|entry| !handles.contains(&entry.handle));
         }
@@ -192,12 +231,13 @@ impl Keys {
     }
 
     /// Removes slightly more than `count` expired keys, before `count` keys are added.
-    pub(crate) fn expire_ahead_of(&mut self, count: usize, now_ns: i64) {
-        self.expire(now_ns, count + EXPIRED_MORE_COUNT);
+    pub(super) fn expire_ahead_of(&mut self, count: usize, settled: &mut SettledOffsets, now_ns: i64) {
+        self.expire(now_ns, count + EXPIRED_MORE_COUNT, settled);
     }
 
-    /// Removes up to `count_max` expired keys.
-    pub(crate) fn expire(&mut self, now_ns: i64, count_max: usize) {
+    /// Removes up to `count_max` expired keys, except those whose jobs may be unsettled.
+    #[inline]
+    pub(super) fn expire(&mut self, now_ns: i64, count_max: usize, settled: &mut SettledOffsets) {
         let mut count = 0;
         while let Some(&Reverse((until, hash))) = self.by_end.peek() {
             if until > now_ns || count == count_max {
@@ -206,8 +246,61 @@ impl Keys {
             self.by_end.pop();
             let seed = self.seed;
             let is_same = |e: &DedupEntry| e.until_ns == until && table_hash(seed, e.key) == hash;
-            count += usize::from(self.take(hash, is_same).is_some());
+            let Some(&entry) = self.tables[table_of(hash)].find(hash, is_same) else { continue };
+            let is_needed = entry.may_be_job && settled.may_be_unsettled(entry.handle, entry.offset, now_ns);
+            if is_needed && self.count < self.overdue_below {
+                self.overdue.entry(entry.handle).or_default().push_back((hash, entry.offset));
+            } else {
+                self.evicted_count += u64::from(is_needed);
+                self.take(hash, |e| *e == entry);
+            }
+            count += 1;
         }
+    }
+
+    /// Removes some of the expired keys whose jobs have been settled since.
+    pub(super) fn remove_settled(&mut self, settled: &SettledOffsets, now_ns: i64) {
+        let (mut overdue, mut count) = (std::mem::take(&mut self.overdue), 0);
+        overdue.retain(|&handle, listed| {
+            while let Some(&(hash, offset)) = listed.front().filter(|_| count < SETTLED_MAX) {
+                match self.overdue_entry(handle, (hash, offset)) {
+                    // A longer window has extended it.
+                    Some(entry) if entry.until_ns > now_ns => {
+                        self.by_end.push(Reverse((entry.until_ns, hash)))
+                    }
+                    Some(_) if offset >= settled.get(handle) => break,
+                    Some(entry) => drop(self.take(hash, |e| *e == entry)),
+                    None => {}
+                }
+                listed.pop_front();
+                count += 1;
+            }
+            !listed.is_empty()
+        });
+        self.overdue = overdue;
+    }
+
+    fn overdue_entry(&self, handle: u32, (hash, offset): (u64, u64)) -> Option<DedupEntry> {
+        self.tables[table_of(hash)].find(hash, |e| e.handle == handle && e.offset == offset).copied()
+    }
+
+    /// Returns the append time of the oldest expired key that is kept for its job, in ms.
+    pub(super) fn oldest_overdue_ms(&self) -> Option<i64> {
+        let oldest = |(handle, listed): (&u32, &VecDeque<_>)| {
+            listed.iter().find_map(|item| self.overdue_entry(*handle, *item))
+        };
+        self.overdue.iter().filter_map(oldest).map(|entry| entry.append_ms).min()
+    }
+
+    /// Returns whether any key may have expired by `time_ns`.
+    pub(super) fn has_expired_by(&self, time_ns: i64) -> bool {
+        !self.overdue.is_empty() || self.by_end.peek().is_some_and(|Reverse((until, _))| *until <= time_ns)
+    }
+
+    /// Returns whether a topic has a key that was appended before `time_ms`.
+    pub(super) fn has_key_before(&self, topic_id: u64, time_ms: i64) -> bool {
+        let mut entries = self.tables.iter().flat_map(Shard::entries);
+        self.count_of(topic_id) > 0 && entries.any(|e| e.topic_id == topic_id && e.append_ms < time_ms)
     }
 }
 
@@ -219,12 +312,21 @@ mod tests {
 
     fn entry(number: u64, offset: u64, until_ns: i64) -> DedupEntry {
         let key = key_hash(&number.to_le_bytes());
-        DedupEntry { key, topic_id: 9, handle: 0, content: 1, offset, append_ms: 0, until_ns }
+        DedupEntry {
+            key,
+            topic_id: 9,
+            handle: 0,
+            content: 1,
+            offset,
+            append_ms: 0,
+            until_ns,
+            may_be_job: false,
+        }
     }
 
     #[test]
     fn the_later_of_two_restored_records_wins_and_keeps_its_window() {
-        let mut keys = Keys::new();
+        let mut keys = Keys::new(0);
         for known in [entry(1, 4, 50), entry(2, 5, 60), entry(1, 6, 70), entry(1, 4, 50)] {
             keys.restore(known, 0);
         }
@@ -239,16 +341,16 @@ mod tests {
 
     #[test]
     fn expired_keys_are_removed_incrementally() {
-        let mut keys = Keys::new();
+        let mut keys = Keys::new(0);
         keys.insert(entry(5_000, 0, 1_000));
         (0..1_000).for_each(|number| keys.insert(entry(number, number, 10)));
-        keys.expire_ahead_of(1, 10);
+        keys.expire_ahead_of(1, &mut SettledOffsets::default(), 10);
         assert_eq!(keys.len(), 1_000 - EXPIRED_MORE_COUNT);
         // An expired key can be reused even before it is removed.
         let again = entry(999, 1_000, 20);
         assert_eq!(keys.find(again.key, 0, 10), None);
         keys.insert(again);
-        keys.expire_ahead_of(1_000, 10);
+        keys.expire_ahead_of(1_000, &mut SettledOffsets::default(), 10);
         assert_eq!((keys.len(), keys.count_of(9), keys.find(again.key, 0, 19)), (2, 2, Some(again)));
         // Downtime does not revive expired keys.
         keys.extend_by_downtime(20, 1_000);
@@ -257,7 +359,7 @@ mod tests {
 
     #[test]
     fn memory_is_released_when_keys_are_indexed() {
-        let mut keys = Keys::new();
+        let mut keys = Keys::new(0);
         (0..50_000).for_each(|number| keys.insert(entry(number, number, 10)));
         let full_bytes = keys.bytes();
         for number in 1_000..50_000 {
@@ -268,7 +370,7 @@ mod tests {
 
     #[test]
     fn removed_keys_leave_the_expiry_heap() {
-        let mut keys = Keys::new();
+        let mut keys = Keys::new(0);
         for number in 0..10_000 {
             let added = entry(number, number, 10);
             keys.insert(added);

@@ -4,12 +4,18 @@
 //! with its receipt until its window is sealed. Then only a fingerprint stays in `indexed`, and a
 //! publish that matches one waits for `lookups` to read the receipt from disk. Producer sequences
 //! are kept per partition. Recovery reads index sections 6 and 7, oldest window first.
+//!
+//! `job_ids` keeps keys for longer while their messages are unsettled. Start at `originals`, which
+//! decides what a remembered key means for a publish, and uses `checks` to ask the driver.
 
+pub(super) mod checks;
 mod fingerprints;
 pub(super) mod indexed;
+pub(super) mod job_ids;
 mod key_shard;
 pub(super) mod keys;
 pub(super) mod lookups;
+pub(super) mod originals;
 pub(super) mod producer_eviction;
 pub(super) mod producers;
 pub(super) mod released;
@@ -19,17 +25,28 @@ use super::memory::MemoryTier;
 use super::storage::Storage;
 use super::topics::config::Config;
 use crate::arena::Slice;
-use crate::batch::Keyed;
 use crate::disk::{KeyEntry, KEY_ENTRY_LEN};
 use crate::limits::WINDOW_BYTES_MAX;
 use crate::problem::{Code, Problem};
+use checks::KeyChecks;
 use hashbrown::{HashMap, HashSet};
 use indexed::IndexedKeys;
+use job_ids::JobIds;
 use keys::{DedupEntry, Keys};
 use lookups::{KeyLookups, Lookup};
 use producer_eviction::{ExcessProducers, KEYS_PER_PRODUCER};
-use released::ReleasedKeys;
+use released::{KeyRelease, ReleasedKeys};
 use std::collections::VecDeque;
+
+/// Seconds for which a key is remembered even if its topic's window is shorter. It covers the retry
+/// deadlines of the clients.
+pub const RETRY_WINDOW_S: u64 = 120;
+
+/// Job ids may use this fraction of the capacity for keys, in addition to it.
+const JOB_IDS_SHARE: usize = 4;
+
+/// Publishes prepare for checks this many seconds before a key expires, because sweeps can be late.
+const EXPIRY_NOTICE_S: u64 = 10;
 
 /// Maximum batches per [`Deduplicator::unindexed`] call, which blocks publishes.
 const UNINDEXED_COUNT_MAX: usize = 4096;
@@ -52,6 +69,38 @@ pub struct KeyScope {
     partition: u16,
 }
 
+/// Why it is not known whether a key was used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocked {
+    /// A lookup or a check is requested or in progress.
+    Pending,
+    /// An index could not be read.
+    LookupFailed,
+    /// The leader of a partition, or the owner of a subscription, did not respond.
+    CheckFailed,
+}
+
+impl From<Blocked> for Problem {
+    #[cold]
+    fn from(blocked: Blocked) -> Self {
+        let detail = match blocked {
+            Blocked::Pending => "the idempotency key is being looked up; retry",
+            Blocked::LookupFailed => {
+                "the idempotency key may have been used, but its index cannot be read; retry"
+            }
+            Blocked::CheckFailed => {
+                "the idempotency key may be in use, but its earlier partition or a subscription is unavailable; retry"
+            }
+        };
+        Self::new(Code::Busy, detail)
+    }
+}
+
+/// Returns whether a topic's settings can make a publish wait for a check.
+fn needs_full_search(config: &Config) -> bool {
+    config.earlier_layouts.is_some() || (1..RETRY_WINDOW_S).contains(&config.dedup_window_s)
+}
+
 /// Log bytes containing batches whose idempotency keys are not yet in a window index.
 pub struct UnindexedKeyBatches {
     /// LSN of the first such batch.
@@ -70,6 +119,16 @@ pub struct Deduplicator {
     pub indexed: IndexedKeys,
     /// The disk lookups of indexed keys.
     pub lookups: KeyLookups,
+    /// The indexed keys whose messages may be unsettled.
+    pub job_ids: JobIds,
+    /// The checks of jobs, and of partitions with other leaders.
+    pub checks: KeyChecks,
+    /// Whether any publish may have to wait for a lookup or a check.
+    pub(crate) may_wait: bool,
+    /// Whether a key may be remembered although it is no longer taken, whatever its topic's window.
+    may_need_checks: bool,
+    /// Whether [`needs_full_search`] has held for any topic since startup.
+    has_searched_topics: bool,
     /// The cancelled records, whose keys no longer detect duplicates.
     pub(crate) released: ReleasedKeys,
     /// The producers that count towards the capacity.
@@ -92,9 +151,14 @@ pub struct Deduplicator {
 impl Deduplicator {
     pub(super) fn new(keys_max: usize) -> Self {
         Self {
-            keys: Keys::new(),
+            keys: Keys::new(keys_max),
             indexed: IndexedKeys::new(),
             lookups: KeyLookups::default(),
+            job_ids: JobIds::new(),
+            checks: KeyChecks::default(),
+            may_wait: false,
+            may_need_checks: false,
+            has_searched_topics: false,
             released: ReleasedKeys::default(),
             excess_producers: ExcessProducers::default(),
             rejected_count: 0,
@@ -115,7 +179,42 @@ impl Deduplicator {
     /// Returns the bytes allocated for keys and fingerprints.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.keys.bytes() + self.indexed.bytes()
+        self.keys.bytes() + self.indexed.bytes() + self.job_ids.indexed.bytes()
+    }
+
+    /// Returns whether any keys of a topic are on disk only.
+    pub(crate) fn has_indexed_keys_of(&self, topic_id: u64) -> bool {
+        self.indexed.count_of(topic_id) + self.job_ids.indexed.count_of(topic_id) > 0
+    }
+
+    fn has_keys_of(&self, topic_id: u64) -> bool {
+        self.keys.count_of(topic_id) > 0 || self.has_indexed_keys_of(topic_id)
+    }
+
+    /// Returns whether a topic may have keys that were appended before `time_ns`.
+    fn has_keys_before(&self, topic_id: u64, time_ns: i64) -> bool {
+        let is_before = |keys: &IndexedKeys| keys.oldest_ns(Some(topic_id)).is_some_and(|it| it < time_ns);
+        is_before(&self.indexed)
+            || is_before(&self.job_ids.indexed)
+            || self.keys.has_key_before(topic_id, millis(time_ns))
+    }
+
+    /// Returns false if an index entry is no longer needed.
+    #[must_use]
+    pub fn needs_entry(&self, entry: &KeyEntry, now_ns: i64) -> bool {
+        self.indexed.may_contain(entry.topic_id, entry.key, now_ns)
+            || (entry.job_delay_s.is_some() && self.job_ids.indexed.may_contain(entry.topic_id, entry.key, 0))
+    }
+
+    /// Removes slightly more than `count` expired keys, before `count` keys are added.
+    pub(super) fn expire_ahead_of(&mut self, count: usize, now_ns: i64) {
+        self.keys.expire_ahead_of(count, &mut self.job_ids.settled, now_ns);
+    }
+
+    /// Adds or deletes a released key.
+    pub(super) fn apply_release(&mut self, release: &KeyRelease) {
+        self.released.apply(release);
+        (self.may_need_checks, self.may_wait) = (true, true);
     }
 
     /// Returns the capacity in use, in fingerprints.
@@ -143,7 +242,7 @@ impl Deduplicator {
         if count == 0 {
             return Ok(());
         }
-        self.keys.expire_ahead_of(count, now_ns);
+        self.expire_ahead_of(count, now_ns);
         let (in_memory, indexed) =
             (self.keys.count_of(scope.topic_id), self.indexed.count_of(scope.topic_id));
         let producers = self.excess_producers.count_of(scope.topic_id);
@@ -178,17 +277,35 @@ impl Deduplicator {
     ) -> bool {
         let mut is_waiting = false;
         for key in keys {
-            let Some(candidates) = self.indexed.candidates(topic_id, key, now_ns) else { continue };
-            let lookup = self.lookups.get_or_request((topic_id, key), candidates.sources, now_ns);
+            let Some((sources, ..)) = self.candidates(topic_id, key, now_ns) else { continue };
+            let lookup = self.lookups.get_or_request((topic_id, key), sources, now_ns);
             is_waiting |= matches!(lookup, Lookup::Requested(_) | Lookup::Searching);
         }
         is_waiting
     }
 
-    /// Returns the unexpired entry for a key in one partition, unless the key was released.
+    /// Returns the indexes that may have a key, how long after its append it is remembered, and
+    /// whether it may be a job id.
+    #[inline]
+    fn candidates(&self, topic_id: u64, key: u128, now_ns: i64) -> Option<(Vec<u64>, i64, bool)> {
+        let find = |keys: &IndexedKeys, now_ns| {
+            (keys.count() > 0).then(|| keys.candidates(topic_id, key, now_ns)).flatten()
+        };
+        let (recent, jobs) = (find(&self.indexed, now_ns), find(&self.job_ids.indexed, 0));
+        if recent.is_none() && jobs.is_none() {
+            return None;
+        }
+        let (window_ns, may_be_job) = (recent.as_ref().map_or(0, |it| it.window_ns), jobs.is_some());
+        let mut sources: Vec<u64> = recent.into_iter().chain(jobs).flat_map(|it| it.sources).collect();
+        sources.sort_unstable();
+        sources.dedup();
+        Some((sources, window_ns, may_be_job))
+    }
+
+    /// Returns the newest entry for a key in one partition, if it is unexpired or may be a job's.
     ///
     /// # Errors
-    /// `busy` if that takes a disk lookup, which is then requested, or if the lookup failed.
+    /// That takes a disk lookup, which is then requested, or the lookup failed.
     #[inline(never)] // keeps appends without a key short
     pub fn find(
         &mut self,
@@ -196,76 +313,27 @@ impl Deduplicator {
         key: u128,
         now_ns: i64,
         clock: &LogClock,
-    ) -> Result<Option<DedupEntry>, Problem> {
+    ) -> Result<Option<DedupEntry>, Blocked> {
         let KeyScope { topic_id, handle, partition } = scope;
         if let Some(known) = self.keys.find(key, handle, now_ns) {
-            if !self.released.contains((topic_id, partition, known.offset)) {
-                return Ok(Some(known));
-            }
-            self.keys.remove(key, handle, known.offset);
+            return Ok(Some(known));
         }
-        let Some(candidates) = self.indexed.candidates(topic_id, key, now_ns) else { return Ok(None) };
-        let found = match self.lookups.get_or_request((topic_id, key), candidates.sources, now_ns) {
+        let Some((sources, window_ns, is_job)) = self.candidates(topic_id, key, now_ns) else {
+            return Ok(None);
+        };
+        let found = match self.lookups.get_or_request((topic_id, key), sources, now_ns) {
             Lookup::Done(found) => found,
-            Lookup::Requested(_) | Lookup::Searching => return Err(lookup_pending()),
-            Lookup::Failed => {
-                let detail = "the idempotency key may have been used, but its index cannot be read; retry";
-                return Err(Problem::new(Code::Busy, detail));
-            }
+            Lookup::Requested(_) | Lookup::Searching => return Err(Blocked::Pending),
+            Lookup::Failed => return Err(Blocked::LookupFailed),
         };
         let newest =
             found.iter().filter(|entry| entry.partition == partition).max_by_key(|entry| entry.offset);
-        let known = newest.map(|&KeyEntry { content, offset, append_ns, .. }| {
-            let until_ns = clock.downtime.kept_until(append_ns, append_ns + candidates.window_ns);
-            DedupEntry { key, topic_id, handle, content, offset, append_ms: millis(append_ns), until_ns }
+        let known = newest.map(|&KeyEntry { content, offset, append_ns, job_delay_s, .. }| {
+            let until_ns = clock.downtime.kept_until(append_ns, append_ns + window_ns);
+            let (append_ms, may_be_job) = (millis(append_ns), is_job && job_delay_s.is_some());
+            DedupEntry { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job }
         });
-        Ok(known.filter(|known| {
-            known.until_ns > now_ns && !self.released.contains((topic_id, partition, known.offset))
-        }))
-    }
-
-    /// Returns the first record's deduplication entry if every record in the batch is a duplicate.
-    ///
-    /// # Errors
-    /// `idempotency_conflict` if a key was used for a different message, appears twice in the
-    /// batch, or only some records are duplicates. Batches are stored atomically. Also the errors
-    /// of [`Deduplicator::find`].
-    pub(super) fn find_duplicate_batch(
-        &mut self,
-        scope: KeyScope,
-        keys: &[Keyed],
-        count: u32,
-        now_ns: i64,
-        clock: &LogClock,
-    ) -> Result<Option<DedupEntry>, Problem> {
-        if self.request_lookups(scope.topic_id, keys.iter().map(|key| key.key), now_ns) {
-            return Err(lookup_pending());
-        }
-        let conflict = |detail: String| Err(Problem::new(Code::IdempotencyConflict, detail));
-        let (mut first, mut known) = (None, 0);
-        let mut seen = HashSet::new();
-        for key in keys {
-            if !seen.insert(key.key) {
-                return conflict(format!("record {} repeats an idempotency key of its batch", key.delta));
-            }
-            let Some(found) = self.find(scope, key.key, now_ns, clock)? else { continue };
-            if found.content != key.content {
-                let offset = found.offset;
-                return conflict(format!(
-                    "record {}: its idempotency key was already used for a different message at offset {offset}",
-                    key.delta
-                ));
-            }
-            first.get_or_insert(found);
-            known += 1;
-        }
-        if known > 0 && (known < keys.len() || keys.len() < count as usize) {
-            let all = count;
-            return conflict(format!(
-                "{known} of {all} records were stored before; publish the new records separately"
-            ));
-        }
-        Ok(first)
+        Ok(known.filter(|known| known.until_ns > now_ns || known.may_be_job))
     }
 
     /// Records that the batch just appended, of `size` bytes, has idempotency keys.
@@ -323,9 +391,11 @@ impl Deduplicator {
         Some(UnindexedKeyBatches { first_lsn, slices: memory.ring().range(first_lsn, end_lsn), keyed })
     }
 
-    /// Records a topic's deduplication window.
-    pub(super) fn record_dedup_window(&mut self, window_s: u64) {
-        self.window_s_max = self.window_s_max.max(window_s);
+    /// Records the settings of a topic.
+    pub(super) fn record_topic_config(&mut self, config: &Config) {
+        self.window_s_max = self.window_s_max.max(config.dedup_window_s);
+        self.has_searched_topics |= needs_full_search(config);
+        self.may_wait |= self.has_searched_topics;
     }
 
     /// Extends the keys of a topic to a longer window at the next sweep.
@@ -343,7 +413,9 @@ impl Deduplicator {
     /// and are false positives.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         self.keys.forget(handles);
+        self.job_ids.forget(handles);
         self.lookups.invalidate_all();
+        self.checks.clear_drained();
         for &handle in handles {
             self.excess_producers.remove(handle);
         }
@@ -358,15 +430,30 @@ impl Deduplicator {
             self.keys.extend(&windows_s, until_ns);
             self.indexed.extend(&windows_s, until_ns);
         }
-        self.keys.expire(now_ns, KEYS_EXPIRED_MAX);
+        self.keys.expire(now_ns, KEYS_EXPIRED_MAX, &mut self.job_ids.settled);
+        self.keys.remove_settled(&self.job_ids.settled, now_ns);
         self.indexed.expire(now_ns);
+        self.job_ids.remove_settled();
         self.lookups.expire(now_ns);
+        self.checks.expire(now_ns);
+        self.may_need_checks = self.job_ids.count() > 0
+            || !self.released.is_empty()
+            || (self.job_ids.is_enabled && self.keys.has_expired_by(now_ns + seconds(EXPIRY_NOTICE_S)));
+        self.may_wait = self.may_need_checks || self.has_searched_topics || self.indexed.count() > 0;
     }
 
     /// Returns the earliest append time that is still within any topic's deduplication window.
     #[must_use]
     pub fn dedup_window_start_ns(&self, now_ns: i64, clock: &LogClock) -> i64 {
         clock.downtime.kept_since(now_ns, seconds(self.window_s_max))
+    }
+
+    /// Returns the earliest append time whose index entries are needed, including those of job ids.
+    #[must_use]
+    pub fn keys_needed_since_ns(&self, now_ns: i64, clock: &LogClock) -> i64 {
+        let overdue_ns = self.keys.oldest_overdue_ms().map(|append_ms| append_ms * 1_000_000);
+        let jobs_ns = overdue_ns.into_iter().chain(self.job_ids.oldest_ns());
+        jobs_ns.fold(self.dedup_window_start_ns(now_ns, clock), i64::min)
     }
 }
 
@@ -382,20 +469,25 @@ impl Storage {
     /// fingerprint. In recovery, call this after all downtime is recorded and before any publish.
     pub fn index_key(&mut self, source: u64, entry: &KeyEntry, now_ns: i64) {
         let Some(handle) = self.topics.find_partition(entry.topic_id, entry.partition) else { return };
-        let window_ns = seconds(self.topics.get(self.partitions[handle].topic).config().dedup_window_s);
+        let topic = self.topics.get(self.partitions[handle].topic);
+        let window_ns = seconds(topic.key_retention_s());
         let until_ns = self.clock.downtime.kept_until(entry.append_ns, entry.append_ns + window_ns);
         // A follower keeps keys for longer, and the topic's window may have been shortened.
         let removed = self.dedup.keys.remove(entry.key, handle, entry.offset);
         let extra_ns = removed.map_or(0, |known| (known.until_ns - until_ns).max(0));
-        if until_ns + extra_ns > now_ns {
-            self.dedup.indexed.insert(source, entry, window_ns + extra_ns, until_ns + extra_ns);
-            self.dedup.lookups.invalidate((entry.topic_id, entry.key));
+        let (dedup, is_unexpired) = (&mut self.dedup, until_ns + extra_ns > now_ns);
+        if is_unexpired {
+            dedup.indexed.insert(source, entry, window_ns + extra_ns, until_ns + extra_ns);
+        }
+        let jobs_max = dedup.capacity.min(dedup.disk_capacity) / JOB_IDS_SHARE;
+        let is_job =
+            topic.dedup_window_s() > 0 && dedup.job_ids.insert((source, handle), entry, jobs_max, now_ns);
+        if is_unexpired || is_job {
+            dedup.lookups.invalidate((entry.topic_id, entry.key));
+            dedup.may_need_checks |= is_job;
+            dedup.may_wait = true;
         }
     }
-}
-
-fn lookup_pending() -> Problem {
-    Problem::new(Code::Busy, "the idempotency key is being looked up on disk; retry")
 }
 
 /// Lowers a topic's count of keys, and removes the topic at zero.

@@ -62,8 +62,12 @@ impl ReleasedKeys {
         self.positions.contains(&position)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.positions.is_empty()
+    }
+
     /// Adds or deletes an entry.
-    pub(crate) fn apply(&mut self, release: &KeyRelease) {
+    pub(super) fn apply(&mut self, release: &KeyRelease) {
         if let Some(append_ns) = release.append_ns {
             self.positions.insert(release.position);
             self.by_time.insert((append_ns, release.position));
@@ -86,14 +90,15 @@ impl ReleasedKeys {
 }
 
 impl Log {
-    /// Lets the next publish with a record's idempotency key store a new record. `position` is its
-    /// topic id, partition and offset. Does nothing below feature level 10.
+    /// Lets the next publish with a record's idempotency key store a new record, unless another
+    /// subscription has yet to settle it. `position` is its topic id, partition and offset. Does
+    /// nothing below feature level 10.
     ///
     /// # Errors
     /// This node does not lead the partition.
     pub fn release_key(&mut self, position: Position, append_ns: i64, now_ns: i64) -> Result<(), Problem> {
         let ((topic_id, partition, _), dedup) = (position, &self.storage.dedup);
-        let is_needed = dedup.keys.count_of(topic_id) + dedup.indexed.count_of(topic_id) > 0
+        let is_needed = dedup.has_keys_of(topic_id)
             && append_ns >= self.keys_kept_since_ns(now_ns)
             && self.replication.features.supports(Feature::RELEASED_KEYS);
         match self.storage.topics.find_partition(topic_id, partition).filter(|_| is_needed) {
@@ -134,7 +139,7 @@ impl Log {
             let record = (&key[..], value.as_ref().map(|value| &value[..]));
             self.storage.record_subscriptions(slot, &[record], now_ns, &mut self.replication)?;
         }
-        self.storage.dedup.released.apply(release);
+        self.storage.dedup.apply_release(release);
         Ok(())
     }
 }

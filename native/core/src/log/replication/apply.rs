@@ -111,7 +111,7 @@ impl Log {
             let detail = format!("offset {base} follows {before} in the log");
             return Err(Problem::new(Code::InvalidBatch, detail));
         }
-        let keys = if envelope.is_plain() { Vec::new() } else { batch::keyed(batch, &mut Vec::new())? };
+        let keys = if envelope.is_plain() { Vec::new() } else { batch::keyed(envelope, batch)? };
         let header = Header::parse(batch)?.expect("it was verified");
         let transactional =
             envelope.has_transaction_entry().then(|| TransactionEntry::of(envelope, batch)).transpose()?;
@@ -144,7 +144,7 @@ impl Log {
         if !keys.is_empty() || header.is_compacted() {
             self.storage.dedup.track_keyed_batch(bytes.len(), &self.storage.memory);
         }
-        let window_s = self.storage.topics.get(topic).config().dedup_window_s;
+        let window_s = self.storage.topics.get(topic).key_retention_s();
         let append_ms = millis(envelope.append_ns);
         let mut until_ns = self
             .storage
@@ -156,11 +156,15 @@ impl Log {
             // window may have just grown.
             until_ns = until_ns.max(self.storage.clock.now_ns() + seconds(window_s));
         }
-        self.storage.dedup.keys.expire_ahead_of(keys.len(), self.storage.clock.now_ns());
-        for Keyed { delta, key, content } in keys {
+        self.storage.dedup.expire_ahead_of(keys.len(), self.storage.clock.now_ns());
+        for Keyed { delta, key, content, job_delay_s } in keys {
             let offset = base + u64::from(delta);
+            let may_be_job = job_delay_s.is_some()
+                && self.storage.dedup.job_ids.is_enabled
+                && self.storage.topics.get(topic).dedup_window_s() > 0;
+            let topic_id = envelope.topic_id;
             let known =
-                DedupEntry { key, topic_id: envelope.topic_id, handle, content, offset, append_ms, until_ns };
+                DedupEntry { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job };
             self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
         }
         if let Some(entry) = transactional {
@@ -255,7 +259,7 @@ impl Log {
             self.apply_topic_record(record);
         }
         for release in &releases {
-            self.storage.dedup.released.apply(release);
+            self.storage.dedup.apply_release(release);
         }
         for start in starts {
             self.replication.start_offsets.track(slot, envelope.sequence, start);
@@ -312,7 +316,7 @@ impl Log {
 
     /// Creates or updates a topic from a stored record. The last record applied for an id wins.
     pub fn restore_topic(&mut self, record: &TopicRecord) {
-        self.storage.dedup.record_dedup_window(record.config.dedup_window_s);
+        self.storage.dedup.record_topic_config(&record.config);
         if let Some(index) = self.storage.topics.find_id(record.id) {
             self.storage.topics.rename(index, &record.name);
             self.storage.grow_partitions(index, record.config.partitions);

@@ -141,9 +141,7 @@ impl Storage {
         }
         self.partitions.expiry.set_unreadable(handle, over);
         self.partitions.count_truncated(topic, live, &self.topics);
-        for Keyed { delta, key, .. } in
-            batch::keyed(batch, &mut Vec::new()).expect("stored batches were verified")
-        {
+        for Keyed { delta, key, .. } in batch::keyed(envelope, batch).expect("stored batches were verified") {
             self.dedup.keys.remove(key, handle, base + u64::from(delta));
         }
     }

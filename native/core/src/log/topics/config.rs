@@ -1,5 +1,6 @@
 //! A topic's settings, their validation, and the rules that they impose on records.
 
+use super::earlier_layouts::EarlierLayouts;
 use super::kafka_config::KafkaConfig;
 use super::mirror::Mirror;
 use crate::limits::PARTITIONS_MAX;
@@ -103,6 +104,8 @@ pub struct Config {
     pub mirror: Option<Arc<Mirror>>,
     /// The settings that follow Kafka's topic configuration, or `None` if they are the default.
     pub kafka: Option<Arc<KafkaConfig>>,
+    /// The earlier partition counts and partitioners, if any. The log maintains them.
+    pub earlier_layouts: Option<Arc<EarlierLayouts>>,
 }
 
 impl Default for Config {
@@ -128,6 +131,7 @@ impl Default for Config {
             uses_record_time: false,
             mirror: None,
             kafka: None,
+            earlier_layouts: None,
         }
     }
 }

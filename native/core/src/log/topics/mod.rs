@@ -5,6 +5,7 @@
 //! `log::topic_admin` creates, deletes and purges topics.
 
 pub(super) mod config;
+pub(super) mod earlier_layouts;
 pub(super) mod internal;
 pub(super) mod kafka_config;
 pub(super) mod mirror;
@@ -16,9 +17,10 @@ pub(super) mod record_kinds;
 mod token_index;
 pub(super) mod ttl_history;
 
+use super::dedup::RETRY_WINDOW_S;
 use crate::ids::{self, original_name, slot_of};
 use crate::problem::{Code, Problem};
-use config::Config;
+use config::{Config, DEDUP_WINDOW_S_DEFAULT};
 use hashbrown::HashTable;
 use internal::StateRecord;
 use name_index::NameIndex;
@@ -69,6 +71,22 @@ impl Topic {
     #[must_use]
     pub fn config(&self) -> Config {
         self.config.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Returns the seconds for which an idempotency key stays taken.
+    #[must_use]
+    pub fn dedup_window_s(&self) -> u64 {
+        self.config.as_deref().map_or(DEDUP_WINDOW_S_DEFAULT, |config| config.dedup_window_s)
+    }
+
+    /// Returns the seconds for which idempotency keys are remembered, to recognize resends too.
+    #[must_use]
+    pub fn key_retention_s(&self) -> u64 {
+        match self.dedup_window_s() {
+            // No client publishes to the topics of a redrive, and copies may repeat a key.
+            window_s if window_s >= RETRY_WINDOW_S || ids::redrive_slot(&self.name).is_some() => window_s,
+            _ => RETRY_WINDOW_S,
+        }
     }
 
     /// Returns the replication factor that a Kafka client requested, if it is below the real one.

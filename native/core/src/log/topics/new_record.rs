@@ -43,4 +43,6 @@ pub struct Options {
     pub sticky: u64,
     /// Whether it may use the disk space that is reserved for draining a full log.
     pub uses_reserve: bool,
+    /// Seconds since the first attempt if the publish is a resend, or else 0.
+    pub resend_age_s: u16,
 }

@@ -1,6 +1,7 @@
 //! The stored form of a topic's configuration: one record in `$sys.topics`.
 
 use super::config::{check_config, CleanupPolicy, Config};
+use super::earlier_layouts::EarlierLayouts;
 use super::kafka_config::KafkaConfig;
 use super::mirror::Mirror;
 use crate::limits::{TTL_HISTORY_MAX, TTL_S_MAX};
@@ -25,6 +26,9 @@ const HAS_KAFKA_SETTINGS: u8 = 4;
 /// Flag: the topic has acknowledged retention.
 const RETENTION_ACKNOWLEDGED: u8 = 8;
 
+/// Flag: the earlier layouts follow the Kafka settings, if any.
+const HAS_EARLIER_LAYOUTS: u8 = 16;
+
 /// Flag: the mirror setting directly precedes the name.
 const HAS_MIRROR: u8 = 64;
 
@@ -35,6 +39,7 @@ const KNOWN_FLAGS: u8 = HAS_PURGE
     | HAS_KEY_SETTINGS
     | HAS_KAFKA_SETTINGS
     | RETENTION_ACKNOWLEDGED
+    | HAS_EARLIER_LAYOUTS
     | HAS_MIRROR
     | USES_RECORD_TIME;
 
@@ -113,6 +118,10 @@ impl TopicRecord {
             out[3] |= HAS_KAFKA_SETTINGS;
             kafka.encode(&mut out);
         }
+        if let Some(earlier) = &config.earlier_layouts {
+            out[3] |= HAS_EARLIER_LAYOUTS;
+            earlier.encode(&mut out);
+        }
         if config.retention_acknowledged {
             out[3] |= RETENTION_ACKNOWLEDGED;
         }
@@ -158,6 +167,11 @@ impl TopicRecord {
         } else {
             KafkaConfig::split(rest).map(|(kafka, rest)| (Some(kafka.into()), rest))?
         };
+        let (earlier_layouts, rest) = if bytes[3] & HAS_EARLIER_LAYOUTS == 0 {
+            (None, rest)
+        } else {
+            EarlierLayouts::split(rest).map(|(earlier, rest)| (Some(earlier.into()), rest))?
+        };
         let (mirror, name) = if bytes[3] & HAS_MIRROR == 0 {
             (None, rest)
         } else {
@@ -190,6 +204,7 @@ impl TopicRecord {
             uses_record_time: bytes[3] & USES_RECORD_TIME != 0,
             mirror,
             kafka,
+            earlier_layouts,
             ..key_settings
         };
         check_config(&config).ok()?;
@@ -259,6 +274,7 @@ mod tests {
             cleanup_policy: CleanupPolicy::CompactDelete,
             min_compaction_lag_s: 4,
             uses_record_time: true,
+            earlier_layouts: Some(EarlierLayouts::after(&Config::default(), 8).into()),
             mirror: Some(
                 Mirror { cluster_id: "east".into(), topic_id: "é".into(), is_promoted: true }.into(),
             ),

@@ -1,0 +1,5 @@
+"""What the engine needs from the broker to deduplicate publishes.
+
+``key_checks`` finds keys at a partition's leader and tells whether their jobs are unsettled.
+``settled_offsets`` tells the engine which job ids it may forget.
+"""

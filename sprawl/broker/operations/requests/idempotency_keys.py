@@ -1,0 +1,44 @@
+"""Operations that ask a partition's leader about idempotency keys and their jobs."""
+
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, Struct
+
+from sprawl.broker.operations.requests.base import Operation
+from sprawl.delivery.transactions.records import Slot
+from sprawl.features import Feature
+from sprawl.limits import PARTITIONS_MAX
+
+_Partition = tuple[Annotated[int, Meta(ge=0)], Annotated[int, Meta(ge=0, lt=PARTITIONS_MAX)]]
+_Offset = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+
+FoundKey = tuple[_Offset, _Offset, _Offset, Annotated[int, Meta(ge=0)], bool]
+"""A key's index, its message's offset, append time in ms and content hash, and whether it is taken."""
+
+
+class FoundKeys(Struct, array_like=True, frozen=True):
+    """``is_drained`` means that the partition has no keys from before the layout change."""
+
+    found: list[FoundKey]
+    is_drained: bool
+
+
+class CheckKeys(Operation[FoundKeys], tag=94, frozen=True):
+    """Find 16-byte key hashes in a partition, once its leader knows the given layout change."""
+
+    feature: ClassVar[Feature] = Feature.JOB_IDS
+    slot: Slot
+    partition: _Partition
+    layout_changed_ns: _Offset
+    keys: bytes
+
+
+class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):
+    """Return the offset below which all subscriptions have settled each partition, if it is known.
+
+    The partitions have the same leader as the slot ``leader_of``.
+    """
+
+    feature: ClassVar[Feature] = Feature.JOB_IDS
+    leader_of: Slot
+    partitions: list[_Partition]

@@ -1,0 +1,218 @@
+"""Resends, added partitions and waiting jobs store a message once, on one node and on four."""
+
+import time
+from contextlib import closing
+
+import httpx
+import pytest
+
+from sprawl.client.sync import Client
+from tests.support.api.calls import ask, call, payloads, retry_unavailable
+from tests.support.api.jobs import cancel
+from tests.support.api.keyed_publishes import FORMATS, as_duplicates, json_batch
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import metric, to_disk
+from tests.support.api.upgrades import finalize
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import slot_rows, start_sharded
+from tests.support.polling import until
+
+KEYS = [f"key-{number}" for number in range(40)]
+# The keys that released clients generate: blocking Python, JavaScript and asynchronous Python.
+GENERATED_KEYS = ["5f" * 12 + "1c", "5f" * 12 + "z", "qZ3-xKT_p0aBv9Lm1"]
+TRACES = [f"00-{digit * 32}-{digit * 16}-01" for digit in "12"]
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(1, marks=pytest.mark.medium), pytest.param(4, marks=pytest.mark.long)],
+)
+def cluster(request, tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("dedup"))) as nodes:
+        yield [nodes.start("n0")] if request.param == 1 else start_sharded(nodes, 4)
+        for node in nodes.all:
+            assert "Traceback" not in node.log.read_text()
+
+
+def send(node, topic, key, body="job", **headers):
+    url = f"{node.url}/v1/topics/{topic}/messages"
+    headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    headers["Idempotency-Key"] = key
+    return retry_unavailable(lambda: httpx.post(url, content=body, headers=headers, timeout=60))
+
+
+def outlast_window(node, topic):
+    """Wait until the keys that a topic has now are past its window of one second."""
+    call(node, "PUT", f"topics/{topic}-clock", dedup_window_s=1)
+    for _ in range(2):
+        until(lambda: send(node, f"{topic}-clock", "tick").status_code == 201)
+
+
+@pytest.mark.parametrize("window_s", [0, 1])
+def test_a_resend_is_stored_once_whatever_the_window(cluster, window_s):
+    node, topic = cluster[-1], f"resend-{window_s}"
+    call(node, "PUT", f"topics/{topic}", dedup_window_s=window_s)
+    started_s = time.monotonic()
+    first = {key: send(node, topic, key).json()["id"] for key in (*GENERATED_KEYS, "mine")}
+    outlast_window(node, topic)
+    for key in GENERATED_KEYS:
+        assert send(node, topic, key).json()["id"] == first[key]
+    age_s = int(time.monotonic() - started_s) + 1
+    assert send(node, topic, "mine", Prefer=f"resend={age_s}").json()["id"] == first["mine"]
+    assert len(payloads(node, topic)) == len(first)
+    # The user's own key is free again, and a resend then finds its newest message.
+    second = send(node, topic, "mine", "other")
+    assert second.status_code == 201
+    assert send(node, topic, "mine", "other", Prefer="resend=9").json()["id"] == second.json()["id"]
+
+
+def test_a_window_of_zero_stores_every_publish_of_a_users_key(cluster):
+    node, queue = cluster[-1], Queue(cluster[-1], "no-window")
+    call(node, "PUT", f"topics/{queue.name}", dedup_window_s=0)
+    assert [send(node, queue.name, "mine").status_code for _ in range(2)] == [201, 201]
+
+
+def test_a_resent_transaction_is_stored_once_without_a_window(cluster):
+    node, body = cluster[-1], {"messages": [{"topic": "atomic", "payload": "a"}]}
+    call(node, "PUT", "topics/atomic", dedup_window_s=0)
+    for trace in TRACES:
+        body["messages"][0]["headers"] = {"traceparent": trace}
+        headers = {"Idempotency-Key": GENERATED_KEYS[0]}
+        url = f"{node.url}/v1/transactions"
+        httpx.post(url, json=body, headers=headers, timeout=60).raise_for_status()
+    assert payloads(node, "atomic") == ["a"]
+
+
+def test_a_retry_in_another_trace_is_a_duplicate(cluster):
+    node = cluster[-1]
+    first = send(node, "traced", "k", traceparent=TRACES[0], Sprawl_Header_baggage="a=1")
+    for _ in range(2):
+        for headers in ({"traceparent": TRACES[1], "tracestate": "a=b"}, {}):
+            assert send(node, "traced", "k", **headers).json()["id"] == first.json()["id"]
+        assert send(node, "traced", "k", Sprawl_Header_other="1").status_code == 409
+        to_disk(node, "traced")
+
+
+@pytest.mark.parametrize("name", sorted(FORMATS.keys() - {"atomic_batch", "binary_batches"}))
+def test_a_retry_after_partitions_were_added_is_a_duplicate(cluster, name):
+    topic, publish = f"grown-{name}", FORMATS[name]
+    call(cluster[0], "PUT", f"topics/{topic}", partitions=2)
+    first = publish(cluster[0], topic, KEYS[:20])
+    call(cluster[0], "PUT", f"topics/{topic}", partitions=5)
+    first += publish(cluster[0], topic, KEYS[20:])
+    call(cluster[0], "PUT", f"topics/{topic}", partitions=8)
+    assert not any(receipt.is_duplicate for receipt in first)
+    assert publish(cluster[-1], topic, KEYS) == as_duplicates(first)
+    assert sorted(payloads(cluster[0], topic)) == sorted(KEYS)
+
+
+@pytest.mark.parametrize("change", [{"partitions": 8}, {"partitioner": "murmur2"}])
+def test_keyed_retries_find_their_originals_on_disk(cluster, change):
+    node, topic = cluster[-1], f"keyed-{next(iter(change))}"
+    call(node, "PUT", f"topics/{topic}", partitions=3)
+
+    def publish_all():
+        # A key outside ASCII makes the client send a binary batch to the key's partition.
+        with Client(node.url) as client:
+            return [
+                client.publish(topic, key, key=prefix + key, idempotency_key=prefix + key).id
+                for key in KEYS[:12]
+                for prefix in ("", "é")
+            ]
+
+    first = publish_all()
+    to_disk(node, topic)
+    call(node, "PUT", f"topics/{topic}", **change)
+    assert publish_all() == first
+    for key in KEYS[:12]:
+        assert send(node, topic, key, "other", Sprawl_Key=key).status_code == 409
+    assert len(payloads(node, topic)) == len(first)
+
+
+@pytest.mark.parametrize("name", sorted(FORMATS))
+def test_an_id_is_taken_until_its_job_is_settled(cluster, name):
+    node, topic, publish = cluster[-1], f"waiting-{name}", FORMATS[name]
+    call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
+    queue = Queue(node, topic, topics=[topic])
+    first = publish(node, topic, KEYS[:3])
+    leased = queue.take(2)
+    outlast_window(node, topic)
+    assert publish(node, topic, KEYS[:3]) == as_duplicates(first)
+    queue.respond("ack", leased[1:])
+    again = publish(node, topic, KEYS[:3])
+    assert [receipt.is_duplicate for receipt in again] == [True, False, True]
+
+
+@pytest.mark.medium
+def test_keys_from_before_an_upgrade_still_match_after_it(nodes):
+    node = nodes.make("n0")
+    node.program = "unfinalized"
+    node.start()
+    Queue(node, "old")
+    first = send(node, "old", "k", traceparent=TRACES[0]).json()["id"]
+    assert send(node, "old", "k", traceparent=TRACES[1]).status_code == 409
+    to_disk(node, "old")
+    assert metric(node, "sprawl_dedup_job_ids") == 0
+    finalize(node)
+    assert send(node, "old", "k", traceparent=TRACES[0]).json()["id"] == first
+    assert [send(node, "old", "new", traceparent=one).status_code for one in TRACES] == [201, 200]
+
+
+def test_a_cancellation_frees_an_id_once_no_subscription_needs_it(cluster):
+    node = cluster[-1]
+    Queue(node, "shared"), Queue(node, "shared-2", topics=["shared"])
+    first = send(node, "shared", "job", Sprawl_Delay="3600").json()["id"]
+    assert cancel(node, first, subscription="shared")[0]
+    assert send(node, "shared", "job", Sprawl_Delay="3600").json()["id"] == first
+    assert send(node, "shared", "job", Sprawl_Delay="60").status_code == 409
+    assert cancel(node, first, subscription="shared-2")[0]
+    late = send(node, "shared", "job", Sprawl_Delay="3600", Prefer="resend=60")
+    assert late.json()["id"] == first
+    assert send(node, "shared", "job", Sprawl_Delay="60").status_code == 201
+
+
+def test_replicas_forget_the_ids_of_settled_jobs(nodes, cluster):
+    settings = {"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "1"}
+    is_single = len(cluster) == 1
+    members = [nodes.start("n0", **settings)] if is_single else start_sharded(nodes, 4, **settings)
+    node = members[0]
+    call(node, "PUT", "topics/jobs", partitions=2, dedup_window_s=1)
+    queue = Queue(node, "jobs", topics=["jobs"])
+    first = json_batch(node, "jobs", KEYS)
+    call(node, "PUT", "topics/jobs", partitions=8)
+
+    def count_ids():
+        return sum(metric(one, "sprawl_dedup_job_ids") for one in members)
+
+    until(lambda: count_ids() == len(KEYS) * min(3, len(members)))
+    outlast_window(node, "jobs")
+    leader = ask(node, "/v1/topics/jobs")["partitions"][0]["leader"]
+    lost = next(one for one in members if is_single or leader in {one.name, one.node_id})
+    lost.kill()
+    if is_single:
+        lost.start()
+    else:
+        members.remove(lost)
+        for one in members:
+            until(
+                lambda one=one: not {row["leader"] for row in slot_rows(one)} & {leader, None, ""}
+            )
+        node = queue.node = members[0]
+    for key, receipt in zip(KEYS, first, strict=True):
+        again = send(node, "jobs", key, key).json()
+        assert (again["partition"], again["offset"]) == receipt[:2]
+    queue.respond("ack", queue.take(len(KEYS)))
+    until(lambda: count_ids() == 0)
+    assert not any(receipt.is_duplicate for receipt in json_batch(node, "jobs", KEYS))
+
+
+@pytest.mark.medium
+def test_a_node_without_a_disk_keeps_the_ids_of_waiting_jobs(nodes):
+    node = nodes.start("n0", SPRAWL_STORAGE_DISK_ENABLED="false")
+    call(node, "PUT", "topics/jobs", dedup_window_s=1)
+    queue = Queue(node, "jobs", topics=["jobs"])
+    assert send(node, "jobs", "job").status_code == 201
+    outlast_window(node, "jobs")
+    assert send(node, "jobs", "job").status_code == 200
+    queue.respond("ack", queue.take(1))
+    assert send(node, "jobs", "job").status_code == 201

@@ -1,0 +1,154 @@
+"""Job ids outlive their deduplication window in every tier, until their jobs are settled."""
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import orjson
+import pytest
+
+from sprawl.log.checkpoint.records import DEDUP_STATE
+from tests.support.storage.local import SECOND, Storage
+
+DAY = 86_400 * SECOND
+GENERATED = "0123456789abcdef012345670"
+
+
+def opened(directory: Path) -> Storage:
+    storage = Storage(directory, 1)
+    storage.open()
+    storage.engine.enable_key_checks()
+    return storage
+
+
+async def crashed(storage: Storage) -> Storage:
+    copy = storage.directory.with_name(f"{storage.directory.name}-{storage.number + 1}")
+    shutil.copytree(storage.directory, copy)
+    assert await storage.tier.stop()
+    restarted = Storage(copy, storage.number + 1, now_ns=storage.now_ns)
+    restarted.open()
+    return restarted
+
+
+async def wait(storage: Storage, duration_ns: int) -> None:
+    storage.now_ns += duration_ns
+    storage.engine.sweep(storage.now_ns)
+    await storage.tier.maintain()
+    # A restart counts the time since the last append as downtime.
+    await storage.publish("other", 1)
+
+
+async def put(
+    storage: Storage, key: str, *, is_unsettled: bool = True, **fields: object
+) -> dict[str, Any]:
+    """Publish to ``jobs``, and respond to a key check as the broker would."""
+    engine, line = storage.engine, orjson.dumps({"payload": "a", "idempotency_key": key, **fields})
+    if engine.awaits_key_lookup("jobs", key, storage.now_ns):
+        await storage.look_up_keys()
+    result = orjson.loads(engine.publish_json("jobs", line, storage.now_ns)[0])
+    for check in engine.begin_key_checks():
+        found = engine.find_keys(*check[1:], storage.now_ns)
+        assert found is not None
+        matches = [(*match[:4], is_job and is_unsettled) for match, is_job in found[0]]
+        engine.finish_key_check(check, matches, False, storage.now_ns)
+        return {"duplicate": any(match[-1] for match in matches), "offset": matches[0][1]}
+    await storage.publish("other", 1)
+    return {"duplicate": False, **result}
+
+
+def settle_below(storage: Storage, offset: int | None) -> None:
+    for partition in storage.engine.partitions_with_job_ids(10):
+        storage.engine.set_settled_offset(partition, offset, storage.now_ns)
+    storage.engine.sweep(storage.now_ns)
+
+
+def gauge(storage: Storage, name: str) -> int:
+    return storage.engine.stats()["gauges"][name]
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    (tmp_path / "data").mkdir()
+    return tmp_path / "data"
+
+
+@pytest.mark.parametrize("sealed_on_day", [0, 10, None])
+async def test_an_id_survives_a_month_and_crashes(
+    directory: Path, sealed_on_day: int | None
+) -> None:
+    storage = opened(directory)
+    first = await put(storage, "trial-42", delay_s=30 * 86_400)
+    await put(storage, GENERATED)
+    for day in (0, 10, 20):
+        if day == sealed_on_day:
+            await storage.tier.evict_memory()
+        await wait(storage, 10 * DAY)
+        settle_below(storage, 0)
+        assert await put(storage, "trial-42") == {"duplicate": True, "offset": first["offset"]}
+    for _ in range(2):
+        storage = await crashed(storage)
+        await wait(storage, SECOND)
+        assert await put(storage, "trial-42") == {"duplicate": True, "offset": first["offset"]}
+        assert (gauge(storage, "dedup_job_ids"), gauge(storage, "dedup_keys")) == (1, 0)
+    lookups = storage.engine.stats()["counters"]["dedup_lookups"]
+    assert not (await put(storage, "trial-43"))["duplicate"]
+    assert not (await put(storage, GENERATED))["duplicate"]
+    assert storage.engine.stats()["counters"]["dedup_lookups"] == lookups
+    assert await storage.tier.stop()
+
+
+@pytest.mark.parametrize("settled_below", [2, None])
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_settled_ids_are_forgotten(
+    directory: Path, settled_below: int | None, *, is_sealed: bool
+) -> None:
+    storage = opened(directory)
+    for key in ("a", "b"):
+        await put(storage, key)
+    if is_sealed:
+        await storage.tier.evict_memory()
+    await wait(storage, DAY)
+    settle_below(storage, 1)
+    assert (await put(storage, "b"))["duplicate"]
+    settle_below(storage, settled_below)
+    assert (gauge(storage, "dedup_job_ids"), gauge(storage, "dedup_keys")) == (0, 0)
+    assert storage.engine.partitions_with_job_ids(10) == []
+    await wait(storage, DAY)
+    storage = await crashed(storage)
+    assert gauge(storage, "dedup_job_ids") == 0
+    assert not (await put(storage, "b"))["duplicate"]
+    assert await storage.tier.stop()
+
+
+async def test_a_cleaned_window_keeps_its_job_ids_until_they_are_settled(directory: Path) -> None:
+    storage = opened(directory)
+    storage.engine.topic_put("short", {"retention": {"age_s": 3_600}})
+    await put(storage, "job")
+    await storage.publish("short", 200)
+    await storage.tier.evict_memory()
+    await wait(storage, DAY)
+    assert storage.tier.maintenance.cleaner.cleaned_windows == 1
+    await wait(storage, DAY)
+    storage = await crashed(storage)
+    assert (await put(storage, "job"))["duplicate"]
+    settle_below(storage, 1)
+    await wait(storage, DAY)
+    assert list(storage.tier.store.state.names(DEDUP_STATE)) == []
+    assert await storage.tier.stop()
+
+
+async def test_at_capacity_the_jobs_that_were_due_first_lose_their_ids(directory: Path) -> None:
+    storage = opened(directory)
+    await put(storage, "delayed", delay_s=30 * 86_400)
+    for turn in range(8):
+        for number in range(80):
+            line = orjson.dumps({"payload": "a", "idempotency_key": f"{turn}-{number}"})
+            assert b"offset" in storage.engine.publish_json("jobs", line, storage.now_ns)[0]
+        await storage.publish("other", 1)
+        await storage.tier.evict_memory()
+        await wait(storage, DAY)
+    evicted = storage.engine.stats()["counters"]["dedup_job_id_evictions"]
+    assert (gauge(storage, "dedup_job_ids"), evicted) == (481, 160)
+    for key, is_kept in (("delayed", True), ("7-0", True), ("0-0", False)):
+        assert (await put(storage, key))["duplicate"] == is_kept
+    assert await storage.tier.stop()
