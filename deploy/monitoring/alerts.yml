@@ -128,7 +128,11 @@ groups:
           description: Check its disk and its followers.
 
       - alert: SprawlBacklogOld
-        expr: max by (job, subscription) (sprawl_subscription_oldest_unacked_age_seconds) > 900
+        expr: |
+          max by (job, subscription) (
+            sprawl_subscription_oldest_unacked_age_seconds
+            unless sprawl_subscription_due_messages == 0
+          ) > 900
         for: 5m
         labels:
           severity: warning

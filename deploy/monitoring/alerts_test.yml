@@ -133,6 +133,10 @@ tests:
         values: 0x9 0x20
       - series: 'sprawl_subscription_backlog_messages{job="sprawl", instance="a", subscription="later"}'
         values: 9000x9 9000x20
+      - series: 'sprawl_subscription_oldest_unacked_age_seconds{job="sprawl", instance="a", subscription="retrying"}'
+        values: 5x9 1000x20
+      - series: 'sprawl_subscription_due_messages{job="sprawl", instance="a", subscription="retrying"}'
+        values: 0x9 0x20
       - series: 'sprawl_subscription_dead_lettered_messages_total{job="sprawl", instance="a", subscription="work"}'
         values: 7x9 8+1x20
       - series: 'sprawl_subscription_time_to_loss_seconds{job="sprawl", instance="a", subscription="work"}'

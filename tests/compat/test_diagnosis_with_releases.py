@@ -53,7 +53,10 @@ def test_sprawlctl_works_without_a_diagnosis(release, tmp_path, sprawlctl):
         ctl("subscription create work jobs")
         ctl("pub jobs hello --id first")
         assert ctl("subscription ls").splitlines()[1].split()[:4] == ["work", "jobs", "active", "1"]
-        assert ["backlog", "1"] in map(str.split, ctl("subscription show work").splitlines())
+        assert ctl("subscription ls").split()[-1] == "1"  # The backlog stands in for DUE.
+        shown = list(map(str.split, ctl("subscription show work").splitlines()))
+        assert ["backlog", "1"] in shown
+        assert ["due", "1"] in shown
         checks = {row["check"]: row["status"] for row in json.loads(ctl("doctor -o json"))}
         assert checks["subscriptions"] == "unknown"
         for command in (

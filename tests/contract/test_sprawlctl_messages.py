@@ -128,6 +128,16 @@ def test_sub_waits_for_the_first_message_on_a_terminal(node, client, topic):
         assert re.findall(r"\] (\w+)", terminal.text) == ["first", "second"]
 
 
+def test_due_omits_delayed_jobs(ctl, client, topic):
+    ctl("subscription", "create", topic, topic)
+    client.publish(topic, "now")
+    client.publish(topic, "later", delay_s=3_600)
+    listed = [line.split() for line in ctl("subscription", "ls").out.splitlines()]
+    row = dict(zip(listed[0], next(row for row in listed if row[0] == topic), strict=True))
+    assert (row["BACKLOG"], row["DUE"]) == ("2", "1")
+    assert ["due", "1"] in map(str.split, ctl("subscription", "show", topic).out.splitlines())
+
+
 def test_tables_have_counters_and_no_json(ctl, client, topic):
     ctl("subscription", "create", topic, topic, f"{topic}.b")
     ctl("schedule", "create", topic, f"{topic}.c", "--every=1d", "-H", "a=1")

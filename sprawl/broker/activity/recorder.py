@@ -17,12 +17,13 @@ from sprawl.limits import ACTIVITY_SAMPLES_MAX, ACTIVITY_STEP_S
 from sprawl.metrics.labeled import OTHER
 from sprawl.metrics.registry import counter
 
+_BACKLOG_METRICS: Final = ("backlog", "backlog_s", "dead_letters", "due")
 METRICS: Final[Mapping[ActivityScope, tuple[str, ...]]] = {
-    "cluster": ("published_per_s", "delivered_per_s", "backlog", "backlog_s", "dead_letters"),
+    "cluster": ("published_per_s", "delivered_per_s", *_BACKLOG_METRICS),
     "topics": ("published_per_s",),
-    "subscriptions": ("acked_per_s", "in_flight", "backlog", "backlog_s", "dead_letters"),
+    "subscriptions": ("acked_per_s", "in_flight", *_BACKLOG_METRICS),
 }
-"""The metrics of each scope, in the order of a sample's values."""
+"""The metrics of each scope, in the order of a sample's values. Older nodes omit the last ones."""
 
 # Dead letters are counted in one step, measured within a second, and sampled in the next step.
 _WARM_UP_S: Final = 2 * ACTIVITY_STEP_S + 1
@@ -80,7 +81,7 @@ class ActivityRecorder:
         appended, delivered = (counter(stats, f"messages_{n}") for n in ("received", "delivered"))
         topics = {} if appended == self._appended else self._sample_topics(elapsed_s)
         subscriptions = self._sample_subscriptions(elapsed_s)
-        _, _, backlogs, ages, dead_letters = zip(
+        _, _, backlogs, ages, dead_letters, due = zip(
             *(one.values for one in subscriptions.values()), strict=True
         )
         totals = (
@@ -89,6 +90,7 @@ class ActivityRecorder:
             sum(backlogs),
             max(ages),
             sum(dead_letters),
+            sum(due),
         )
         self._appended, self._delivered = appended, delivered
 
@@ -117,8 +119,8 @@ class ActivityRecorder:
             now = series.values(now_ns)
             self._acked_by_subscription[name] = now.acked
             rate = _increase(before.get(name, 0), now.acked) / elapsed_s
-            values = (rate, now.in_flight, now.backlog, now.oldest_age_s, now.dead_letter_depth)
-            samples[name] = Sample(values, series.topics)
+            backlog = (now.backlog, now.oldest_age_s, now.dead_letter_depth, now.due)
+            samples[name] = Sample((rate, now.in_flight, *backlog), series.topics)
         return samples
 
 

@@ -78,7 +78,10 @@ async def cluster_activity(
 def _add_series(total: ActivitySeries, part: ActivitySeries, metrics: tuple[str, ...]) -> None:
     """Add ``part`` to the end of ``total``, which is at least as long."""
     total.topics.extend(part.topics)
-    for metric, sums, values in zip(metrics, total.columns, part.columns, strict=False):
+    columns = dict(zip(metrics, part.columns, strict=False))
+    columns.setdefault("due", columns.get("backlog", []))  # Nodes before 0.6.0 do not record it.
+    for metric, sums in zip(metrics, total.columns, strict=True):
+        values = columns.get(metric, [])
         is_maximum = metric in _MAXIMUM_METRICS
         for index, value in enumerate(values, len(sums) - len(values)):
             sums[index] = max(sums[index], value) if is_maximum else sums[index] + value

@@ -60,8 +60,9 @@ def _show(
 @nodes_option
 @output_option
 def ls(wide: bool, nodes: tuple[str, ...], output: str) -> None:
-    """List subscriptions with their backlog and dead letters.
+    """List subscriptions with their backlog, due messages and dead letters.
 
+    DUE is the backlog without the messages that wait for a delay or a retry.
     The JSON formats list only the settings; `show` has the counters.
     """
 

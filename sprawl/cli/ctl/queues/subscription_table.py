@@ -23,6 +23,8 @@ def print_subscription(details: SubscriptionDetails, output: str) -> None:
         out.record(row, output)
         return
     del row["diagnosis"]
+    if details.due is None:  # Nodes before 0.6.0 do not count due messages.
+        row["due"] = details.backlog
     # Earlier releases do not count by state.
     out.record(_with_state_names(row) if details.states else row, output)
     if (found := details.diagnosis) is not None:
@@ -36,6 +38,7 @@ def _with_state_names(row: dict[str, Any]) -> dict[str, Any]:
         if name not in _REPLACED_FIELDS:
             table["pulls_at_max_in_flight" if name == "blocked" else name] = value
         if name == "backlog":
+            table["due"] = row["due"]
             table |= {state: row["states"][state] for state in STATES}
     estimated = [name for name in row["estimated"] if name in table and name not in STATES]
     table["estimated"] = estimated if row["states"]["exact"] else [*estimated, *STATES[:3]]

@@ -1,9 +1,10 @@
 // @ts-check
 // Loads pages of topics, subscriptions and consumer groups together with their rates.
 import { loadOptionalActivity } from "./activity.js";
-import { get, list, subscriptionPath } from "./api.js";
+import { get, list } from "./api.js";
 import { sum } from "./format.js";
 import { loadSortedPage, sortRows } from "./sorting.js";
+import { loadStatistics } from "./subscriptions.js";
 
 /**
  * @import { Activity } from "./activity.js"
@@ -55,8 +56,9 @@ export async function loadSubscriptions(query, signal) {
     loadOptionalActivity({ scope: "subscriptions" }, signal),
     ({ name }, activity) => ({
       rate: activity.latest(name, "acked_per_s"),
-      trend: activity.values(name, "backlog"),
+      trend: activity.values(name, "due"),
       // The recorded values select the page. Exact ones replace them below.
+      due: activity.latest(name, "due"),
       backlog: activity.latest(name, "backlog"),
       backlog_s: activity.latest(name, "backlog_s"),
       in_flight: activity.latest(name, "in_flight"),
@@ -67,7 +69,7 @@ export async function loadSubscriptions(query, signal) {
   );
   const items = await Promise.all(/** @type {Listed[]} */ (found.items).map(async (row) => ({
     ...row,
-    ...(await get(subscriptionPath(row.name), {}, signal).catch((error) => ({ error }))),
+    ...(await loadStatistics(row.name, signal).catch((error) => ({ error }))),
   })));
   return { ...found, items: sortRows(items, query.sort) };
 }

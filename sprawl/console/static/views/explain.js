@@ -13,7 +13,7 @@ import { CancelJob } from "./message-cancel.js";
 
 // Any other ID is an idempotency key, whose spaces are significant.
 const BROKER_ID = /^[a-z2-7]{13}-\d+-\d+$/;
-const TONES = { acknowledged: "good", dead_lettered: "bad", blocked: "warn", delayed: "warn" };
+const TONES = { acknowledged: "good", dead_lettered: "bad", blocked: "warn", delayed: "warn", skipped: "warn" };
 const related = (id, label) => id && html` · <a href=${link("messages", id)}>${label}</a>`;
 const COLUMNS = [
   ["Subscription", ({ subscription: name }) => html`<a href=${link("subscriptions", name)}>${name}</a>`, "name"],

@@ -14,12 +14,13 @@ import { link } from "../lib/router.js";
  * @import { Activity } from "../lib/activity.js"
  * @import { Column } from "../lib/sorting.js"
  * @import { Resource } from "../lib/types.js"
- * @typedef {{name: string, backlog: number, ageS: number, deadLetters: number}} Row
+ * @typedef {{name: string, due: number, backlog: number, ageS: number, deadLetters: number}} Row
  */
 
 const ROWS_MAX = 5;
 const BACKLOG_SERIES = [
-  { label: "Backlog", color: "accent", kind: "area" },
+  { label: "Due", color: "accent", kind: "area" },
+  { label: "Backlog", color: "violet" },
   { label: "Dead letters", color: "bad" },
 ];
 const THROUGHPUT_SERIES = [
@@ -30,8 +31,9 @@ const THROUGHPUT_SERIES = [
 /** @type {Column<Row>[]} */
 const COLUMNS = [
   ["Subscription", ({ name }) => html`<a href=${link("subscriptions", name)} title=${name}>${name}</a>`, "name"],
+  ["Due", (row) => count(row.due), "number"],
   ["Backlog", (row) => count(row.backlog), "number"],
-  ["Oldest", (row) => duration(row.backlog ? row.ageS : null), "number"],
+  ["Oldest", (row) => duration(row.due ? row.ageS : null), "number"],
   ["Dead letters", ({ name, deadLetters }) => deadLetters
     ? html`<a class="dead-letters" href=${link("subscriptions", name, "dead-letters")}>${count(deadLetters)}</a>`
     : "0", "number"],
@@ -45,48 +47,49 @@ export const useClusterActivity = () =>
   useResource((/** @type {AbortSignal} */ signal) => loadActivity({ scope: "cluster" }, signal), [], POLL_MS);
 
 /**
- * Return the items of `Stats` for the backlog and the dead letters.
+ * Return the items of `Stats` for the due messages and the dead letters.
  * @param {Activity | undefined} activity
  * @returns {[label: string, value: string, note: string][]}
  */
 export function backlogStats(activity) {
-  const [backlog, ageS, deadLetters] = ["backlog", "backlog_s", "dead_letters"].map((one) => activity?.latest("", one));
+  const [due, ageS, deadLetters] = ["due", "backlog_s", "dead_letters"].map((one) => activity?.latest("", one));
   const prefix = activity?.isComplete === false ? "≥ " : "";
   return [
-    ["Backlog", prefix + count(backlog), backlog ? `oldest ${duration(ageS)}` : ""],
+    ["Due", prefix + count(due), due ? `oldest ${duration(ageS)}` : ""],
     ["Dead letters", prefix + count(deadLetters), ""],
   ];
 }
 
 /**
- * Return the subscriptions with the largest backlogs and those with the most dead letters.
+ * Return the subscriptions with the most due messages and those with the most dead letters.
  * @param {Activity} activity
  * @returns {Row[]}
  */
 function rankSubscriptions({ names, latest }) {
   const rows = names.map((name) => ({
     name,
+    due: latest(name, "due") ?? 0,
     backlog: latest(name, "backlog") ?? 0,
     ageS: latest(name, "backlog_s") ?? 0,
     deadLetters: latest(name, "dead_letters") ?? 0,
   }));
-  const rankings = /** @type {const} */ (["backlog", "deadLetters"]).map((key) =>
+  const rankings = /** @type {const} */ (["due", "deadLetters"]).map((key) =>
     rows.filter((row) => row[key] > 0).sort((a, b) => b[key] - a[key]));
   const inTurns = rows.flatMap((_, rank) => rankings.flatMap((ranking) => ranking[rank] ?? []));
-  return [...new Set(inTurns)].slice(0, ROWS_MAX).sort((a, b) => b.backlog - a.backlog);
+  return [...new Set(inTurns)].slice(0, ROWS_MAX).sort((a, b) => b.due - a.due);
 }
 
 /** List the subscriptions that need attention, among those that the caller may see. */
 export function BackloggedSubscriptions() {
   const resource = useResource(
     (/** @type {AbortSignal} */ signal) => loadActivity({ scope: "subscriptions", count: 1 }, signal), [], POLL_MS);
-  const all = html`<a href="#/subscriptions?sort=-backlog">All subscriptions</a>`;
+  const all = html`<a href="#/subscriptions?sort=-due">All subscriptions</a>`;
   return html`
-    <${Card} title="Largest backlogs" actions=${all}>
+    <${Card} title="Busiest subscriptions" actions=${all}>
       <${Loaded} resource=${resource}>
         ${(/** @type {Activity} */ activity) => html`
           <${Table} columns=${COLUMNS} rows=${rankSubscriptions(activity)}>
-            <${Empty} title=${activity.isComplete ? "No backlog and no dead letters" : "None counted so far"} />
+            <${Empty} title=${activity.isComplete ? "No due messages and no dead letters" : "None counted so far"} />
           <//>`}
       <//>
     <//>`;
@@ -106,7 +109,7 @@ function ClusterChart({ title, note, metrics, series, activity }) {
 /** @param {{activity: Resource<Activity>}} props */
 export const BacklogChart = ({ activity }) => html`
   <${ClusterChart} title="Backlog" note="messages, all subscriptions" activity=${activity}
-    metrics=${["backlog", "dead_letters"]} series=${BACKLOG_SERIES} />`;
+    metrics=${["due", "backlog", "dead_letters"]} series=${BACKLOG_SERIES} />`;
 
 /** @param {{activity: Resource<Activity>, note: string}} props */
 export const ThroughputChart = ({ activity, note }) => html`

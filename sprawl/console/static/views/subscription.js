@@ -20,7 +20,8 @@ import { EditSubscription, SubscriptionSettings } from "./subscription-settings.
 import { SubscriptionWorkers } from "./subscription-workers.js";
 
 const BACKLOG = [
-  { label: "Backlog", color: "accent", kind: "area" },
+  { label: "Due", color: "accent", kind: "area" },
+  { label: "Backlog", color: "violet" },
   { label: "Leased", color: "teal" },
 ];
 const AGE = [{ label: "Age", color: "violet", kind: "area" }];
@@ -28,8 +29,8 @@ const AGE = [{ label: "Age", color: "violet", kind: "area" }];
 function Backlog({ subscription, rights }) {
   const { name, partitions, partitions_count, history } = subscription;
   const recorded = useResource((signal) => loadOptionalActivity({ scope: "subscriptions", name }, signal), [name], 30_000);
-  const [times, backlog, inFlight, age] =
-    recorded.data?.columns(name, ["backlog", "in_flight", "backlog_s"], history) ?? history;
+  const [times, due, backlog, inFlight, age] =
+    recorded.data?.columns(name, ["due", "backlog", "in_flight", "backlog_s"], history) ?? history;
   function explain(one) {
     const id = `${one.topic_id}-${one.partition}-${one.cursor}`;
     return html`<a href=${link("messages", id) + queryString({ subscription: name })}>Explain</a>`;
@@ -47,8 +48,8 @@ function Backlog({ subscription, rights }) {
   const note = partitions.length < partitions_count && `${partitions.length} of ${count(partitions_count)}`;
   return html`
     <div class="columns">
-      <${Card} title="Backlog" note="messages">
-        <${Chart} label="Backlog" data=${[times, backlog, inFlight]} series=${BACKLOG} />
+      <${Card} title="Backlog" note=${`${plural(subscription.backlog, "message")}, ${bytes(subscription.backlog_bytes)}`}>
+        <${Chart} label="Backlog" data=${[times, due, backlog, inFlight]} series=${BACKLOG} />
       <//>
       <${Card} title="Oldest unacknowledged message">
         <${Chart} label="Backlog age" data=${[times, age]} series=${AGE} format=${duration} />
@@ -66,7 +67,7 @@ function Summary({ subscription: one }) {
     ${one.endpoint?.failures > 0 && html`<${Notice} tone="warn">The webhook fails: ${one.endpoint.cause}<//>`}
     ${one.lost > 0 && one.diagnosis?.code !== "messages_lost" && html`<${Notice} tone="warn">Lost ${plural(one.lost, "unacknowledged message")}.<//>`}
     <${Stats} items=${[
-      ["Backlog", count(one.backlog), one.backlog > 0 && `${bytes(one.backlog_bytes)}, oldest ${duration(one.backlog_s)}`],
+      ["Due", count(one.due), one.due > 0 && `oldest ${duration(one.backlog_s)}`],
       ["Waiting", count(one.states?.waiting)],
       ["Delayed", count(one.states?.delayed), one.states?.retrying > 0 && `${count(one.states.retrying)} to retry`],
       ["Blocked", count(one.states?.blocked)],

@@ -15,10 +15,11 @@ import { CreateSubscription } from "./subscription-settings.js";
 
 export const SUBSCRIPTION_COLUMNS = [
   ["Name", ({ name }) => html`<a href=${link("subscriptions", name)} title=${name}>${name}</a>`, "name", "name"],
-  ["Backlog", (one) => count(one.backlog), "number", "backlog"],
+  ["Due", (one) => count(one.due), "number", "due"],
   ["Trend", (one) => html`<${Sparkline} values=${one.trend} />`, "wide-only"],
+  ["Backlog", (one) => count(one.backlog), "number", "backlog"],
   ["Dead letters", (one) => count(one.dead_letter_depth), "number", "dead_letter_depth"],
-  ["Oldest", (one) => duration(one.backlog ? one.backlog_s : null), "number", "backlog_s"],
+  ["Oldest", (one) => duration(one.due ? one.backlog_s : null), "number", "backlog_s"],
   ["Acks/s", (one) => formatThroughput(one.rate), "number", "rate"],
   ["Leased", (one) => count(one.in_flight), "number", "in_flight"],
   ["State", (one) => html`<${SubscriptionState} subscription=${one} />`],

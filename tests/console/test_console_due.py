@@ -1,0 +1,42 @@
+"""The console tells due jobs from delayed ones, and skipped jobs from acknowledged ones."""
+
+import pytest
+
+from sprawl.client.sync import Client
+
+pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
+
+OLDER_NODE = """
+const original = Response.prototype.text;
+Response.prototype.text = async function () {
+  return (await original.call(this)).replaceAll('"due":', '"omitted":');
+};
+Response.prototype.json = async function () {
+  return JSON.parse(await this.text());
+};
+"""
+
+
+def test_queues_are_ranked_by_their_due_jobs(page, node):
+    with Client(node.url) as client:
+        for name, due_count, delayed_count in [("mail", 4, 0), ("trials", 2, 7), ("later", 0, 5)]:
+            client.subscriptions().put(name, topics=[name])
+            for delay_s in [None] * due_count + [3_600] * delayed_count:
+                client.publish(name, "job", delay_s=delay_s)
+            # Delayed jobs behind a due one are known only once a pull has reached them.
+            client.post(f"/v1/subscriptions/{name}:pull", {"max": 100, "lease_s": 600})
+
+    page.open(node)
+    page.expect("Due\n6", ".stats div")
+    page.wait(lambda: page.texts("td.name") == ["mail", "trials"])
+    page.click("All subscriptions")
+    page.wait(lambda: page.texts("td[data-label=Due]") == ["4", "2", "0"])
+    assert page.texts("td[data-label=Backlog]") == ["4", "9", "5"]
+    page.click("trials", "td.name a")
+    page.expect("Due\n2", ".stats div")
+    page.expect("9 messages")
+
+    page.script(OLDER_NODE)
+    page.expect("Due\n9", ".stats div")
+    page.click("Overview")
+    page.expect("Due\n18", ".stats div")
