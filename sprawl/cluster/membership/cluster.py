@@ -223,7 +223,7 @@ class Cluster:
                 is_removed=self._registration.is_removed,
             ),
             finalizer=Finalizer(
-                node, links, raft, monitor=self._monitor, registration=self._registration
+                node, links, raft, monitor=self._monitor, is_registered=self._is_registered
             ),
         )
         joins = JoinHandler(

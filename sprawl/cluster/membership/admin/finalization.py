@@ -6,12 +6,11 @@ Every step is idempotent, so repeating the request completes an interrupted one.
 """
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from sprawl.cluster.control.commands import Barrier, Boot, Member
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.membership.joining.registration import Registration
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
@@ -37,13 +36,13 @@ class Finalizer:
         raft: RaftGroup,
         *,
         monitor: PeerMonitor,
-        registration: Registration,
+        is_registered: Callable[[], bool],
     ) -> None:
         self._node: Final = node
         self._links: Final = links
         self._raft: Final = raft
         self._monitor: Final = monitor
-        self._registration: Final = registration
+        self._is_registered: Final = is_registered
 
     async def finalize(self, *, is_dry: bool) -> bool:
         """Raise every member to this version's level, and return whether one was below it.
@@ -106,7 +105,7 @@ class Finalizer:
     async def _raise_own_level(self) -> None:
         known = self._raft.state.members.get(self._node.node_id)
         # A ``Boot`` from an unverified directory would hide that it is a stale copy.
-        if known is None or not self._registration.is_registered:
+        if known is None or not self._is_registered():
             raise Unavailable("the node is still starting", retry_after_s=1)
         _require_active([known])
         self._node.boots.record_feature_level(SUPPORTED_FEATURE_LEVEL)
