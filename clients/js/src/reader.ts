@@ -1,10 +1,11 @@
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
-import { rewindCursor } from "./cursor.js";
+import { firstOffsets, moveCursor } from "./cursor.js";
 import { decryptWire } from "./encrypted-messages.js";
 import { checkRange, hasCode, SprawlError } from "./errors.js";
+import { truncateAtGaps } from "./gap.js";
+import type { Page } from "./gap.js";
 import { Message } from "./message.js";
-import type { WireMessage } from "./message.js";
 import { checkCallback, headersToObject, warnUnknownChoice, warnUnknownOptions } from "./options.js";
 import { callOnError, logError, outageReporter } from "./reporting.js";
 import { TopicSocket } from "./topic-socket.js";
@@ -30,13 +31,6 @@ export interface ReadOptions {
   onError?: (error: SprawlError) => void;
   /** Ends the iteration. */
   signal?: AbortSignal;
-}
-
-interface Page {
-  messages: WireMessage[];
-  cursor: string;
-  up_to_date: boolean;
-  gaps?: { partition: number; from: number; to: number; reason: string }[];
 }
 
 const OPTIONS = "from follow limit partition key headers onGap waitForTopic onError signal".split(" ");
@@ -85,14 +79,12 @@ export class Reader implements AsyncIterable<Message> {
 
   /**
    * The position to resume from, as `from: "cursor:" + cursor`. Empty until it is known.
-   *
-   * It advances with each message. With more than 64 partitions, or in a response with a gap, it
-   * advances with the response's last message, so resuming can repeat messages. It never skips one.
+   * It advances with each message, and stays before a gap that the reader has thrown.
    */
   get cursor(): string {
     const page = this.#page;
-    if (!page || !this.#resumeIndex || page.gaps?.length) return this.#cursor;
-    return rewindCursor(page.cursor, page.messages.slice(this.#resumeIndex)) ?? this.#cursor;
+    if (!page || !this.#resumeIndex) return this.#cursor;
+    return moveCursor(page.cursor, firstOffsets(page.messages.slice(this.#resumeIndex))) ?? this.#cursor;
   }
 
   /** Fixes the position of `latest` now. Otherwise the first iteration does this. */
@@ -110,14 +102,10 @@ export class Reader implements AsyncIterable<Message> {
           // After a failure, the cursor is still before the message, and iterating again skips it.
           if (wire && this.#caller.encryption) wire = await decryptWire(this.#caller.encryption, wire);
           this.#resumeIndex = this.#nextIndex;
-          const isLast = this.#nextIndex >= page.messages.length;
-          const hasGap = page.gaps?.length && this.#options.onGap !== "skip";
-          if (!wire && hasGap) {
-            this.#page = undefined;
-            this.#isAtEnd = false;
-            throw gapError(this.#topic, page);
+          if (!wire || (this.#nextIndex >= page.messages.length && !page.error)) {
+            [this.#cursor, this.#page] = [page.cursor, undefined];
           }
-          if (isLast && !hasGap) [this.#cursor, this.#page] = [page.cursor, undefined];
+          if (!wire && page.error) throw page.error;
           if (wire) yield new Message(wire, this.#topic);
         } else if (this.#isAtEnd || this.#remaining <= 0) {
           return;
@@ -155,7 +143,8 @@ export class Reader implements AsyncIterable<Message> {
       return;
     }
     if (onGap === "skip") this.gapsCount += page.gaps?.length ?? 0;
-    if (!page.messages.length && !page.gaps?.length) this.#cursor = page.cursor;
+    else if (page.gaps?.length) page = truncateAtGaps(this.#topic, page, this.#cursor);
+    if (!page.messages.length) this.#cursor = page.cursor;
     [this.#page, this.#nextIndex, this.#resumeIndex, this.#hasStarted] = [page, 0, 0, true];
     this.#remaining -= page.messages.length;
     this.#isUpToDate = page.up_to_date && !page.gaps?.length;
@@ -235,9 +224,4 @@ export class Reader implements AsyncIterable<Message> {
     if (this.#options.onError) callOnError(() => this.#options.onError!(error));
     else logError(`Sprawl reader of ${this.#topic} is retrying:`, error);
   });
-}
-
-function gapError(topic: string, { gaps, cursor }: Page): SprawlError {
-  const detail = `messages of ${topic} are lost; resume with from=cursor:${cursor}`;
-  return new SprawlError({ code: "log_damaged", detail, gaps, cursor });
 }
