@@ -77,6 +77,20 @@ def test_node_loads_it(app, main, file):
     assert run(app, "node", file) == "ab true function\n"
 
 
+def test_the_two_builds_recognize_each_other_s_errors(app):
+    (app / "both.mjs").write_text("""
+        import { createRequire } from "node:module";
+        import { SprawlError } from "sprawl-client";
+        const Other = createRequire(import.meta.url)("sprawl-client").SprawlError;
+        class Subclass extends SprawlError {}
+        console.log(
+          Other === SprawlError, new Other({}) instanceof SprawlError, new Subclass({}) instanceof Other,
+          new Other({}) instanceof Subclass, new Error() instanceof Other, null instanceof Other,
+        );
+    """)
+    assert run(app, "node", "both.mjs") == "false true true false false false\n"
+
+
 def test_jest_loads_it_without_configuration(app, main):
     test = 'test("client", async () => expect(await main()).toBe("ab true function"), 60_000);'
     (app / "app.test.js").write_text(_REQUIRES + main + test)

@@ -11,6 +11,9 @@ export interface Problem {
   [field: string]: unknown;
 }
 
+// The ES module and CommonJS builds have separate classes, and share this mark.
+const ERROR_MARK = Symbol.for("sprawl-client.SprawlError");
+
 /** A request that failed, in a node or in the client. */
 export class SprawlError extends Error {
   override name = "SprawlError";
@@ -24,6 +27,17 @@ export class SprawlError extends Error {
   outcome: "none" | "unknown";
   /** All fields of the error, such as the `cursor` after a gap. */
   readonly problem: Problem;
+
+  static {
+    Object.defineProperty(this.prototype, ERROR_MARK, { value: true });
+    Object.defineProperty(this, Symbol.hasInstance, {
+      value(this: unknown, value: unknown): boolean {
+        // An application's subclass inherits this method, and keeps the usual check.
+        if (this !== SprawlError) return Function.prototype[Symbol.hasInstance].call(this, value);
+        return typeof value === "object" && value !== null && ERROR_MARK in value;
+      },
+    });
+  }
 
   constructor(problem: Problem, options?: ErrorOptions) {
     const status = problem.status ?? 0;
