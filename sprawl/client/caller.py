@@ -1,8 +1,8 @@
-"""Send idempotent requests with retries and failover.
+"""Send requests with retries and failover.
 
 Only retryable errors are retried. An unreachable or unavailable node is skipped at once, and
 backoff starts after every node has been tried. One deadline covers all attempts. If any attempt has
-an unknown outcome, so does the final error.
+an unknown outcome, so does the final error. A purge, a seek or an undelete is not retried then.
 """
 
 import asyncio
@@ -136,21 +136,13 @@ class Caller:
         answer_timeout_s: float | None = None,
     ) -> Response:
         """Send a pipelined request, trying ``to`` first. Raise ``SprawlError`` on failure."""
-
-        async def once(pool: Pool, timeout_s: float, wait_s: float) -> Response:
-            return await pool.exchange(request, timeout_s, wait_s)
-
-        return await self._call_with_retries(once, retry, answer_timeout_s, to)
+        return await self._call_with_retries(_exchange, request, retry, answer_timeout_s, to)
 
     async def call_alone(
         self, request: Request, *, retry: Retry | None = None, answer_timeout_s: float | None = None
     ) -> Response:
         """Send a request that may be slow, such as a long poll, on a dedicated connection."""
-
-        async def once(pool: Pool, timeout_s: float, wait_s: float) -> Response:
-            return await pool.exchange_alone(request, timeout_s, wait_s)
-
-        return await self._call_with_retries(once, retry, answer_timeout_s)
+        return await self._call_with_retries(_exchange_alone, request, retry, answer_timeout_s)
 
     async def call_json(
         self, method: str, target: str, body: object, model: type[_T], *, idempotency_key: str = ""
@@ -160,8 +152,9 @@ class Caller:
         if idempotency_key:
             headers.append(("Idempotency-Key", idempotency_key))
         content = b"" if body is None else encode_json(body)
+        has_key = bool(idempotency_key)
         request = Request(
-            method, target, tuple(headers), content, is_idempotent=bool(idempotency_key)
+            method, target, tuple(headers), content, is_idempotent=has_key, is_publish=has_key
         )
         response = await self.call_alone(request)
         try:
@@ -183,15 +176,15 @@ class Caller:
         """Continue like ``call`` after a first attempt at ``pool`` that another thread has made."""
         results = [result]
 
-        async def once(pool: Pool, timeout_s: float, wait_s: float) -> Response:
+        async def once(pool: Pool, sent: Request, timeout_s: float, wait_s: float) -> Response:
             if not results:
-                return await pool.exchange(request, timeout_s, wait_s)
+                return await pool.exchange(sent, timeout_s, wait_s)
             if isinstance(first := results.pop(), SprawlError):
                 raise first
             return first
 
         retry = replace(self.retry, timeout_s=self.retry.timeout_s - elapsed_s)
-        return await self._call_with_retries(once, retry, None, pool)
+        return await self._call_with_retries(once, request, retry, None, pool, elapsed_s)
 
     def report_warnings(self, response: Response) -> None:
         """Log the warnings in a successful response."""
@@ -200,17 +193,20 @@ class Caller:
 
     async def _call_with_retries(
         self,
-        once: Callable[[Pool, float, float], Awaitable[Response]],
+        once: Callable[[Pool, Request, float, float], Awaitable[Response]],
+        request: Request,
         retry: Retry | None,
         answer_timeout_s: float | None,
         to: Pool | None = None,
+        elapsed_s: float = 0,
     ) -> Response:
         retry = retry or self.retry
         answer_timeout_s = answer_timeout_s or self.answer_timeout_s
         # A long poll adds its wait to the usual timeout.
         held_s = max(0.0, answer_timeout_s - self.answer_timeout_s)
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + retry.timeout_s
+        began_s = loop.time()
+        deadline_s = began_s + retry.timeout_s
         tries = failovers = 0
         is_unknown = False
         tls_failed: set[Address] = set()
@@ -221,9 +217,10 @@ class Caller:
                 # The client was closed during the backoff.
                 error.may_be_done = is_unknown
                 raise
+            sent = request.as_resend(elapsed_s + loop.time() - began_s) if is_unknown else request
             left_s = min(self.wait_s(pool, answer_timeout_s), deadline_s - loop.time())
             try:
-                response = await once(pool, max(0.001, left_s), held_s)
+                response = await once(pool, sent, max(0.001, left_s), held_s)
                 if response.status >= 400:
                     raise error_of(response)
             except SprawlError as error:
@@ -246,6 +243,7 @@ class Caller:
                 gives_up = (
                     self.is_closed
                     or not self.can_retry(error, tls_failed)
+                    or (is_unknown and not request.is_repeatable)
                     or tries >= retry.tries_max
                     or loop.time() + wait_s >= deadline_s
                 )
@@ -280,6 +278,16 @@ class Caller:
             state.close()
             self.close()
         await asyncio.sleep(0)  # Transports close on the next loop iteration.
+
+
+def _exchange(pool: Pool, request: Request, timeout_s: float, wait_s: float) -> Awaitable[Response]:
+    return pool.exchange(request, timeout_s, wait_s)
+
+
+def _exchange_alone(
+    pool: Pool, request: Request, timeout_s: float, wait_s: float
+) -> Awaitable[Response]:
+    return pool.exchange_alone(request, timeout_s, wait_s)
 
 
 def _log_unreachable(error: SprawlError, retry: Retry, *, is_backoff: bool, gives_up: bool) -> None:

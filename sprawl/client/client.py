@@ -18,7 +18,13 @@ from sprawl.client.address import Address
 from sprawl.client.backend import Delivery
 from sprawl.client.caller import Caller
 from sprawl.client.cancellation import Cancellation, cancel_message
-from sprawl.client.credentials import FilePath, options_from_env, resolve_credentials
+from sprawl.client.credentials import (
+    DEFAULT_URL,
+    FilePath,
+    options_from_env,
+    resolve_credentials,
+    warn_if_url_is_ignored,
+)
 from sprawl.client.dead_letters import DeadLetters
 from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.encryption import Encryption, is_publish_path
@@ -73,7 +79,7 @@ class Client:
 
     def __init__(
         self,
-        urls: str | Iterable[str] = "http://localhost:8080",
+        urls: str | Iterable[str] = DEFAULT_URL,
         *,
         token: Token | None = None,
         ca_file: FilePath | None = None,
@@ -86,6 +92,7 @@ class Client:
         tracer_provider: object = None,
         rng: random.Random | None = None,
     ) -> None:
+        warn_if_url_is_ignored(urls)
         self._credentials = resolve_credentials(token, ca_file, cert_file, key_file)
         if tries_max is None:
             tries_max = DEFAULT_TRIES_MAX.get()
@@ -100,7 +107,7 @@ class Client:
         self._partitions = Partitions(self._caller)
         self._publisher = Publisher(self._caller, self._partitions, encryption)
         self._replies = Replies(self._caller, encryption)
-        self._tracing = Tracing(tracer_provider, self.addresses[0])
+        self._tracing = Tracing(tracer_provider, self._caller)
         self._batchers: dict[tuple[asyncio.AbstractEventLoop, str | None], Producer] = {}
 
     def __reduce__(self) -> tuple[partial[Self], tuple[list[str]]]:
@@ -202,6 +209,8 @@ class Client:
 
         if (spans := self._tracing.spans) is None:
             return await send(headers)
+        if idempotency_key is not None:
+            await spans.keyed.check()
         with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
             return spans.record_receipt(span, await send(traced_headers))
 
@@ -291,6 +300,8 @@ class Client:
         prepared = prepare_batch(messages)
         if (spans := self._tracing.spans) is None:
             return await self._publish_batch(topic, prepared, durability)
+        if any(message.idempotency_key is not None for message in prepared):
+            await spans.keyed.check()
         prepared = [
             msgspec.structs.replace(m, headers=spans.create(topic, m.headers, m.idempotency_key))
             for m in prepared

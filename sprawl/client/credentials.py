@@ -7,8 +7,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
+from sprawl.client._logging import get_logger
 from sprawl.client.token_source import Token, TokenSource, clean_token
 from sprawl.errors import InvalidRequest
 from sprawl.pem import PemError
@@ -87,6 +88,23 @@ def resolve_credentials(
         raise _invalid("a client key file requires a client certificate file")
     ca, cert, key = (clean_path(os.fspath(path or "")) for path in (ca_file, cert_file, key_file))
     return Credentials(clean_token(token or ""), ca, cert, key, source)
+
+
+class _DefaultUrl(str):
+    """Distinguishes the default from the same URL passed by the application."""
+
+    __slots__ = ()
+
+
+DEFAULT_URL: Final[str] = _DefaultUrl("http://localhost:8080")
+
+
+def warn_if_url_is_ignored(urls: object) -> None:
+    """Warn if a client uses the default URL although ``SPRAWL_URL`` names another."""
+    if urls is DEFAULT_URL and clean_value(os.getenv("SPRAWL_URL", "")) not in {"", DEFAULT_URL}:
+        get_logger(__name__).warning(
+            "Client() connects to %s and ignores SPRAWL_URL; use Client.from_env()", DEFAULT_URL
+        )
 
 
 def options_from_env() -> dict[str, Any]:

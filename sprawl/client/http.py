@@ -6,10 +6,11 @@ caller.
 """
 
 import asyncio
+import math
 import os
 from collections import deque
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 import httptools
@@ -19,13 +20,16 @@ from sprawl.client.address import Address
 from sprawl.client.tls_errors import connect_failure, tls_failure
 from sprawl.errors import BadAnswer, ConnectionFailed, InvalidRequest
 
+# A repeat would also remove or redeliver what has happened since, or restore a second topic.
+_UNREPEATABLE: Final = (":purge", ":seek", ":undelete")
+
 
 @dataclass(frozen=True, slots=True)
 class Request:
     """An HTTP request. ``target`` is the percent-encoded path and query.
 
     A ``GET``, a ``PUT`` or a request with ``is_idempotent`` can be resent to another node while an
-    unresponsive node may still execute it.
+    unresponsive node may still execute it. A request with ``is_publish`` has an idempotency key.
     """
 
     method: str
@@ -33,6 +37,24 @@ class Request:
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
     is_idempotent: bool = False
+    is_publish: bool = False
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether it may be retried after an attempt that may have taken effect."""
+        return self.method != "POST" or not self.target.partition("?")[0].endswith(_UNREPEATABLE)
+
+    def as_resend(self, elapsed_s: float) -> "Request":
+        """Return the request to send ``elapsed_s`` after the first attempt.
+
+        A node then looks for a publish's key that far back, whatever the topic's window is.
+        """
+        if not self.is_publish:
+            return self
+        preferences = [value for name, value in self.headers if name == "Prefer"]
+        preferences.append(f"resend={max(math.ceil(elapsed_s), 1)}")
+        others = [header for header in self.headers if header[0] != "Prefer"]
+        return replace(self, headers=(*others, ("Prefer", ", ".join(preferences))))
 
     def encode(self, address: Address) -> bytes:
         """Serialize the request. Raise ``InvalidRequest`` for a header that HTTP cannot carry."""

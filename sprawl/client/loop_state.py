@@ -12,6 +12,8 @@ from sprawl.client.leaders import Leaders
 from sprawl.client.pool import Pool
 from sprawl.client.routing_hints import HintFetcher
 
+_KEYS_PER_PREFIX_MAX: Final = 16**7 - 1
+
 
 class LoopResource(Protocol):
     """A producer, reader or subscription that runs tasks on a loop."""
@@ -36,7 +38,7 @@ class LoopState:
         self.hints: Final = HintFetcher()
         self.resources: Final[WeakSet[LoopResource]] = WeakSet()
         self._on_closed = on_closed
-        self._key_prefix = secrets.token_urlsafe(12)
+        self._key_prefix = secrets.token_hex(12)
         self._keys_count = 0
         self._is_shutting_down = False
         # asyncio has no shutdown callback, but asyncio.run() finalizes every suspended async
@@ -46,8 +48,13 @@ class LoopState:
             self._shutdown_hook.asend(None).send(None)
 
     def next_idempotency_key(self) -> str:
-        """Return a key that no other client, loop or process generates."""
+        """Return a key that no other client, loop or process generates.
+
+        Nodes recognize this format, and deduplicate it even if the topic's window is 0.
+        """
         self._keys_count += 1
+        if self._keys_count > _KEYS_PER_PREFIX_MAX:
+            self._key_prefix, self._keys_count = secrets.token_hex(12), 1
         return f"{self._key_prefix}{self._keys_count:x}"
 
     async def release_resources(self) -> None:

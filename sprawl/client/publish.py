@@ -63,7 +63,8 @@ def publish_request(
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
         record = (key, None if message.data is None else data, record_headers, now_ms)
-        return Request("POST", target, (*headers, *batch_marker([record])), encode_batch([record]))
+        headers += batch_marker([record])
+        return Request("POST", target, tuple(headers), encode_batch([record]), is_publish=True)
     if message.data is None:
         target += "?tombstone=true"
     if message.content_type is not None:
@@ -79,7 +80,7 @@ def publish_request(
             headers.append((field, text))
         else:
             headers.append(("Sprawl-Header-" + name, _to_text(value)))
-    return Request("POST", target, tuple(headers), data)
+    return Request("POST", target, tuple(headers), data, is_publish=True)
 
 
 def _to_text(value: TextLike | bytes) -> str:

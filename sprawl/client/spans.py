@@ -12,6 +12,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
 from sprawl import __version__, limits
+from sprawl.client._keyed_tracing import IGNORED_HEADERS, KeyedTracing
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.address import Address
 from sprawl.client.codec import RepeatedHeaders
@@ -23,9 +24,10 @@ _Headers = Mapping[str, TextLike | bytes] | None
 
 
 class Spans:
-    """Creates the spans of one client."""
+    """Creates the spans of one client. Await ``keyed.check`` before passing an idempotency key."""
 
-    def __init__(self, provider: Any, address: Address) -> None:
+    def __init__(self, provider: Any, address: Address, keyed: KeyedTracing) -> None:
+        self.keyed: Final = keyed
         self.is_enabled: Final = not isinstance(provider, trace.NoOpTracerProvider)
         self._tracer = trace.get_tracer("sprawl.client", __version__, provider)
         self._attributes: dict[str, str | int] = {
@@ -39,10 +41,10 @@ class Spans:
         self, topic: str, headers: _Headers, idempotency_key: TextLike | None
     ) -> Iterator[tuple[Span, _Headers]]:
         """Trace the publish of one message. Yield the span and the headers to publish."""
-        injects = _may_inject(headers, idempotency_key)
+        injects = self._may_inject(headers, idempotency_key)
         kind = SpanKind.PRODUCER if injects else SpanKind.CLIENT
         with self._span("send", topic, kind, links=_links([headers])) as span:
-            yield span, _inject(headers) if injects else headers
+            yield span, _inject(headers, idempotency_key) if injects else headers
 
     def record_receipt(self, span: Span, receipt: Receipt) -> Receipt:
         """Add the position of a published message to its span, and return the receipt."""
@@ -51,10 +53,10 @@ class Spans:
 
     def create(self, topic: str, headers: _Headers, idempotency_key: TextLike | None) -> _Headers:
         """Trace the creation of a batched message, and return the headers to publish."""
-        if not _may_inject(headers, idempotency_key):
+        if not self._may_inject(headers, idempotency_key):
             return headers
         with self._span("create", topic, SpanKind.PRODUCER):
-            return _inject(headers)
+            return _inject(headers, idempotency_key)
 
     @contextmanager
     def send_batch(self, topic: str | None, headers: Sequence[_Headers]) -> Iterator[None]:
@@ -98,6 +100,11 @@ class Spans:
         finally:
             context.detach(token)
 
+    def _may_inject(self, headers: _Headers, idempotency_key: TextLike | None) -> bool:
+        return (idempotency_key is None or self.keyed.is_supported) and all(
+            str(name).lower() != "traceparent" for name in headers or ()
+        )
+
     @contextmanager
     def _span(
         self,
@@ -131,21 +138,12 @@ class Spans:
                 raise
 
 
-def _may_inject(headers: _Headers, idempotency_key: TextLike | None) -> bool:
-    """Return whether to add the trace context to a message.
-
-    A node compares the headers of messages with the same idempotency key. A repeated publish has a
-    different context, so it would fail as a conflict instead of being deduplicated.
-    """
-    return idempotency_key is None and all(
-        str(name).lower() != "traceparent" for name in headers or ()
-    )
-
-
-def _inject(headers: _Headers) -> _Headers:
+def _inject(headers: _Headers, idempotency_key: TextLike | None) -> _Headers:
     """Return ``headers`` with the current context, or unchanged if that would exceed a limit."""
     carrier: dict[str, str] = {}
     propagate.inject(carrier)
+    if idempotency_key is not None:  # Other formats, such as B3, would make a retry a conflict.
+        carrier = {name: text for name, text in carrier.items() if name in IGNORED_HEADERS}
     own = headers.pairs if isinstance(headers, RepeatedHeaders) else list((headers or {}).items())
     added = [(name, text.encode()) for name, text in carrier.items() if name not in (headers or ())]
     pairs: list[tuple[str, Any]] = [*own, *added]

@@ -18,7 +18,7 @@ from sprawl.client._values import TextLike
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.client import Client as AsyncClient
-from sprawl.client.credentials import FilePath, options_from_env
+from sprawl.client.credentials import DEFAULT_URL, FilePath, options_from_env
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.encryption import Encryption
 from sprawl.client.explain import Explanation
@@ -85,7 +85,7 @@ class Client:
 
     def __init__(
         self,
-        urls: str | Iterable[str] = "http://localhost:8080",
+        urls: str | Iterable[str] = DEFAULT_URL,
         *,
         token: Token | None = None,
         ca_file: FilePath | None = None,
@@ -204,6 +204,8 @@ class Client:
 
         if spans is None:
             return send(headers)
+        if idempotency_key is not None and spans.keyed.needs_check:
+            self._loop.call(spans.keyed.check())
         with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
             return spans.record_receipt(span, send(traced_headers))
 

@@ -153,7 +153,9 @@ class Producer:
         idempotency_key: TextLike | None = None,
         tombstone: bool = False,
     ) -> Delivery:
-        """Buffer one message. Blocks only at ``max_in_flight`` with ``on_full="block"``.
+        """Buffer one message. Blocks at ``max_in_flight`` with ``on_full="block"``.
+
+        With tracing, the first message with an idempotency key also waits for one request.
 
         Args:
             topic: Topic name.
@@ -188,6 +190,8 @@ class Producer:
             extra["key"] = to_bytes(key, "key")
             metadata_size(extra["key"], None)
         if self._spans is not None:  # Only the calling thread knows the current span.
+            if idempotency_key is not None and self._spans.keyed.needs_check:
+                self._loop.call(self._spans.keyed.check())
             headers = self._spans.create(topic, headers, idempotency_key)
         if delay_s is not None or at is not None:
             headers = with_delay(headers, delay_s, at)

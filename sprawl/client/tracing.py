@@ -6,7 +6,8 @@ An application that traces has already imported it. ``spans`` creates the spans.
 import sys
 from typing import TYPE_CHECKING
 
-from sprawl.client.address import Address
+from sprawl.client._keyed_tracing import KeyedTracing
+from sprawl.client.caller import Caller
 
 if TYPE_CHECKING:
     from sprawl.client.spans import Spans
@@ -15,8 +16,9 @@ if TYPE_CHECKING:
 class Tracing:
     """Finds a client's tracer provider: the given one, or the global one once that is set."""
 
-    def __init__(self, provider: object, address: Address) -> None:
-        self._address = address
+    def __init__(self, provider: object, caller: Caller) -> None:
+        self._address = caller.addresses[0]
+        self._keyed = KeyedTracing(caller)
         self._spans = None if provider is None else self._create_spans(provider)
 
     @property
@@ -32,4 +34,4 @@ class Tracing:
     def _create_spans(self, provider: object) -> "Spans":
         from sprawl.client.spans import Spans
 
-        return Spans(provider, self._address)
+        return Spans(provider, self._address, self._keyed)

@@ -108,7 +108,9 @@ class _TransactionBuffer:
             nullcontext() if spans is None else spans.send_transaction(self._topics, self._headers)
         ):
             response = await caller.call_alone(
-                Request("POST", "/v1/transactions", headers, body, is_idempotent=True)
+                Request(
+                    "POST", "/v1/transactions", headers, body, is_idempotent=True, is_publish=True
+                )
             )
         self.receipts = transaction_receipts(response)
 
@@ -118,6 +120,8 @@ class Transaction(_TransactionBuffer):
 
     async def __aenter__(self) -> Self:
         self._require_open()
+        if self._spans is not None and self._idempotency_key is not None:
+            await self._spans.keyed.check()
         return self
 
     async def __aexit__(
@@ -146,6 +150,9 @@ class BlockingTransaction(_TransactionBuffer):
 
     def __enter__(self) -> Self:
         self._require_open()
+        spans = self._spans
+        if spans is not None and self._idempotency_key is not None and spans.keyed.needs_check:
+            self._loop.call(spans.keyed.check())
         return self
 
     def __exit__(

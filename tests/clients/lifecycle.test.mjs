@@ -222,3 +222,11 @@ test("cancel takes the topic of an id that several topics have", async (context)
   const { id, cancelled } = await client.cancel("order-1", { topic: "ship" });
   assert.deepEqual([id, cancelled], [ids.ship, true]);
 });
+
+test("a client without a URL warns that it ignores SPRAWL_URL", async (context) => {
+  const { mock } = context.mock.method(console, "warn", () => {});
+  await Client.fromEnv().close();
+  assert.equal(mock.callCount(), 0);
+  await new Client().close();
+  assert.match(mock.calls[0].arguments[0], /ignores SPRAWL_URL; use Client.fromEnv/);
+});

@@ -37,6 +37,8 @@ export interface CallOptions {
   signal?: AbortSignal;
   /** If false, the request is retried only after errors that show that it had no effect. */
   isIdempotent?: boolean;
+  /** Whether the request stores messages with idempotency keys, so that a resend states its age. */
+  isPublish?: boolean;
   onRetry?: (error: SprawlError, failures: number) => void;
 }
 
@@ -75,7 +77,9 @@ export class Caller {
   /** Sends a request until it succeeds, and returns the decoded response. */
   call<T>(method: string, path: string, options: CallOptions = {}): Promise<T> {
     const body = options.body === undefined ? undefined : JSON.stringify(options.body);
-    return this.retry((url, leftMs) => this.send<T>(method, url + path, body, leftMs, options), options);
+    const attempt = (url: string, leftMs: number, ageMs?: number) =>
+      this.send<T>(method, url + path, body, leftMs, asResend(options, ageMs));
+    return this.retry(attempt, options);
   }
 
   /** Calls `poll` with the time for which the node may hold its request, at most `waitS`. */
@@ -83,12 +87,16 @@ export class Caller {
     return this.isInBrowser && waitS ? limitLongPoll(waitS, signal, poll) : poll(waitS);
   }
 
-  /** Repeats `attempt` after retryable errors. It tries every node before it backs off. */
+  /**
+   * Repeats `attempt` after retryable errors. It tries every node before it backs off. `ageMs` is
+   * the time since the first attempt, if an earlier one may have taken effect.
+   */
   async retry<T>(
-    attempt: (url: string, leftMs: number) => Promise<T>,
+    attempt: (url: string, leftMs: number, ageMs?: number) => Promise<T>,
     { timeoutMs = this.timeoutMs, signal, isIdempotent = true, onRetry }: CallOptions = {},
   ): Promise<T> {
-    const deadlineMs = performance.now() + timeoutMs;
+    const beganMs = performance.now();
+    const deadlineMs = beganMs + timeoutMs;
     let isUnknown = false;
     for (let failures = 1, backoffs = 0; ; failures++) {
       if (!isIdempotent) await this.nodes.findResponsive((deadlineMs - performance.now()) / 2);
@@ -96,7 +104,8 @@ export class Caller {
       try {
         signal?.throwIfAborted();
         if (this.closeSignal.aborted) throw closed("client");
-        return await attempt(url, deadlineMs - performance.now());
+        const nowMs = performance.now();
+        return await attempt(url, deadlineMs - nowMs, isUnknown ? nowMs - beganMs : undefined);
       } catch (error) {
         if (!(error instanceof SprawlError)) throw error;
         if (isRequestQuotaError(error)) this.#throttledUntilMs = performance.now() + THROTTLED_MS;
@@ -181,6 +190,12 @@ export class Caller {
   sleep(ms: number, signal?: AbortSignal): Promise<void> {
     return this.#sleepers.waitFor(() => this.closeSignal.aborted, ms, signal);
   }
+}
+
+/** Asks the node to look for a publish's keys `ageMs` back, whatever the topic's window is. */
+export function asResend(options: CallOptions, ageMs: number | undefined): CallOptions {
+  if (!options.isPublish || ageMs === undefined) return options;
+  return { ...options, headers: { ...options.headers, Prefer: `resend=${Math.max(Math.ceil(ageMs / 1000), 1)}` } };
 }
 
 /** Escapes a name as one segment of a path. */

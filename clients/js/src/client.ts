@@ -23,6 +23,7 @@ import { runTransaction } from "./transaction.js";
 import type { Transaction, TransactionOptions } from "./transaction.js";
 import { FetchTransport } from "./transport.js";
 import type { Transport } from "./transport.js";
+import { DEFAULT_URL } from "./urls.js";
 import type { NodeUrls } from "./urls.js";
 import { Worker } from "./worker.js";
 import type { Handler, WorkerOptions } from "./worker.js";
@@ -61,7 +62,7 @@ export class Client {
   readonly #workers = new Set<Worker>();
 
   /** @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. */
-  constructor(urls: NodeUrls = "http://localhost:8080", options: ClientOptions = {}) {
+  constructor(urls: NodeUrls = DEFAULT_URL, options: ClientOptions = {}) {
     warnUnknownOptions("client", options, ["token", "timeoutMs", "transport", "encryption"]);
     const { token, timeoutMs = 30_000, transport = new FetchTransport(), encryption } = options;
     checkRange("timeoutMs", timeoutMs, 1);

@@ -9,6 +9,7 @@ import { invalid } from "./errors.js";
 import { NodeTransport } from "./node-transport.js";
 import { isObject, warnUnknownOptions } from "./options.js";
 import { warnOnce } from "./reporting.js";
+import { DEFAULT_URL } from "./urls.js";
 import type { NodeUrls } from "./urls.js";
 
 export * from "./index.js";
@@ -26,6 +27,9 @@ export class Client extends PortableClient {
       given = {};
     }
     const { tls, ...options } = given;
+    if (urls === undefined && (variable("SPRAWL_URL") ?? DEFAULT_URL) !== DEFAULT_URL) {
+      warnOnce(`new Client() connects to ${DEFAULT_URL} and ignores SPRAWL_URL; use Client.fromEnv()`);
+    }
     if (options.transport && Object.values(tls ?? {}).some(Boolean)) {
       warnOnce("tls does not apply to a custom transport; configure TLS in the transport");
     }

@@ -1,4 +1,4 @@
-import { segment } from "./caller.js";
+import { asResend, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
@@ -174,14 +174,14 @@ export class Publisher {
       "Content-Type": "application/vnd.sprawl.messages+json",
     };
     if (options.durability) headers["Sprawl-Durability"] = options.durability;
-    const call = { headers, signal: options.signal };
+    const call = { headers, signal: options.signal, isPublish: true };
     const results = new Array<Result>(messages.length);
     let pending = messages.map((_, index) => index);
     let isUnknown = false;
-    const attempt = async (url: string, leftMs: number) => {
+    const attempt = async (url: string, leftMs: number, ageMs?: number) => {
       const body = `{"messages":[${pending.map((index) => messages[index]).join(",")}]}`;
       const response = await this.caller.send<{ results?: (Receipt | Problem)[] }>(
-        "POST", url + path, body, leftMs, call,
+        "POST", url + path, body, leftMs, asResend(call, ageMs),
       );
       if (response?.results?.length !== pending.length) {
         throw badAnswer(`the response does not have ${pending.length} results`);

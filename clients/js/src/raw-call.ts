@@ -33,7 +33,7 @@ export async function prepareCall(
     }
     if (SCHEDULE.test(route)) return { body: await encryptSchedule(encryption, body) };
   }
-  if (PUBLISH.test(route)) return { body, headers: { "Idempotency-Key": randomHex(16) } };
+  if (PUBLISH.test(route)) return { body, headers: { "Idempotency-Key": randomHex(16) }, isPublish: true };
   if (!LEGACY_PUBLISH.test(route)) return { body, isIdempotent: IDEMPOTENT.some((one) => one.test(route)) };
   // This route deduplicates by the id in the body.
   const message = JSON.parse(JSON.stringify(body ?? null)) as { id?: unknown } | null;

@@ -1,5 +1,6 @@
 /** Collects messages for any topics, and publishes all or none of them in one request. */
 import { segment } from "./caller.js";
+import { asResend } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { encryptAll } from "./encrypted-messages.js";
 import { badAnswer, closed, invalid, SprawlError } from "./errors.js";
@@ -47,10 +48,10 @@ export async function runTransaction(
     const detail = `transaction of ${length} bytes exceeds the limit of ${BODY_BYTES_MAX}`;
     throw new SprawlError({ code: "too_large", detail });
   }
-  const options = { headers: { "Idempotency-Key": idempotencyKey }, signal };
-  return caller.retry(async (url, leftMs) => {
+  const options = { headers: { "Idempotency-Key": idempotencyKey }, signal, isPublish: true };
+  return caller.retry(async (url, leftMs, ageMs) => {
     const response = await caller.send<{ results?: Receipt[] }>(
-      "POST", `${url}/v1/transactions`, body, leftMs, options,
+      "POST", `${url}/v1/transactions`, body, leftMs, asResend(options, ageMs),
     );
     if (response?.results?.length !== messages.length) {
       throw badAnswer(`the response does not have ${messages.length} results`);

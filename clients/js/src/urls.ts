@@ -4,6 +4,8 @@ import { warnOnce } from "./reporting.js";
 /** One URL, a comma-separated list or an array. */
 export type NodeUrls = string | URL | readonly (string | URL)[];
 
+export const DEFAULT_URL = "http://localhost:8080";
+
 /** Returns the base URL of the page or web worker, or undefined outside a browser. */
 export function pageUrl(): string | undefined {
   return globalThis.document?.baseURI ?? globalThis.location?.href;

@@ -242,3 +242,41 @@ async def test_more_nodes_do_not_shorten_retries(node: FlakyServer) -> None:
         async with Client([node.url, other.url, third.url], tries_max=3) as client:
             await client.publish("t", b"one")
         assert len(node.asked + other.asked + third.asked) == 7
+
+
+@pytest.mark.parametrize("verb", ["purge", "seek", "undelete"])
+async def test_a_request_that_is_unsafe_to_repeat_reports_an_unknown_outcome(verb: str) -> None:
+    requests = []
+
+    async def drop(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        requests.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.close()
+
+    async with await asyncio.start_server(drop, "127.0.0.1", 0) as server:
+        async with Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
+            calls = {
+                "purge": lambda: client.topics().purge("t"),
+                "seek": lambda: client.subscriptions().seek("q", "latest"),
+                "undelete": lambda: client.topics().undelete("t", rename=True),
+            }
+            with pytest.raises(errors.ConnectionFailed) as caught:
+                await calls[verb]()
+    assert (caught.value.outcome, len(requests)) == ("unknown", 1)
+
+
+async def test_a_resent_publish_states_its_age(node: FlakyServer, client: Client) -> None:
+    node.script.append("drop-after")
+    await client.publish("t", b"one", idempotency_key="k", use_reserve=True)
+    first, second = (asked.headers["prefer"] for asked in node.asked)
+    assert first == "use-reserve" and second.startswith("use-reserve, resend=")
+
+
+def test_a_client_without_a_url_warns_that_it_ignores_the_environment(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("SPRAWL_URL", "http://127.0.0.1:1")
+    Client("http://localhost:8080")
+    Client.from_env()
+    assert not caplog.text
+    Client()
+    assert "ignores SPRAWL_URL; use Client.from_env()" in caplog.text
