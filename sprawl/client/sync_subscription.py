@@ -149,12 +149,16 @@ class Subscription:
         """Number of deliveries that were nacked because they could not be decrypted."""
         return self._subscription.undecryptable_count
 
-    def fetch(self, count: int, wait_s: Seconds = bounds.FOLLOW_WAIT_S) -> list[LeasedMessage]:
-        """Pull messages without prefetching.
+    def fetch(
+        self, count: int, wait_s: Seconds = bounds.FOLLOW_WAIT_S, *, prefetch: bool = False
+    ) -> list[LeasedMessage]:
+        """Pull messages, without pulling ahead.
 
         Args:
             count: Maximum number of messages.
             wait_s: Time to wait for the first message.
+            prefetch: The messages will wait in a buffer, and use no attempt until they start.
+                Call ``confirm_start`` before processing each one.
 
         Returns:
             The leased messages, or an empty list if none arrived in time.
@@ -165,8 +169,17 @@ class Subscription:
         """
         return [
             to_blocking(message, self._loop)
-            for message in self._loop.call(self._subscription.fetch(count, wait_s))
+            for message in self._loop.call(
+                self._subscription.fetch(count, wait_s, prefetch=prefetch)
+            )
         ]
+
+    def confirm_start(self, message: LeasedMessage) -> bool:
+        """Mark a prefetched message as started. Return False if it must not be processed.
+
+        See ``sprawl.client.Subscription.confirm_start``.
+        """
+        return self._loop.call(self._subscription.confirm_start(message.leased))
 
     def drain(self) -> None:
         """End iteration and release prefetched messages without counting an attempt.

@@ -74,7 +74,8 @@ class PythonDriver:
     The worker's handler obeys the payload: ``fail N`` raises on the first N attempts, ``term``
     dead-letters the message, and ``sleep S`` takes S seconds. ``block S`` also stops the client for
     that time, ``nack S`` asks for a retry after S seconds, and ``throw KIND`` and ``return KIND``
-    produce a value that is difficult to encode. With the option ``may_hang``, ``hang`` ignores its
+    produce a value that is difficult to encode. ``identify`` logs the idempotency key before a
+    ``term``. With the option ``may_hang``, ``hang`` ignores its
     timeout and runs until ``end_hangs``.
     """
 
@@ -183,6 +184,9 @@ class PythonDriver:
             self.log.append(["start", message.text, message.attempt])
             if action == "fail" and message.attempt <= int(argument):
                 raise OSError("no disk")
+            if action == "identify":
+                self.log.append(["key", message.idempotency_key])
+                await message.term()
             if action == "term":
                 await message.term("bad input")
             if action == "sleep":

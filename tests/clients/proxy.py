@@ -78,6 +78,7 @@ class Relay(ThreadingTCPServer):
         rejected_count: Number of connections that were closed because of ``is_down``.
         delay_s: Time for which data is held in each direction.
         pull_sizes: The ``max`` of each pull.
+        starts_count: Number of requests that report started jobs.
         hides_prefetch: Rename the ``Prefetch`` header, so that the node acts like one before 0.6.0.
         response_delays_s: Times for which the next responses that deliver messages are held.
     """
@@ -85,7 +86,7 @@ class Relay(ThreadingTCPServer):
     request_queue_size = 128
     daemon_threads = True
     is_frozen = is_down = hides_prefetch = False
-    rejected_count = generation = delay_s = 0
+    rejected_count = starts_count = generation = delay_s = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _RelayHandler)
@@ -109,6 +110,7 @@ class _RelayHandler(BaseRequestHandler):
                         time.sleep(0.05)
                     elif data := source.recv(65_536):
                         relay.pull_sizes.extend(map(int, re.findall(rb'{"max":(\d+)', data)))
+                        relay.starts_count += data.count(b'"started":true')
                         if relay.hides_prefetch:
                             data = data.replace(b"\r\nPrefetch:", b"\r\nIgnored:")
                         if relay.response_delays_s and b'"ack_id":' in data:

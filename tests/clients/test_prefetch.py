@@ -82,6 +82,25 @@ def test_jobs_go_to_other_workers_when_handlers_become_slow(client, admin, relay
     assert len(started(client)) == 302
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("max_attempts", [2, 10])
+def test_quick_jobs_need_few_requests_at_a_long_round_trip(client, admin, relay, max_attempts):
+    relay.delay_s = 0.01
+    name = create_queue(admin, ["quick"] * 3_000, max_attempts=max_attempts)
+    client.start_worker(name, {"concurrency": 4})
+    wait_for(lambda: not admin.subscriptions().get(name).backlog, "an empty backlog")
+    assert len(started(client)) == 3_000 and not relay.starts_count
+    assert len(relay.pull_sizes) < 3_000 / 4 / 3
+
+
+@pytest.mark.medium
+def test_confirmed_starts_share_requests(client, admin, relay):
+    name = create_queue(admin, ["quick"] * 400, max_attempts=1)
+    client.start_worker(name, {"concurrency": 16})
+    wait_for(lambda: not admin.subscriptions().get(name).backlog, "an empty backlog")
+    assert len(started(client)) == 400 and 400 / 16 <= relay.starts_count < 400 / 4
+
+
 def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, relay):
     name = create_queue(admin, ["sleep 0.005"] * 1_000)
     client.start_worker(name, {"concurrency": 4})
@@ -257,3 +276,13 @@ async def test_a_cancelled_worker_returns_the_jobs_of_its_pending_prefetch(
         with suppress(asyncio.CancelledError):
             await task
     assert pull_attempts(admin, name) == [1] * (500 - len(handled))
+
+
+def test_messages_that_an_application_buffers_use_no_attempt_until_they_start(admin):
+    name = create_queue(admin, ["started", "buffered"], max_attempts=1)
+    with admin.subscription(name) as jobs:
+        first, _second = jobs.fetch(2, prefetch=True)
+        assert jobs.confirm_start(first)
+    assert pull_attempts(admin, name) == [1]
+    (letter,) = wait_for(lambda: list(admin.dead_letters(name).list()), "a dead letter")
+    assert letter.text == "started"

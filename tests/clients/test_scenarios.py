@@ -189,6 +189,35 @@ def test_a_worker_acks_retries_and_dead_letters(client, admin, name):
     assert reasons["term"] == "bad input" and reasons["fail 9"].endswith("Error: no disk")
 
 
+def test_a_job_keeps_its_idempotency_key_through_a_redrive(client, admin, name):
+    def keys():
+        return [event[1] for event in client.events() if event[0] == "key"]
+
+    client.publish(name, {"data": "identify", "idempotency_key": "order-7"})
+    client.start_worker(name, {})
+    wait_for(lambda: keys() and list(admin.dead_letters(name).list()), "a dead letter")
+    admin.dead_letters(name).redrive()
+    wait_for(lambda: keys()[1:], "the redriven job")
+    assert keys() == ["order-7"] * 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("window_s", [0, 2])
+@pytest.mark.parametrize("fields", [{}, {"idempotency_key": "k"}], ids=["generated", "own"])
+def test_a_resent_publish_is_stored_once_whatever_the_window(
+    driver, node, admin, security, name, window_s, fields
+):
+    admin.topics().put(name, dedup_window_s=window_s)
+    message = {"data": "x"} | fields
+    with open_proxy(node.url) as proxy, connected(driver, [proxy.url], [security[1]]):
+        proxy.faults.append(lambda: time.sleep(window_s + 1))
+        driver.publish(name, message)
+        assert len(proxy.publishes) > 1 and stored_texts(admin, name) == ["x"]
+        proxy.faults.append(lambda: time.sleep(window_s + 1))
+        driver.transaction([[name, {"data": "y"}]], {})
+    assert not proxy.faults and stored_texts(admin, name) == ["x", "y"]
+
+
 def test_a_delayed_job_waits(client, admin, name):
     client.publish(name, {"data": "later", "delay_s": 600})
     client.publish(name, {"data": "now"})

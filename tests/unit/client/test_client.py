@@ -1,6 +1,7 @@
 """Single publishes: retries, failover, errors."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
@@ -252,7 +253,8 @@ async def test_a_request_that_is_unsafe_to_repeat_reports_an_unknown_outcome(ver
         requests.append(await reader.readuntil(b"\r\n\r\n"))
         writer.close()
 
-    async with await asyncio.start_server(drop, "127.0.0.1", 0) as server:
+    server = await asyncio.start_server(drop, "127.0.0.1", 0)
+    with closing(server):
         async with Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
             calls = {
                 "purge": lambda: client.topics().purge("t"),
