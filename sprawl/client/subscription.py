@@ -276,7 +276,9 @@ class Subscription:
             await asyncio.wait([confirmation])
             if not lease.is_settled:  # Closing the subscription releases it, and fails the request.
                 confirmation.result()
-        lease.is_started = not lease.is_lost and not (self._is_explicit and lease.is_settled)
+        if lease.is_lost:
+            lease.is_settled = True  # Otherwise a redelivery would renew this dropped lease.
+        lease.is_started = not (self._is_explicit and lease.is_settled)
         return lease.is_started
 
     async def fetch(

@@ -195,6 +195,19 @@ async def test_message_leased_to_another_consumer_is_not_yielded(
         assert (await anext(jobs)).text == "3"
 
 
+async def test_a_skipped_message_is_yielded_when_it_is_redelivered(
+    queue: FlakyQueue, client: Client
+) -> None:
+    await queue.add(2)
+    async with client.subscription("q") as jobs:
+        await (await anext(jobs)).ack()
+        jobs._page[0].lease.is_lost = True  # As after a start that the node has rejected.
+        waiting = asyncio.ensure_future(anext(jobs))
+        await asyncio.sleep(0)
+        await queue.end_leases(gives_again=True)
+        assert (await asyncio.wait_for(waiting, 60)).text == "1"
+
+
 async def test_drain_releases_unstarted_messages(queue: FlakyQueue, client: Client) -> None:
     await queue.add(3)
     async with client.subscription("q") as jobs:
