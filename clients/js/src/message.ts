@@ -61,7 +61,7 @@ export class Message {
     return this.#wire.content_type ?? undefined;
   }
 
-  /** The key with which the message was deduplicated. A redrive keeps it. */
+  /** The key with which a job was deduplicated, which a redrive keeps. A reader does not get it. */
   get idempotencyKey(): string | undefined {
     return this.#wire.idempotency_key ?? undefined;
   }
