@@ -2560,6 +2560,9 @@ class Subscription:
     more: bool
     """Whether the last pull stopped at a limit."""
 
+    needs_commit: bool
+    """Whether the last pull leased a message in key order, so that a crash must not lose its lease."""
+
     want: ReadRequest | RecordRead | None
     """The disk read that the next pull needs, if any."""
 
@@ -2659,12 +2662,18 @@ class Subscription:
 
     @property
     def fenced_topics(self) -> list[int]:
-        """Ids of the grown topics with messages that wait for their key in other partitions."""
+        """Ids of the topics whose ``key_reports`` are needed, including one for ``key_claims``."""
 
     def key_reports(
         self, topic_ids: Sequence[int], keys_max: int, now_ns: int
     ) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
         """Report at most ``keys_max`` unsettled keys in the local partitions of grown topics."""
+
+    def key_claims(self) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
+        """Report the keys of the redriven copies that run or are about to, if there are any.
+
+        The owner must add this to the key reports of every pull from another node.
+        """
 
     def coordinate(
         self,

@@ -327,6 +327,11 @@ impl Subscription {
             .collect()
     }
 
+    fn key_claims(&self) -> Vec<PyKeyReport> {
+        let claims = self.lock().subscription.key_claims().into_iter();
+        claims.map(|report| (report.topic_id, report.partitions, report.until_ns, report.keys)).collect()
+    }
+
     fn coordinate(&self, allows_suspects: bool, reports: Vec<PyKeyReport>) {
         let report =
             |(topic_id, partitions, until_ns, keys)| KeyReport { topic_id, partitions, until_ns, keys };
@@ -557,6 +562,11 @@ impl Subscription {
     #[getter]
     fn messages(&self) -> u64 {
         self.lock().delivered.messages
+    }
+
+    #[getter]
+    fn needs_commit(&self) -> bool {
+        self.lock().delivered.needs_commit
     }
 
     #[getter]

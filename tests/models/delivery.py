@@ -9,6 +9,7 @@ class Job:
 
     ordering_key: str | None
     until_ns: int
+    was_delayed: bool = False
     attempts: int = 0
     is_leased: bool = False
     has_timed_out: bool = False
@@ -26,8 +27,15 @@ class DeliveryModel:
         job = self.jobs[offset]
         if job.until_ns > self.now_ns:
             return "leased" if job.is_leased else "delayed"
-        earlier = (other.ordering_key for at, other in self.jobs.items() if at < offset)
-        return "blocked" if job.ordering_key and job.ordering_key in earlier else "waiting"
+        others = [
+            (at, other)
+            for at, other in self.jobs.items()
+            if job.ordering_key and other.ordering_key == job.ordering_key and at != offset
+        ]
+        # A delayed message takes its key when it is delivered, and keeps it during a retry.
+        is_taken = any(other.attempts and other.until_ns > self.now_ns for _, other in others)
+        follows = any(at < offset and not other.was_delayed for at, other in others)
+        return "blocked" if is_taken or (follows and not job.was_delayed) else "waiting"
 
     def offsets(self, state: str | None) -> list[int]:
         return [offset for offset in self.jobs if state in {None, self.state(offset)}]

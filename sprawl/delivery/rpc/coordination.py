@@ -1,8 +1,9 @@
 """Apply the delivery rules that span partitions when different nodes lead them.
 
-Two rules do: key order after a topic grows, and delivering suspects one at a time (both in
-docs/design/delivery.md). The subscription's owner sends a ``Directive`` with each pull from a
-partition leader and gets ``Withheld`` back. Missing or outdated reports only delay messages.
+Three rules do: key order after a topic grows, exclusive keys for redriven copies, and delivering
+suspects one at a time (all in docs/design/delivery.md). The subscription's owner sends a
+``Directive`` with each pull from a partition leader and gets ``Withheld`` back. Missing or outdated
+reports only delay messages.
 """
 
 from collections.abc import Callable, Iterator
@@ -84,6 +85,8 @@ class Coordination:
         own = nodes.pop(node_id, Withheld())
         wanted = {topic for other in nodes.values() for topic in other.fenced_topics}
         reports = self._reports_for(node_id, own.fenced_topics)
+        if node_id != self._node_id:
+            reports += self._native.key_claims()
         return Directive(node_id == self._node_delivering_suspects, sorted(wanted), reports)
 
     def _reports_for(self, node_id: str | None, topics: list[int]) -> list[KeyReport]:

@@ -43,8 +43,8 @@ class Scenario:
         key, delay_s = self.random.choice("abcde"), self.random.choice([0, 0, 15, 5_000])
         self.harness.publish("jobs", {"payload": "", "key": key, "delay_s": delay_s})
         due_ns = self.harness.now_ns + delay_s * SECOND_NS
-        is_ordered = self.config["order"] == "key" and not delay_s
-        self.model.jobs[len(self.due_times)] = Job(key if is_ordered else None, due_ns)
+        ordering_key = key if self.config["order"] == "key" else None
+        self.model.jobs[len(self.due_times)] = Job(ordering_key, due_ns, delay_s > 0)
         self.due_times.append(due_ns if delay_s else None)
 
     def take(self, count):
@@ -75,6 +75,9 @@ class Scenario:
         verb, seconds = self.random.choice([("ack", 0), ("nack", 0), ("nack", 900), ("extend", 30)])
         # Fair delivery parks expired leases. Until the replay, only an ack can reach those.
         is_late &= verb == "ack" or self.is_replayed or not self.config.get("fair")
+        # After a restore, another message may have taken the key of an expired, delayed one.
+        offset = message["offset"]
+        is_late &= verb == "ack" or offset not in self.model.offsets("blocked")
         ns = seconds * SECOND_NS
         expected = self.model.respond(
             verb, message["offset"], message["attempt"], ns, is_late=is_late

@@ -10,7 +10,7 @@
 //! | `schedule` | Delayed and not yet due | A watermark and offset ranges |
 //!
 //! Invariants:
-//! - With key order, only the oldest unsettled record of a key is ready or leased.
+//! - With key order, only the *blocker* of a key is leased. A delayed record competes for that once it is due.
 //! - At most `in_flight_max` records are leased, and `SUBSCRIPTION_OPEN_MAX` are open.
 //!
 //! The list has offsets but usually no keys, so restoring it *replays* the log from the first listed
@@ -305,8 +305,7 @@ impl Progress {
     /// Returns `true` if another record may be scanned.
     #[must_use]
     pub fn has_room(&self, policy: &Policy) -> bool {
-        if self.is_replaying() && (policy.is_fair || !self.parked.is_empty() && self.open.can_open(policy)) {
-            // Turns and parked records wait for the end of the replay.
+        if self.is_replaying() && self.waits_for_replay(policy) {
             return true;
         }
         let has_room = if policy.is_fair {
@@ -317,6 +316,13 @@ impl Progress {
         has_room
             && self.delayed_count() < SUBSCRIPTION_DELAYED_MAX
             && self.parked.len() < SUBSCRIPTION_RETRIES_MAX
+    }
+
+    /// Returns `true` if turns, parked records or the keys of delayed ones may wait for the end of the replay.
+    fn waits_for_replay(&self, policy: &Policy) -> bool {
+        policy.is_fair
+            || !self.parked.is_empty() && self.open.can_open(policy)
+            || policy.by_key && !self.open.ready().is_empty() && self.open.len() < SUBSCRIPTION_OPEN_MAX
     }
 
     /// Settles the oldest record and returns its offset if the unsettled records exceed the limit.
@@ -400,7 +406,7 @@ impl Progress {
         let open = Open { is_detached, ..Open::with_origin(origin, attempts, status) };
         let is_ordered = policy.by_key && key != 0;
         if is_listed {
-            if !self.reopen(offset, open, is_ordered) {
+            if !self.reopen(offset, open, policy.by_key) {
                 return Offer::Blocked;
             }
         } else if !origin.was_delayed
@@ -424,8 +430,12 @@ impl Progress {
     }
 
     /// Opens a listed record. Returns `false` if it must wait for an earlier record of its key.
-    fn reopen(&mut self, offset: u64, open: Open, is_ordered: bool) -> bool {
-        let is_first = !is_ordered || self.keys.claim_key(&self.open, offset, open.key, open.is_detached);
+    fn reopen(&mut self, offset: u64, open: Open, by_key: bool) -> bool {
+        // A delayed record that is ready joins its key's queue again when it is read.
+        let had_key = !open.was_delayed || open.attempts.delivered > 0 && open.status != Status::Ready;
+        let is_ordered = by_key && open.key != 0 && had_key;
+        let is_first =
+            !is_ordered || self.keys.reclaim_key(&self.open, offset, open.origin(), open.is_detached);
         if is_first {
             self.open.insert(offset, open);
         } else {
@@ -531,12 +541,9 @@ impl Progress {
             }
             return;
         };
-
-        if !open.was_delayed {
-            if self.is_replaying() {
-                self.resumed.settle(offset, open.key);
-            }
-            self.release_key(offset, open.key);
+        if !open.was_delayed && self.is_replaying() {
+            self.resumed.settle(offset, open.key);
         }
+        self.release_key(offset, open.key);
     }
 }

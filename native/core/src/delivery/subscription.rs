@@ -15,6 +15,7 @@ mod batch_index;
 mod crash_isolation;
 mod in_flight;
 mod inspect;
+mod key_claims;
 mod lag;
 mod listing;
 mod local_partition;
@@ -112,6 +113,7 @@ pub struct Subscription {
     /// Whether acknowledgements have unblocked records since [`Subscription::take_freed`].
     has_freed: bool,
     fences: partition_growth::Fences,
+    claims: key_claims::KeyClaims,
     isolation: crash_isolation::Isolation,
 }
 
@@ -153,6 +155,7 @@ impl Subscription {
             holding: None,
             has_freed: false,
             fences: partition_growth::Fences::default(),
+            claims: key_claims::KeyClaims::default(),
             isolation: crash_isolation::Isolation::default(),
         }
     }
@@ -209,6 +212,7 @@ impl Subscription {
         }
         let source = &mut self.sources[at as usize];
         source.progress.park_retries(&self.policy);
+        self.claims.note_change(at, source.is_redrive);
         // With a retention hold, skipped records must be persisted too so that the hold advances.
         let is_behind =
             (self.holding.is_some() || self.is_followed) && source.held != source.progress.kept_from();
@@ -237,6 +241,7 @@ impl Subscription {
     /// Rebuilds all queues after partitions were reindexed or repositioned.
     fn rebuild_queues(&mut self) {
         self.fences.invalidate();
+        self.claims.invalidate();
         self.forget_ended_trial();
         self.reads.clear_queue();
         self.due.clear();
@@ -286,7 +291,7 @@ impl Subscription {
             let mut stats = source.stats(log, &self.policy, self.holding.is_some() || self.is_followed);
             // The filter may reject unread records.
             stats.is_counted &=
-                self.filter.is_empty() || source.progress.next() >= stats.end || source.is_redrive(log);
+                self.filter.is_empty() || source.progress.next() >= stats.end || source.is_redrive;
             stats
         })
     }

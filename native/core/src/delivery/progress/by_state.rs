@@ -80,7 +80,9 @@ impl Progress {
                 DeliveryState::Waiting => {}
             }
         }
-        counts.blocked += self.keys.queues.blocked_count() + self.keys.early.len() as u64;
+        counts.blocked += self.keys.queues.blocked_count()
+            + self.keys.queues.delayed_count()
+            + self.keys.early.len() as u64;
         let mut is_exact = self.are_states_known(policy);
         if let Some(schedule) = &self.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
@@ -132,6 +134,7 @@ impl Progress {
         let wants_deferred = wants(DeliveryState::Waiting) || wants(DeliveryState::Delayed);
         let may_block = self.is_invalid() || policy.by_key && !self.keys.blockers.is_empty();
         let schedule = self.schedule.as_deref().filter(|_| wants_deferred);
+        let wants_queued = wants(DeliveryState::Blocked) && self.keys.queues.delayed_count() > 0;
         let mut ranges: Vec<_> = schedule.iter().flat_map(|it| it.unloaded()).cloned().collect();
         if wants_deferred || wants(DeliveryState::Blocked) && may_block {
             ranges.push(if self.is_counted() { self.unread_from() } else { self.next }..u64::MAX);
@@ -151,7 +154,7 @@ impl Progress {
         let firsts = [
             self.open.range(from..).next().map(|(offset, _)| *offset),
             self.resumed.listed.range(from..).next().map(|(offset, _)| *offset),
-            self.parked.first_from(from).filter(|_| wants_deferred),
+            self.parked.first_from(from).filter(|_| wants_deferred || wants_queued),
             schedule.and_then(|it| it.loaded_from(from).next()).map(|due| due.offset),
             held.clone().filter_map(|mut it| it.next()).map(|held| held.offset).min(),
             early.clone().filter_map(|mut it| it.next()).min().copied(),
@@ -164,7 +167,10 @@ impl Progress {
             .take_while(|due| due.offset < end)
             .map(|due| (due.offset, Status::Waiting { until_ns: due.ns }))
             .chain(self.statuses(start..end).map(|(at, status, _)| (at, status)))
-            .filter_map(|(offset, status)| wants(status.delivery_state(now_ns)).then_some(offset))
+            .filter_map(|(offset, status)| {
+                (wants(status.delivery_state(now_ns)) || wants_queued && status == Status::Ready)
+                    .then_some(offset)
+            })
             .chain(held.flat_map(|it| it.map(|held| held.offset).take_while(|offset| *offset < end)))
             .chain(early.flat_map(|it| it.copied().take_while(|offset| *offset < end)));
         ranges.extend(offsets.map(|offset| offset..offset + 1));

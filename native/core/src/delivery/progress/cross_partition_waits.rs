@@ -1,9 +1,9 @@
 //! Withholds records that this partition could deliver, but that must wait for other partitions.
 //!
-//! The subscription decides when a record is released; see its `partition_growth` and
+//! The subscription decides when a record is released; see its `partition_growth`, `key_claims` and
 //! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
-use super::{Parked, Policy, Progress};
+use super::{Parked, Policy, Progress, Status};
 
 /// Parked records whose keys are reported. Later records count as not scanned.
 const REPORTED_PARKED_MAX: usize = 65_536;
@@ -45,7 +45,9 @@ impl Progress {
         } else if let Some(omitted) = self.parked_in_order().nth(REPORTED_PARKED_MAX) {
             omitted.since_ns
         } else if self.next < end {
-            self.scanned_ns
+            // After a restore, the scan may have no room to start.
+            let open = self.open.values().filter(|open| !open.was_delayed && !self.is_replaying());
+            open.map(|open| open.since_ns).fold(self.scanned_ns, i64::max)
         } else {
             now_ns
         }
@@ -70,6 +72,21 @@ impl Progress {
         // Without blockers, no parked record has a key.
         let from = if self.keys.blockers.is_empty() { u64::MAX } else { 0 };
         self.parked.iter_from(from).map(|(_, parked)| parked).filter(|parked| parked.ordering_key() != 0)
+    }
+
+    /// Returns the keys of the records that are leased or about to be, each with whether it is leased.
+    pub(crate) fn active_keys(&self) -> impl Iterator<Item = (u64, bool)> + '_ {
+        let open = self.open.values().chain(self.keys.early.values()).filter(|open| open.key != 0);
+        open.filter_map(|open| match open.status {
+            Status::InFlight { .. } => Some((open.key, true)),
+            Status::Ready | Status::Fenced | Status::Suspect => Some((open.key, false)),
+            Status::Waiting { .. } | Status::Dead(_) => None,
+        })
+    }
+
+    /// Returns `true` if the keys of some restored leases are unknown until a replay.
+    pub(crate) fn has_unreplayed_leases(&self) -> bool {
+        self.resumed.leases_from(self.next).next().is_some()
     }
 
     /// Takes the leases that the last call of [`Progress::expire`] ended.

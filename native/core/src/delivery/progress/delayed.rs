@@ -1,7 +1,8 @@
 //! Keeps delayed records in the [`Schedule`] until they are due, and then opens them.
 //!
-//! A delayed record takes no part in key order, so its key matters only for fair delivery.
+//! The schedule has no keys. A record joins the queue of its key when a pull reads it for delivery.
 
+use super::parking::OVERDUE_NS;
 use super::{Attempts, Offer, Open, Origin, Policy, Progress, Schedule, Status};
 use crate::delivery::due_index::Due;
 use std::ops::Range;
@@ -34,7 +35,10 @@ impl Progress {
                 return Offer::Blocked;
             }
         }
-        let origin = Origin::delayed(if policy.is_fair { key } else { 0 }, due_ns);
+        let origin = Origin::delayed(
+            if policy.is_fair || policy.by_key && policy.allows_pages { key } else { 0 },
+            due_ns,
+        );
         let offer = self.admit(policy, offset, origin, now_ns);
         if offer == Offer::Ready && due_ns > policy.release_until_ns(now_ns) {
             // This also happens if the previous leader's clock was ahead.
@@ -43,6 +47,40 @@ impl Progress {
             return Offer::Blocked;
         }
         offer
+    }
+
+    /// Gives a ready record that was published with a delay its key. Returns `false` if it has to wait,
+    /// behind the key's blocker and ahead of its backlog.
+    pub(crate) fn acquire_key(&mut self, offset: u64, key: u64) -> bool {
+        let blocker = self.keys.blockers.get(&key).copied();
+        if blocker == Some(offset) {
+            return true;
+        }
+        if self.is_replaying() {
+            // The replay may yet find a lease with this key.
+            return false;
+        }
+        let open = self.open.get_mut(offset).expect("a ready record is open");
+        if open.has_turn && open.key != key {
+            // It was restored without its key, and counts for the records that have none.
+            self.keys.end_turn(&mut self.open, offset);
+            self.open.get_mut(offset).expect("it is still open").key = key;
+            self.keys.begin_turn(&mut self.open, true, offset);
+        }
+        let open = self.open.get_mut(offset).expect("a ready record is open");
+        (open.key, open.was_delayed) = (key, true);
+        if blocker.is_none() {
+            self.keys.set_delayed_blocker(key, offset);
+            return true;
+        }
+        self.keys.end_turn(&mut self.open, offset);
+        self.park(offset);
+        let due_ns = self.set_parked_due(offset, OVERDUE_NS).since_ns;
+        self.keys.queues.update(key, |queue| {
+            queue.delayed.insert((due_ns, offset));
+            queue.is_blocked = true;
+        });
+        false
     }
 
     /// Makes a ready record wait until `until_ns`, without using an attempt.

@@ -31,11 +31,19 @@ impl Progress {
         }
         if let Some((due, parked)) = self.parked.get(offset) {
             // It cannot be opened now, but `Progress::ack_parked` still accepts an ack.
-            if offset >= self.next || self.is_behind_blocker(offset, parked.ordering_key()) {
+            if offset >= self.next || self.is_behind_blocker(offset, parked.key) {
                 return;
             }
-            self.dequeue_parked(due, parked.key);
+            self.dequeue_parked(due, parked);
             self.unpark(policy, offset);
+        }
+        let delayed = self.open.get(offset).filter(|open| policy.by_key && open.was_delayed && open.key != 0);
+        if let Some(key) = delayed.map(|open| open.key) {
+            if !self.keys.blockers.contains_key(&key) {
+                self.keys.set_delayed_blocker(key, offset);
+            } else if keeps_lease && self.is_behind_blocker(offset, key) {
+                return;
+            }
         }
         self.attempts(offset).restore_lease();
         let until_ns = now_ns.saturating_add(1);

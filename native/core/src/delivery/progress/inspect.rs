@@ -157,8 +157,21 @@ impl Progress {
         let is_held = self.keys.early.contains_key(&offset)
             || key.is_some_and(|key| self.keys.is_in_backlog(offset, key));
         let key = key.unwrap_or(0);
-        let blocker = self.keys.blockers.get(&key).filter(|at| **at < offset);
         let parked = self.parked.get(offset);
+        let queued_key = parked
+            .map(|(_, it)| it)
+            .filter(|it| {
+                self.keys
+                    .queues
+                    .get(it.key)
+                    .is_some_and(|queue| queue.delayed.contains(&(it.since_ns, offset)))
+            })
+            .map(|it| it.key)
+            .or_else(|| self.keys.early.get(&offset).map(|open| open.key));
+        let is_queued = is_held || queued_key.is_some();
+        // A delayed blocker can follow the records that wait for it.
+        let blocker =
+            self.keys.blockers.get(&queued_key.unwrap_or(key)).filter(|at| **at < offset || is_queued);
         if let Some((due, parked)) = parked.filter(|_| blocker.is_none()) {
             return self.describe(offset, (Status::of_parked(due), parked.attempts), now_ns);
         }

@@ -38,8 +38,16 @@ impl KeyOrder {
             let active = records.values().filter(|open| open.key == key && open.has_turn).count();
             assert_eq!(queue.active_count, active, "key {key:#x} has the wrong number of active records");
             assert!(
-                queue.due.iter().all(|offset| parked.get(*offset).is_some()),
+                queue
+                    .due
+                    .iter()
+                    .chain(queue.delayed.iter().map(|(_, at)| at))
+                    .all(|offset| parked.get(*offset).is_some()),
                 "key {key:#x} lost a retry"
+            );
+            assert!(
+                queue.is_blocked || queue.delayed.is_empty(),
+                "key {key:#x} left a delayed record behind"
             );
             if let Some(backlog) = queue.backlog().filter(|_| !queue.is_stored) {
                 let is_anchored = self.anchors.contains_key(&key) && queue.held.is_empty();

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 /// The blocker of each key, and the records that wait for it or for a turn.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyOrder {
-    /// With key order, the oldest unsettled record of each key, if it is open or parked.
+    /// With key order, the open or parked record that has each key. That is its oldest unsettled record, or
+    /// a delayed one that has become due.
     pub(super) blockers: HashMap<u64, u64>,
     pub(super) queues: KeyQueues,
     /// Listed records that are behind the blocker of their key, because they were delivered before
@@ -32,7 +33,7 @@ impl KeyOrder {
     pub fn held_count(&self, policy: &Policy) -> u64 {
         let turns = self.queues.turns().len() as u64;
         if policy.by_key {
-            self.queues.backlog_count().saturating_sub(turns)
+            self.queues.backlog_count().saturating_sub(turns) + self.queues.delayed_count()
         } else {
             0
         }
@@ -69,18 +70,15 @@ impl KeyOrder {
     /// Returns `true` if a restore does not read an unsettled record. A replay then cannot infer the
     /// records behind it.
     pub(super) fn is_detached(&self, records: &OpenRecords, offset: u64) -> bool {
-        records.get(offset).or_else(|| self.early.get(&offset)).is_none_or(|open| open.is_detached)
+        records
+            .get(offset)
+            .or_else(|| self.early.get(&offset))
+            .is_none_or(|open| open.is_detached || open.was_delayed)
     }
 
     /// Makes a record the blocker of its key. If an earlier record is unsettled, it queues the record
     /// instead and returns `false`.
-    pub(super) fn claim_key(
-        &mut self,
-        records: &OpenRecords,
-        offset: u64,
-        key: u64,
-        is_detached: bool,
-    ) -> bool {
+    fn claim_key(&mut self, records: &OpenRecords, offset: u64, key: u64, is_detached: bool) -> bool {
         let Some(oldest) = self.oldest_of_key(key) else {
             self.set_blocker(key, offset);
             return true;
@@ -99,6 +97,30 @@ impl KeyOrder {
             });
         }
         offset < oldest
+    }
+
+    /// Makes a delayed record the blocker of a key that has none. It may follow the key's backlog in the
+    /// log, so that is stored: a replay would deliver it before finding the blocker.
+    pub(super) fn set_delayed_blocker(&mut self, key: u64, offset: u64) {
+        self.set_blocker(key, offset);
+        if self.queues.get(key).is_some() {
+            self.queues.update(key, |queue| queue.is_stored = true);
+        }
+    }
+
+    /// Like [`KeyOrder::claim_key`], for a restored record of any kind.
+    pub(super) fn reclaim_key(
+        &mut self,
+        records: &OpenRecords,
+        offset: u64,
+        origin: Origin,
+        is_detached: bool,
+    ) -> bool {
+        if origin.was_delayed && !self.blockers.contains_key(&origin.key) {
+            self.set_delayed_blocker(origin.key, offset);
+            return true;
+        }
+        self.claim_key(records, offset, origin.key, is_detached || origin.was_delayed)
     }
 
     pub(super) fn set_blocker(&mut self, key: u64, offset: u64) {
@@ -164,8 +186,10 @@ impl KeyOrder {
     /// Returns the offset of the blocker and the number of records of each of the oldest backlogs.
     pub(crate) fn blocked_backlogs(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let oldest = self.queues.by_first().iter().take(QUEUES_MAX);
-        oldest
-            .filter_map(|(_, key)| Some((*self.blockers.get(key)?, self.queues.get(*key)?.backlog()?.count)))
+        oldest.filter_map(|(_, key)| {
+            let queue = self.queues.get(*key)?;
+            Some((*self.blockers.get(key)?, queue.backlog()?.count + queue.delayed.len() as u64))
+        })
     }
 }
 
@@ -186,7 +210,8 @@ impl Progress {
             self.keys.note_out_of_order(offset, key, self.keyed_from);
         }
         if !self.keys.out_of_order.is_empty() {
-            let oldest = self.keys.oldest_of_key(key).unwrap_or(u64::MAX);
+            let backlog = self.keys.queues.get(key).and_then(KeyQueue::backlog).map(|backlog| backlog.first);
+            let oldest = self.keys.oldest_of_key(key).into_iter().chain(backlog).min().unwrap_or(u64::MAX);
             self.keys.out_of_order.retain(|at, other| *other != key || oldest <= *at);
         }
     }
@@ -209,6 +234,10 @@ impl Progress {
                 Some(open) => self.open.insert(offset, open),
                 None => self.wake_parked(offset),
             }
+        } else if let Some(&(_, offset)) = queue.delayed.first() {
+            self.keys.set_delayed_blocker(key, offset);
+            self.keys.queues.update(key, |queue| queue.delayed.pop_first());
+            self.wake_parked(offset);
         } else if !queue.is_stored && queue.held.is_empty() {
             self.load_key(key);
         } else if !queue.is_stored {

@@ -47,6 +47,8 @@ pub(super) struct KeyQueue {
     pub early: BTreeSet<u64>,
     /// Parked records that are due, and wait for the key's turn.
     pub due: BTreeSet<u64>,
+    /// The due time and offset of the delayed records that are due, and are parked behind the blocker.
+    pub delayed: BTreeSet<(i64, u64)>,
     /// Number of open records that have had their turn and whose attempt has not ended.
     pub active_count: usize,
     /// Position of the key's last turn among all turns; 0 if it has had none.
@@ -73,6 +75,7 @@ struct Indexed {
     trimmable: usize,
     /// Records of the backlog that are behind a blocker.
     blocked: u64,
+    delayed: u64,
     is_purged: bool,
 }
 
@@ -103,7 +106,11 @@ impl KeyQueue {
     }
 
     fn is_needed(&self) -> bool {
-        self.backlog().is_some() || !self.early.is_empty() || !self.due.is_empty() || self.active_count > 0
+        self.backlog().is_some()
+            || !self.early.is_empty()
+            || !self.due.is_empty()
+            || !self.delayed.is_empty()
+            || self.active_count > 0
     }
 
     fn indexed(&self, key: u64) -> Indexed {
@@ -119,6 +126,7 @@ impl KeyQueue {
             starved: self.overflow.filter(|rest| is_starved && !rest.is_loading).map(|rest| rest.from),
             trimmable: self.held.len().saturating_sub(1),
             blocked: backlog.filter(|_| self.is_blocked).map_or(0, |backlog| backlog.count),
+            delayed: self.delayed.len() as u64,
             is_purged: self.overflow.is_some_and(|rest| rest.is_purged),
         }
     }
@@ -138,6 +146,7 @@ pub(super) struct KeyQueues {
     stored: BTreeSet<u64>,
     backlog_count: u64,
     blocked_count: u64,
+    delayed_count: u64,
     trimmable_count: usize,
     purged_count: usize,
     /// The keys whose stored backlog has changed; `None` while the progress has no pages.
@@ -210,6 +219,7 @@ impl KeyQueues {
         replace(&mut self.stored, stored(before).map(|_| key), stored(after).map(|_| key));
         self.backlog_count = self.backlog_count - count(before) + count(after);
         self.blocked_count = self.blocked_count - before.blocked + after.blocked;
+        self.delayed_count = self.delayed_count - before.delayed + after.delayed;
         self.trimmable_count = self.trimmable_count - before.trimmable + after.trimmable;
         self.purged_count = self.purged_count - usize::from(before.is_purged) + usize::from(after.is_purged);
         if let Some(changed) = self.changed.as_mut().filter(|_| stored(before) != stored(after)) {
@@ -230,6 +240,12 @@ impl KeyQueues {
         }
     }
 
+    /// Counts the evicted records that are all below `end`, of the keys whose count includes purged ones.
+    pub fn purged_count_below(&self, end: u64) -> u64 {
+        let evicted = self.evicted_below(end).filter_map(|key| self.queues[&key].overflow);
+        evicted.filter(|rest| rest.is_purged && rest.last < end).map(|rest| rest.count).sum()
+    }
+
     pub fn has_purged(&self) -> bool {
         self.purged_count > 0
     }
@@ -247,6 +263,11 @@ impl KeyQueues {
     /// Returns the number of records in the backlogs of keys that have a blocker.
     pub fn blocked_count(&self) -> u64 {
         self.blocked_count
+    }
+
+    /// Returns the number of delayed records that are due, and wait for the blocker of their key.
+    pub fn delayed_count(&self) -> u64 {
+        self.delayed_count
     }
 
     /// Returns the number of held records in memory, except the first of each key.

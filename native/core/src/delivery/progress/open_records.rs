@@ -191,11 +191,22 @@ impl OpenRecords {
         must_wait
     }
 
-    /// Releases the fenced records whose key hash and append time pass `is_in_order`. Returns `true` if there were any.
-    pub(crate) fn unfence(&mut self, is_in_order: impl Fn(u64, i64) -> bool) -> bool {
+    /// Withholds a ready record until [`OpenRecords::unfence`] finds its key free.
+    pub(crate) fn fence_for_claim(&mut self, offset: u64) {
+        self.set_status(offset, Status::Fenced);
+    }
+
+    /// Releases the fenced records whose key hash and append time pass `is_in_order`, and whose key `is_free`.
+    /// Returns `true` if there were any.
+    pub(crate) fn unfence(
+        &mut self,
+        is_in_order: impl Fn(u64, i64) -> bool,
+        is_free: impl Fn(u64) -> bool,
+    ) -> bool {
         let before = self.fenced_count;
         for (offset, open) in &mut self.by_offset {
-            if open.status == Status::Fenced && is_in_order(open.key, open.since_ns) {
+            let is_next = || open.is_in_order || open.was_delayed || is_in_order(open.key, open.since_ns);
+            if open.status == Status::Fenced && is_next() && is_free(open.key) {
                 (open.status, open.is_in_order) = (Status::Ready, true);
                 self.ready.insert(*offset);
                 self.fenced_count -= 1;

@@ -24,6 +24,11 @@ pub(super) struct Parked {
 }
 
 impl Parked {
+    fn origin(self) -> Origin {
+        Origin { was_delayed: self.was_delayed, ..Origin::appended(self.key, self.since_ns) }
+    }
+
+    /// Returns the key that orders the record across partitions, or 0.
     pub fn ordering_key(self) -> u64 {
         if self.was_delayed {
             0
@@ -44,10 +49,10 @@ impl Status {
 }
 
 impl Progress {
-    /// Returns the number of parked records.
+    /// Returns the number of parked records, except the delayed ones that wait for their key.
     #[must_use]
     pub fn parked_count(&self) -> usize {
-        self.parked.len()
+        self.parked.len() - self.keys.queues.delayed_count() as usize
     }
 
     /// Parks the records that wait for a retry, unless they are few and recent.
@@ -88,10 +93,9 @@ impl Progress {
     pub(super) fn unpark(&mut self, policy: &Policy, offset: u64) {
         let (_, parked) = self.parked.remove(offset).expect("the record is parked");
         self.pages.note_parked(offset);
-        let Parked { key, since_ns, attempts, was_delayed } = parked;
+        let attempts = parked.attempts;
         let status = if attempts.are_used_up(policy) { Status::Dead(Cause::Attempts) } else { Status::Ready };
-        let open =
-            Open::with_origin(Origin { was_delayed, ..Origin::appended(key, since_ns) }, attempts, status);
+        let open = Open::with_origin(parked.origin(), attempts, status);
         self.open.insert(offset, Open { is_detached: true, ..open });
     }
 
@@ -112,9 +116,12 @@ impl Progress {
     }
 
     /// Removes a parked record from the queue of its key, if it is there.
-    pub(super) fn dequeue_parked(&mut self, due: Due, key: u64) {
+    pub(super) fn dequeue_parked(&mut self, due: Due, parked: Parked) {
         if due.ns == OVERDUE_NS {
-            self.keys.queues.update(key, |queue| queue.due.remove(&due.offset));
+            self.keys.queues.update(parked.key, |queue| {
+                queue.due.remove(&due.offset);
+                queue.delayed.remove(&(parked.since_ns, due.offset));
+            });
         }
     }
 
@@ -123,6 +130,11 @@ impl Progress {
         if self.parked.get(offset).is_some_and(|(due, _)| due.ns == OVERDUE_NS) {
             self.set_parked_due(offset, 0);
         }
+    }
+
+    /// Returns `true` if a parked record was made releasable by something other than time.
+    pub(crate) fn has_woken(&self) -> bool {
+        self.parked.earliest().is_some_and(|due| due.ns == 0)
     }
 
     fn can_release(&self, policy: &Policy) -> bool {
@@ -140,10 +152,9 @@ impl Progress {
             let is_due = |due: &Due| due.ns <= now_ns && due.ns != OVERDUE_NS && !self.is_replaying();
             let Some(Due { offset, .. }) = self.parked.earliest().filter(is_due) else { break };
             let (_, parked) = self.parked.get(offset).expect("it is the earliest");
-            // Without fair delivery, a delayed record is parked without its key.
+            // The key of a delayed record is unknown until it is read.
             let lacks_key = parked.was_delayed && parked.key == 0;
-            if self.keys.queues.get(parked.ordering_key()).is_some_and(|queue| queue.early.contains(&offset))
-            {
+            if self.keys.queues.get(parked.key).is_some_and(|queue| queue.early.contains(&offset)) {
                 self.set_parked_due(offset, OVERDUE_NS);
             } else if policy.is_fair && !lacks_key {
                 self.queue_parked(offset);
@@ -166,10 +177,8 @@ impl Progress {
     pub(super) fn forget_parked(&mut self, due: Due, parked: Parked) {
         let offset = due.offset;
         self.pages.note_parked(offset);
-        self.dequeue_parked(due, parked.key);
-        if !parked.was_delayed {
-            self.release_key(offset, parked.key);
-        }
+        self.dequeue_parked(due, parked);
+        self.release_key(offset, parked.key);
     }
 
     /// Applies a policy to the parked records after a restore: they block their keys, and those
@@ -181,8 +190,10 @@ impl Progress {
             for (due, record) in parked.iter_from(0) {
                 let ns = if record.attempts.are_used_up(policy) { 0 } else { due.ns };
                 self.parked.insert(Due { ns, ..due }, record);
-                if policy.by_key && record.ordering_key() != 0 {
-                    self.keys.claim_key(&self.open, due.offset, record.key, true);
+                // A delayed record that is due joins its key's queue again when it is released.
+                let had_key = !record.was_delayed || record.attempts.delivered > 0 && due.ns != 0;
+                if policy.by_key && record.key != 0 && had_key {
+                    self.keys.reclaim_key(&self.open, due.offset, record.origin(), true);
                 }
             }
             self.release_ns =

@@ -10,7 +10,7 @@ impl Progress {
     pub fn settle_below(&mut self, start_offset: u64) -> u64 {
         let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
         count += self.skip_removed(start_offset);
-        let before = self.tracked_count();
+        let before = self.tracked_count() - self.keys.queues.purged_count_below(start_offset);
         for key in self.keys.remove_backlogs_below(start_offset) {
             self.unblock(key);
         }
@@ -99,12 +99,11 @@ impl Progress {
                 self.resumed.listed.remove(&offset).and_then(Saved::status).expect("a lease is listed");
             let origin = self.resumed.origins.get(&offset).copied().unwrap_or(Origin::delayed(0, until_ns));
             let is_detached = offset < self.resumed.replay_from;
-            let is_ordered = self.resumed.is_ordered && origin.key != 0 && !origin.was_delayed;
             self.next = offset + 1;
             self.reopen(
                 offset,
                 Open { is_detached, ..Open::with_origin(origin, attempts, status) },
-                is_ordered,
+                self.resumed.is_ordered,
             );
             self.keys.begin_turn(&mut self.open, self.resumed.is_fair, offset);
         }

@@ -12,6 +12,7 @@ fn has_unblocked(progress: &Progress) -> bool {
     progress.first_ready(0).is_some()
         || progress.rescan_from().is_some()
         || progress.keys.has_unblocked_keys()
+        || progress.has_woken()
 }
 
 impl Subscription {
@@ -234,7 +235,7 @@ impl Subscription {
         }
         if !timeouts.is_empty() {
             self.collect_suspects(timeouts);
-            is_ready |= self.has_suspects();
+            is_ready |= self.has_suspects() || !self.fences.is_empty();
         }
         is_ready
     }

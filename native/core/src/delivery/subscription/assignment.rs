@@ -43,7 +43,7 @@ impl Subscription {
         });
         let known = sources.len();
         sources.extend(
-            scope.serve(slots).into_iter().map(|(partition_id, known)| Source::new(partition_id, known)),
+            scope.serve(slots).into_iter().map(|(partition_id, known)| Source::new(log, partition_id, known)),
         );
         if known < before || known < sources.len() {
             self.reads.clear_want();
@@ -175,7 +175,7 @@ impl Subscription {
             let at = u32::try_from(self.sources.len()).expect("fewer than 2^32 partitions");
             self.by_partition_id.insert(partition_id, at);
             self.ready.push(at);
-            self.sources.push(Source::new(partition_id, PartitionRef { handle, topic, slot }));
+            self.sources.push(Source::new(log, partition_id, PartitionRef { handle, topic, slot }));
             if let Some(progress) = pending_progress {
                 self.sources[at as usize].held = progress.kept_from();
                 self.restore_at(log, at, progress);

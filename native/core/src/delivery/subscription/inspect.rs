@@ -47,7 +47,7 @@ impl Subscription {
         now_ns: i64,
         mut visit: impl FnMut(&RecordRef<'_>, Option<RecordState>),
     ) -> usize {
-        let (append_ns, is_redrive) = (batch.envelope.append_ns, source.is_redrive(log));
+        let (append_ns, is_redrive) = (batch.envelope.append_ns, source.is_redrive);
         let is_over = |ns: i64| (1..=now_ns).contains(&ns);
         let ttl_s = is_over(batch.envelope.expiry_ns).then(|| {
             given_ttl_s(&batch.envelope, batch.bytes, || log.topics().ttl_s(source.topic, append_ns))

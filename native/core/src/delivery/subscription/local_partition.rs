@@ -3,6 +3,7 @@
 use super::requests_and_stats::PartitionStats;
 use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
+use crate::ids::redrive_slot;
 use crate::log::{seconds, CleanupPolicy, Log};
 use crate::problem::{Code, Problem};
 
@@ -48,6 +49,8 @@ pub(super) struct Source {
     pub topic_id: u64,
     pub number: u16,
     pub slot: u16,
+    /// Whether the partition has the redriven copies.
+    pub is_redrive: bool,
     pub progress: Progress,
     /// Number of records leased to consumers.
     pub in_flight: u64,
@@ -69,13 +72,18 @@ pub(super) struct Source {
 
 impl Source {
     /// Creates a source positioned at offset 0.
-    pub fn new((topic_id, number): PartitionId, PartitionRef { handle, topic, slot }: PartitionRef) -> Self {
+    pub fn new(
+        log: &Log,
+        (topic_id, number): PartitionId,
+        PartitionRef { handle, topic, slot }: PartitionRef,
+    ) -> Self {
         Self {
             handle,
             topic,
             topic_id,
             number,
             slot,
+            is_redrive: redrive_slot(&log.topics().get(topic).name).is_some(),
             progress: Progress::new(0),
             in_flight: 0,
             due_ns: i64::MAX,

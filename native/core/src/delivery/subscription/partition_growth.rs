@@ -4,6 +4,8 @@
 //! records appended before the *cutoff*, shortly after the latest growth, can hold others back. Once they are settled, the
 //! topic is delivered without further checks. Records wait only for strictly older ones, so there is no deadlock.
 
+use super::key_claims::KEY_CLAIMS;
+use super::local_partition::Source;
 use super::Subscription;
 use crate::log::{seconds, Log};
 use std::collections::{BTreeSet, HashMap};
@@ -72,13 +74,16 @@ impl Fences {
 
 impl Subscription {
     /// Returns the ids of the topics for which this node needs key reports.
-    pub fn fenced_topics(&self) -> impl Iterator<Item = u64> + '_ {
-        self.fences.waiting.iter().copied()
+    pub fn fenced_topics(&mut self) -> impl Iterator<Item = u64> + '_ {
+        let claims = (self.has_own_claims() && self.policy.allows_job_state).then_some(KEY_CLAIMS);
+        self.fences.waiting.iter().copied().chain(claims)
     }
 
     /// Replaces the key reports from other nodes.
     pub fn set_key_reports(&mut self, reports: Vec<KeyReport>) {
         self.fences.remote.clear();
+        let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(|it| it.topic_id == KEY_CLAIMS);
+        self.claims.apply(claims);
         for report in reports {
             self.fences.remote.entry(report.topic_id).or_default().push(report);
         }
@@ -92,6 +97,9 @@ impl Subscription {
         keys_max: usize,
         now_ns: i64,
     ) -> Option<KeyReport> {
+        if topic_id == KEY_CLAIMS {
+            return self.claims_response(log);
+        }
         let topic = log.topics().find_id(topic_id)?;
         let mut until_ns = cutoff_ns(log, topic)?;
         // Later appends on this node cannot have an earlier time.
@@ -115,6 +123,7 @@ impl Subscription {
     /// Makes fenced records ready whose predecessors are settled. Returns `true` if there were any.
     pub(super) fn release_fenced(&mut self, log: &mut Log, now_ns: i64) -> bool {
         self.fences.next_check_ns = now_ns.saturating_add(CHECK_INTERVAL_NS);
+        self.grant_claims(log);
         let mut has_released = false;
         for topic_id in std::mem::take(&mut self.fences.waiting) {
             let topic =
@@ -125,8 +134,9 @@ impl Subscription {
                 append_ns <= until_ns && oldest.get(&key).is_none_or(|oldest_ns| append_ns <= *oldest_ns)
             };
             for at in self.sources_of(log, topic) {
-                let progress = &mut self.sources[at as usize].progress;
-                if progress.open.fenced_count() > 0 && progress.open.unfence(is_in_order) {
+                let Source { progress, is_redrive, .. } = &mut self.sources[at as usize];
+                let is_free = |key| self.claims.allows(key, *is_redrive);
+                if progress.open.fenced_count() > 0 && progress.open.unfence(is_in_order, is_free) {
                     self.ready.push(at);
                     has_released = true;
                 }

@@ -155,12 +155,13 @@ impl Subscription {
     /// Runs a scan of one partition and applies its effects. Returns whether it stayed within the
     /// limits of the pass, and whether the progress has changed.
     pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
+        self.refresh_claims();
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
         if source.progress.is_invalid() {
             return (true, false);
         }
-        let (partition_id, is_redrive, next) = (source.id(), source.is_redrive(log), source.progress.next());
+        let (partition_id, is_redrive, next) = (source.id(), source.is_redrive, source.progress.next());
         self.index.remove_below(partition_id, || source.progress.floor());
         source.progress.filter_history = source.progress.filter_history.of(self.filter_id);
         source.progress.is_compacted = log.topics().may_have_compacted(source.topic);
@@ -174,8 +175,8 @@ impl Subscription {
             cache: &mut self.cache,
             partitions_count,
             show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
-            is_redrive,
             fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
+            claims: &self.claims,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,
             source,
@@ -211,6 +212,7 @@ impl Subscription {
         let added = scan.sequence - self.counts.delivered;
         pass.scanned_bytes = scan.scanned_bytes;
         pass.delivered.messages += added;
+        pass.delivered.needs_commit = scan.delivered.needs_commit;
         if added > 0 {
             self.in_flight.add(pass.request.consumer, partition_id, added, (pass.out.len() - before) as u64);
         }

@@ -7,7 +7,6 @@ use super::local_partition::Source;
 use super::Subscription;
 use crate::batch::RecordRef;
 use crate::edge::read::reader::Filter;
-use crate::ids::redrive_slot;
 use crate::log::Log;
 
 pub(super) static NO_FILTER: Filter = Filter { key: None, headers: Vec::new() };
@@ -26,14 +25,10 @@ impl Subscription {
 }
 
 impl Source {
-    pub(super) fn is_redrive(&self, log: &Log) -> bool {
-        redrive_slot(&log.topics().get(self.topic).name).is_some()
-    }
-
     /// Returns the topic name that consumers see for a record.
     pub(super) fn topic_name<'a>(&self, log: &'a Log, record: &RecordRef<'a>) -> &'a str {
         let name = log.topics().get(self.topic).name_str();
-        if !self.is_redrive(log) {
+        if !self.is_redrive {
             return name;
         }
         let header = record.headers.into_iter().find(|(name, _)| *name == b"redrive-topic");

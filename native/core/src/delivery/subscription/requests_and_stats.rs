@@ -47,6 +47,8 @@ pub struct Pulled {
     pub messages: u64,
     /// Whether the pull stopped at a limit, so more messages may be available.
     pub more: bool,
+    /// Whether it leased a record in key order. If a crash loses that lease, the key may run twice at once.
+    pub needs_commit: bool,
 }
 
 /// What a consumer wants done with a leased record.

@@ -7,6 +7,7 @@ mod rescan;
 mod scattered;
 
 use super::batch_index::BatchIndex;
+use super::key_claims::KeyClaims;
 use super::local_partition::{Source, Unwritten};
 use super::page_reader::Read;
 use super::record_cache::RecordCache;
@@ -72,10 +73,9 @@ pub(super) struct Scan<'a> {
     /// The number of partitions that share the cache.
     pub partitions_count: usize,
     pub show_topic: bool,
-    /// Whether the partition has the redriven copies.
-    pub is_redrive: bool,
     /// Append time from which keyed records wait for other partitions.
     pub fence_from_ns: i64,
+    pub claims: &'a KeyClaims,
     /// Deliveries that the subscription has made so far.
     pub sequence: u64,
     /// Whether the scan only updates the counts, and stops where it would lease a record.
@@ -115,11 +115,12 @@ impl Scan<'_> {
         }
         let progress = &mut self.source.progress;
         progress.reopen_detached(self.policy, self.now_ns);
-        if progress.has_deferred() {
-            self.deliver_with_delayed()
-        } else {
-            self.deliver_available()
-        }
+        let was_replaying = progress.is_replaying();
+        let is_done =
+            if progress.has_deferred() { self.deliver_with_delayed() } else { self.deliver_available() };
+        // Delayed records and stored backlogs wait for the end of the replay.
+        let has_replayed = was_replaying && !self.source.progress.is_replaying();
+        is_done && (!has_replayed || self.deliver_with_delayed())
     }
 
     fn deliver_available(&mut self) -> bool {
@@ -260,6 +261,20 @@ impl Scan<'_> {
         is_full || self.out.len() - self.start >= self.request.bytes_max
     }
 
+    /// Returns `true` if another record may be scanned.
+    #[inline]
+    fn has_room(&self) -> bool {
+        self.source.progress.has_room(self.policy) && !self.is_at_claim_limit()
+    }
+
+    #[inline]
+    fn is_at_claim_limit(&self) -> bool {
+        let progress = &self.source.progress;
+        self.source.is_redrive
+            && progress.open.fenced_count() >= KeyClaims::PENDING_MAX
+            && !progress.is_replaying()
+    }
+
     fn is_over_budget(&self) -> bool {
         self.scanned_bytes >= self.budget_bytes + (self.out.len() - self.start)
     }
@@ -339,7 +354,7 @@ impl Scan<'_> {
             self.delivered.messages += 1;
             true
         } else {
-            !self.deliver(batch, record, offset)
+            due_ns.is_some() && !self.acquire_key(record, offset) || !self.deliver(batch, record, offset)
         }
     }
 
@@ -356,7 +371,7 @@ impl Scan<'_> {
             self.source.skip_hidden(self.log);
             let next = self.source.progress.next();
             let last_stable = self.log.partition(self.source.handle).last_stable_offset();
-            if next >= last_stable || !self.source.progress.has_room(self.policy) {
+            if next >= last_stable || !self.has_room() {
                 return true;
             }
             let (log, handle) = (self.log, self.source.handle);
@@ -396,7 +411,7 @@ impl Scan<'_> {
             if !is_scanned {
                 return ScanEnd::Full;
             }
-            if !self.source.progress.has_room(self.policy) {
+            if !self.has_room() {
                 return ScanEnd::NoRoom;
             }
         }
@@ -426,7 +441,7 @@ impl Scan<'_> {
             if offset < from {
                 continue;
             }
-            let has_room = self.source.progress.has_room(self.policy);
+            let has_room = self.has_room();
             if !has_room || leases && self.is_full() {
                 // Pass any offset gap, or its removal by retention would count as a loss.
                 self.source.progress.pass(offset);
@@ -482,7 +497,9 @@ impl Scan<'_> {
                 && !self.is_dry_run
                 && self.source.progress.may_lease(self.policy)
             {
-                self.deliver(batch, &record, offset);
+                if is_ordered || self.acquire_key(&record, offset) {
+                    self.deliver(batch, &record, offset);
+                }
             } else if is_expired {
                 self.source.progress.set_expiry(offset, self.now_ns);
             } else if offer == Offer::Blocked {
@@ -513,10 +530,24 @@ impl Scan<'_> {
         }
     }
 
+    /// Returns `true` if a ready record that was published with a delay need not wait for its key.
+    fn acquire_key(&mut self, record: &RecordRef<'_>, offset: u64) -> bool {
+        let is_ordered = self.policy.by_key && self.policy.allows_pages && record.key.is_some();
+        !is_ordered || self.source.progress.acquire_key(offset, key_hash(record))
+    }
+
     /// Delivers a ready record. Returns `false` instead if it has to wait for other partitions.
     fn deliver(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
         let may_have_moved = self.policy.by_key && batch.append_ns >= self.fence_from_ns;
         if may_have_moved && self.source.progress.open.fence(offset) {
+            return false;
+        }
+        if (self.source.is_redrive || self.claims.is_active())
+            && self.policy.by_key
+            && record.key.is_some()
+            && !self.claims.allows(key_hash(record), self.source.is_redrive)
+        {
+            self.source.progress.open.fence_for_claim(offset);
             return false;
         }
         self.note_expiry(batch, record, offset);
@@ -546,7 +577,7 @@ impl Scan<'_> {
         let origin = Origin { topic_id: source.topic_id, topic, partition, json_values: false };
         let (clock, encoded, keys) = (&mut *self.clock, &mut *self.encoded, self.keys);
         let of = (source.topic_id, source.number, self.show_topic);
-        let idempotency_key = original_idempotency_key(record, self.is_redrive);
+        let idempotency_key = original_idempotency_key(record, source.is_redrive);
         let mut write = |out: &mut Vec<u8>| {
             let attempt = attempts.count();
             encoded.write(of, offset, out, |out| encode::write_members(out, clock, &origin, record));
@@ -580,6 +611,7 @@ impl Scan<'_> {
         self.sequence += 1;
         source.progress.open.record_delivery(offset, self.out.len() - before, self.sequence, self.now_ns);
         self.delivered.messages += 1;
+        self.delivered.needs_commit |= self.policy.by_key && record.key.is_some();
         self.redelivered += u64::from(attempts.delivered > 1);
         true
     }

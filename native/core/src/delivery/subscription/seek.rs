@@ -18,13 +18,13 @@ impl Subscription {
     pub fn seek(&mut self, log: &mut Log, start: Start) -> Result<(), Problem> {
         for source in &self.sources {
             if let Start::Offset(offset) = start {
-                if !log.topics().is_deleted(source.topic, source.topic_id) && !source.is_redrive(log) {
+                if !log.topics().is_deleted(source.topic, source.topic_id) && !source.is_redrive {
                     source.check_end(log, offset)?;
                 }
             }
         }
         for source in &mut self.sources {
-            if source.is_redrive(log) && !matches!(start, Start::Latest) {
+            if source.is_redrive && !matches!(start, Start::Latest) {
                 continue;
             }
             let next = log.resolve(source.handle, start);

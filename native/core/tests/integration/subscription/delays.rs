@@ -1,4 +1,4 @@
-//! Delayed records are never early, block nothing and survive failovers in a small progress record.
+//! Delayed records are never early, hold their key only once due, and survive failovers in a small progress record.
 
 use super::*;
 use sprawl_core::delivery::progress::CancelOutcome;
@@ -149,7 +149,7 @@ proptest! {
     ) {
         let mut queue = Queue::new(in_flight_max, held_max, false);
         let (mut unsettled, mut leased, mut end) = (Unsettled::new(), Vec::new(), 0);
-        let (mut delays, mut version) = (Vec::new(), 2);
+        let (mut delays, mut keys, mut version) = (Vec::new(), Vec::new(), 2);
         for step in steps {
             let now_ns = queue.0.now_ns;
             match step {
@@ -157,17 +157,26 @@ proptest! {
                     queue.publish(key, delay_s);
                     unsettled.insert(end, (key.filter(|_| delay_s == 0), now_ns + delay_s * SECOND));
                     delays.push((delay_s > 0).then_some(now_ns + delay_s * SECOND));
+                    keys.push(key);
                     end += 1;
                 }
                 Step::Pull(count) => {
                     for (offset, ack_id) in queue.pull(count) {
                         prop_assert!(is_deliverable(&unsettled, offset, now_ns), "{offset} is early or repeated");
+                        let has_same_key = |(at, _): &(usize, _)| keys[offset].is_some() && keys[*at] == keys[offset];
+                        prop_assert!(!leased.iter().any(has_same_key), "{offset} runs beside its key");
                         unsettled.get_mut(&offset).unwrap().1 = i64::MAX;
                         leased.push((offset, ack_id));
                     }
                     prop_assert!(leased.len() <= in_flight_max);
                     if count == 1_000 && held_max == 999 && leased.len() < in_flight_max {
-                        prop_assert_eq!((0..end).find(|at| is_deliverable(&unsettled, *at, now_ns)), None);
+                        // A key is taken by a lease, or by a record that waits for a retry.
+                        let takes_key = |at: usize, ns: i64| ns > now_ns && delays[at] != Some(ns);
+                        let is_free = |key: Option<u8>| {
+                            key.is_none() || !unsettled.iter().any(|(at, it)| keys[*at] == key && takes_key(*at, it.1))
+                        };
+                        let is_missed = |at: &usize| is_deliverable(&unsettled, *at, now_ns) && is_free(keys[*at]);
+                        prop_assert_eq!((0..end).find(is_missed), None);
                         prop_assert_eq!(queue.0.subscription.backlog(&queue.0.log, 0, 1), unsettled.len() as u64);
                         let next_ns = unsettled.values().map(|it| it.1).filter(|ns| *ns > now_ns).min();
                         prop_assert!(queue.0.subscription.due_ns() <= next_ns.unwrap_or(i64::MAX));

@@ -211,7 +211,16 @@ impl Model {
         let (message, policy) = (&self.messages[offset], &self.queue.0.policy);
         let mut earlier =
             self.unsettled().filter(|(at, it)| *at < offset && it.ordering_key() == message.ordering_key());
-        let is_blocked = policy.by_key && message.ordering_key().is_some() && earlier.next().is_some();
+        // A delayed message takes its key when it is delivered. Either it or the key's backlog may go first.
+        let has_key = |(at, it): (usize, &Message)| {
+            let is_leased = it.ack_id.is_some() && (is_strict || !it.is_grandfathered);
+            let may_compete = it.was_delivered || it.due_ns <= self.queue.0.now_ns;
+            let is_delayed = it.delayed_until_ns.or(message.delayed_until_ns).is_some();
+            at != offset && it.key == message.key && (is_leased || is_strict && is_delayed && may_compete)
+        };
+        let is_next = message.ordering_key().is_none() || earlier.next().is_none();
+        let is_blocked =
+            policy.by_key && message.key.is_some() && (!is_next || self.unsettled().any(has_key));
         let is_counted = |it: &Message| {
             it.key == message.key && it.ack_id.is_some() && (is_strict || !it.is_grandfathered)
         };
@@ -256,7 +265,10 @@ impl Model {
                     .unsettled()
                     .filter(|(at, _)| self.is_deliverable(*at, true))
                     .map(|(_, it)| self.leases_of(it.key));
-                assert_eq!(fewest.min(), Some(self.leases_of(message.key)), "{offset} is out of turn");
+                assert!(
+                    fewest.min().is_none_or(|count| count >= self.leases_of(message.key)),
+                    "{offset} is out of turn"
+                );
             }
             let message = &mut self.messages[offset];
             (message.ack_id, message.was_delivered) = (Some(ack_id), true);
@@ -278,8 +290,11 @@ impl Model {
     }
 
     fn is_first_of_key(&self, offset: usize) -> bool {
-        let key = self.messages[offset].ordering_key();
-        key.is_none() || self.unsettled().all(|(at, it)| at >= offset || it.ordering_key() != key)
+        let key = self.messages[offset].key;
+        key.is_none()
+            || self
+                .unsettled()
+                .all(|(at, it)| at == offset || it.key != key || at > offset && it.delayed_until_ns.is_none())
     }
 
     fn respond(&mut self, which: usize, retry_s: Option<i64>) {

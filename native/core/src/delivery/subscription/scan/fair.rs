@@ -68,6 +68,9 @@ impl Scan<'_> {
             if self.is_full() || self.is_over_budget() {
                 return false;
             }
+            if self.is_at_claim_limit() {
+                break;
+            }
             if !self.read_record(offset, |scan, found| {
                 scan.source.progress.take_turn(scan.policy);
                 !scan.source.progress.is_dead(offset) && scan.deliver_found(offset, found)
