@@ -2395,21 +2395,6 @@ class PartitionStats:
     """When TTL or age-based retention removes that message; None if never."""
 
 @final
-class FailureReasons:
-    """The last failure reason of each message, by (topic id, partition, offset)."""
-
-    def __bool__(self) -> bool: ...
-    def get(self, place: tuple[int, int, int]) -> str:
-        """Return a message's reason, or an empty string."""
-
-    def discard(self, place: tuple[int, int, int]) -> None: ...
-    def clear(self) -> None: ...
-    def record(
-        self, subscription: Subscription, ack_ids: Sequence[str], results: list[str], reason: str
-    ) -> None:
-        """Set the reason of the messages whose result is ``ok``. An empty reason removes theirs."""
-
-@final
 class ForwardedAcks:
     """The results of an ack request, and its ids whose result was ``elsewhere``.
 
@@ -2451,7 +2436,6 @@ class DeadLetterBatch:
     def settle(
         self,
         subscription: Subscription,
-        reasons: FailureReasons,
         conflicts: list[int],
         failed: list[int],
     ) -> int:
@@ -2487,9 +2471,7 @@ class DeadLetterCopier:
     def list_dead(self, subscription: Subscription, count_max: int) -> None:
         """List dead messages, and queue those that the last listing did not have."""
 
-    def step(
-        self, subscription: Subscription, reasons: FailureReasons, *, uses_legacy_keys: bool
-    ) -> DeadLetterStep:
+    def step(self, subscription: Subscription, *, uses_legacy_keys: bool) -> DeadLetterStep:
         """Build about 1 MiB of dead letters. ``uses_legacy_keys`` selects the keys of 0.2.0."""
 
     def feed(self, page: Page | None) -> bool:
@@ -2731,10 +2713,19 @@ class Subscription:
         key: bytes | None,
         due_ns: int | None,
         now_ns: int,
-    ) -> Literal["cancelled", "leased", "settled", "limit"] | None:
+    ) -> Literal["cancelled", "uncertain", "leased", "settled", "limit"] | None:
         """Settle a message that no consumer has. Returns None if its partition is remote.
 
+        ``uncertain`` means that it is cancelled, but a consumer may have it; see ``mark_recovered``.
         After a restore, the caller must first check the earlier offsets of ``message_state``.
+        """
+
+    def mark_recovered(
+        self, now_ns: int, until_ns: int, partition_ids: Sequence[tuple[int, int]] | None = None
+    ) -> None:
+        """Note that these partitions, or else all, were restored after a crash or failover.
+
+        Until ``until_ns``, a consumer may have a lease that was never stored.
         """
 
     def prolong_leases(self, until_ns: int) -> None:
@@ -2793,18 +2784,18 @@ class Subscription:
         ns: int | None,
         now_ns: int,
         accepts_late: bool = False,
+        reason: str = "",
     ) -> list[str]:
         """Apply ``ack``, ``nack``, ``defer``, ``extend``, ``start`` or ``term`` to each ack id.
 
         ``ns`` is the new lease or the redelivery delay; for ``nack``, None uses the retry schedule.
         ``start`` extends a lease and counts it as an attempt. Its progress must be committed.
         ``accepts_late`` also accepts an expired lease whose message was not delivered again.
+        A ``reason`` becomes the last error of the messages.
         Each result is ``ok``, ``stale``, ``forged``, ``foreign`` or ``elsewhere``.
         """
 
-    def ack(
-        self, body: bytes, reasons: FailureReasons, now_ns: int
-    ) -> tuple[bytes | ForwardedAcks, bool, bool] | None:
+    def ack(self, body: bytes, now_ns: int) -> tuple[bytes | ForwardedAcks, bool, bool] | None:
         """Apply an ack request body, or return None unless it is a plain list of ack ids.
 
         Returns the response body or the acks to forward, whether anything was settled, and whether
@@ -2828,7 +2819,6 @@ class Subscription:
         position: tuple[int, int, int],
         key: bytes | None,
         due_ns: int | None,
-        reasons: FailureReasons,
         now_ns: int,
     ) -> tuple[RecordState, list[int]] | None:
         """Return a message's delivery state, or None if its partition is not served here.
@@ -2847,7 +2837,6 @@ class Subscription:
         start: tuple[int, int, int],
         count_max: int,
         page: Page | None,
-        reasons: FailureReasons,
         now_ns: int,
     ) -> ListingStep:
         """List the unsettled messages from ``start`` on, within the scan budget of one pull."""
@@ -2857,7 +2846,6 @@ class Subscription:
         partitions: tuple[int, int],
         consumers_max: int,
         leases_max: int,
-        reasons: FailureReasons,
         now_ns: int,
     ) -> DeliverySummary:
         """Count the unsettled messages by state, in a half-open range of partition indexes."""

@@ -70,7 +70,10 @@ SLOTS_COUNT: Final = 4096
 TTL_S_MAX: Final = 100 * 366 * 86_400
 # Longest delivery delay in seconds (366 days).
 DELAY_S_MAX: Final = 366 * 86_400
-# Leased messages per subscription and partition.
+# Leased messages per subscription and partition, and the default of `max_in_flight`.
+SUBSCRIPTION_LEASES_MAX: Final = 50_000
+SUBSCRIPTION_LEASES_DEFAULT: Final = 20_000
+# Leased messages per subscription and partition below feature level 12.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
 # Messages that one progress record lists. Retries reach this only while a node runs 0.3.0.
 SUBSCRIPTION_OPEN_MAX: Final = 64_000
@@ -215,6 +218,7 @@ SHARED: Final = (
     "LEADER_WAIT_NS",
     "LEADER_PAUSE_NS",
     "FORWARDED_REQUESTS_MAX",
+    "SUBSCRIPTION_LEASES_MAX",
     "SUBSCRIPTION_IN_FLIGHT_MAX",
     "SUBSCRIPTION_OPEN_MAX",
     "SUBSCRIPTION_RETRIES_MAX",

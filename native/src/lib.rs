@@ -108,9 +108,7 @@ mod _native {
     #[pymodule_export]
     use super::subscription::{AckSeal, PartitionStats, SlotSet, Subscription};
     #[pymodule_export]
-    use super::subscription::{
-        DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons, ForwardedAcks,
-    };
+    use super::subscription::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, ForwardedAcks};
     #[pymodule_export]
     use super::transaction_checkpoint::{
         abort_open_transactions, aborted_ranges_without, summarize_hidden_offsets, TransactionIndex,

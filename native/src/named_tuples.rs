@@ -218,6 +218,7 @@ named_tuples! {
         leased_ns: i64,
         blocker: Option<u64>,
         last_error: String,
+        cause: &'static str,
     }
 
     ListedRecord {

@@ -5,7 +5,7 @@ mod inspect;
 pub mod progress_records;
 
 pub use acks::ForwardedAcks;
-pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, FailureReasons};
+pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep};
 
 use crate::engine::Engine;
 use crate::errors::to_py;
@@ -410,6 +410,7 @@ impl Subscription {
     ) -> Option<&'static str> {
         Some(match self.lock().subscription.cancel(partition_id, offset, key, due_ns, now_ns)? {
             CancelOutcome::Cancelled => "cancelled",
+            CancelOutcome::Uncertain => "uncertain",
             CancelOutcome::Leased => "leased",
             CancelOutcome::Settled => "settled",
             CancelOutcome::LimitReached => "limit",
@@ -427,6 +428,12 @@ impl Subscription {
 
     fn supports(&self, feature: u64) -> bool {
         self.engine.get().lock().edge.log.replication.features.supports(sprawl_core::log::Feature(feature))
+    }
+
+    #[pyo3(signature = (now_ns, until_ns, partition_ids = None))]
+    fn mark_recovered(&self, now_ns: i64, until_ns: i64, partition_ids: Option<Vec<PartitionId>>) {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.mark_recovered(&inner.edge.log, partition_ids.as_deref(), now_ns, until_ns);
     }
 
     fn prolong_leases(&self, until_ns: i64) {
@@ -574,7 +581,7 @@ impl Subscription {
         self.lock().delivered.more
     }
 
-    #[pyo3(signature = (verb, ack_ids, ns, now_ns, accepts_late = false))]
+    #[pyo3(signature = (verb, ack_ids, ns, now_ns, accepts_late = false, reason = ""))]
     fn acknowledge(
         &self,
         verb: &str,
@@ -582,6 +589,7 @@ impl Subscription {
         ns: Option<i64>,
         now_ns: i64,
         accepts_late: bool,
+        reason: &str,
     ) -> PyResult<Vec<&'static str>> {
         let action = match (verb, ns) {
             ("ack", None) => AckAction::Ack,
@@ -595,10 +603,16 @@ impl Subscription {
             }
         };
         let (mut state, keys) = (self.lock(), self.seal.get().lock());
-        let apply =
-            if accepts_late { core::Subscription::acknowledge_late } else { core::Subscription::acknowledge };
-        let mut acknowledge =
-            |id: &PyBackedStr| outcome(apply(&mut state.subscription, &keys, id.as_bytes(), action, now_ns));
+        let mut acknowledge = |id: &PyBackedStr| {
+            outcome(state.subscription.apply_action(
+                &keys,
+                id.as_bytes(),
+                action,
+                accepts_late,
+                reason,
+                now_ns,
+            ))
+        };
         Ok(ack_ids.iter().map(&mut acknowledge).collect())
     }
 

@@ -114,7 +114,6 @@ class Cancellation(Struct, frozen=True):
         place, due_ns = (request.topic_id, request.partition), found.stored["due_ns"]
         name = live.native.cancel(place, request.offset, ordering_key(found), due_ns, live.now_ns())
         if name == "cancelled":
-            live.failure_reasons.discard((*place, request.offset))
             live.mark_busy()
             live.wake_unblocked_consumers()
             # The release goes first, so that no failure leaves a cancelled message with its key.

@@ -143,6 +143,8 @@ pub const SEGMENT_PARTS_MAX: usize = 9_999;
 /// Downtime intervals tracked before the closest are merged.
 pub const DOWNTIME_INTERVALS_MAX: usize = 64;
 /// Leased records per subscription and partition.
+pub const SUBSCRIPTION_LEASES_MAX: usize = 50_000;
+/// The same below feature level 12, where the progress record lists every lease.
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
 /// Records that one progress record lists. Retries reach it only while progress pages are not allowed.
 pub const SUBSCRIPTION_OPEN_MAX: usize = 64_000;

@@ -1,5 +1,4 @@
 //! Bindings for plain ack requests, and for acks that other partition leaders must apply.
-use super::dead_letters::FailureReasons;
 use super::{outcome, slot_bits, Subscription};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
@@ -153,20 +152,14 @@ impl Subscription {
         &self,
         py: Python<'py>,
         body: &[u8],
-        reasons: &FailureReasons,
         now_ns: i64,
     ) -> PyResult<Option<(Bound<'py, PyAny>, bool, bool)>> {
         let Some(ack_ids) = ack_ids(body) else { return Ok(None) };
         let mut results = Vec::with_capacity(ack_ids.len());
         let (has_remote, has_freed) = {
-            let (mut state, keys, mut reasons) = (self.lock(), self.seal.get().lock(), reasons.lock());
+            let (mut state, keys) = (self.lock(), self.seal.get().lock());
             for ack_id in ack_ids.iter().map(|id| id.as_bytes()) {
-                let result = state.subscription.acknowledge(&keys, ack_id, AckAction::Ack, now_ns);
-                if result.is_ok() && !reasons.is_empty() {
-                    let id = keys.open(ack_id).expect("the id was accepted");
-                    reasons.remove(((id.topic_id, id.partition), id.offset));
-                }
-                results.push(result);
+                results.push(state.subscription.acknowledge(&keys, ack_id, AckAction::Ack, now_ns));
             }
             let has_remote = state.subscription.remote_slots().next().is_some();
             (has_remote, state.subscription.take_freed())

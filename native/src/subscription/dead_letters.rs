@@ -5,72 +5,13 @@ use crate::errors::to_py;
 use crate::named_tuples::ReadRequest;
 use crate::reader::{read_request, Page};
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
-use sprawl_core::delivery::dead_letters::{self as core, Copier, LetterBatch, Origin, Sender};
+use sprawl_core::delivery::dead_letters::{Copier, LetterBatch, Origin, Sender};
 use sprawl_core::edge::read::page::Want;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Topic id, partition and offset.
-type PyRecordId = (u64, u16, u64);
-
-#[pyclass(frozen, module = "sprawl._native")]
-#[derive(Default)]
-pub struct FailureReasons {
-    inner: Mutex<core::FailureReasons>,
-}
-
-impl FailureReasons {
-    pub(super) fn lock(&self) -> MutexGuard<'_, core::FailureReasons> {
-        lock(&self.inner)
-    }
-}
-
-#[pymethods]
-impl FailureReasons {
-    #[new]
-    fn new() -> Self {
-        Self::default()
-    }
-
-    fn __bool__(&self) -> bool {
-        !self.lock().is_empty()
-    }
-
-    fn get(&self, place: PyRecordId) -> String {
-        self.lock().get(((place.0, place.1), place.2)).unwrap_or_default().into()
-    }
-
-    fn discard(&self, place: PyRecordId) {
-        self.lock().remove(((place.0, place.1), place.2));
-    }
-
-    fn clear(&self) {
-        *self.lock() = core::FailureReasons::default();
-    }
-
-    fn record(
-        &self,
-        subscription: &Subscription,
-        ack_ids: Vec<PyBackedStr>,
-        results: Vec<PyBackedStr>,
-        reason: &str,
-    ) {
-        let keys = subscription.seal.get().lock();
-        let applied = ack_ids.iter().zip(&results).filter(|(_, result)| &***result == "ok");
-        let ids = applied.filter_map(|(ack_id, _)| keys.open(ack_id.as_bytes()).ok());
-        let records = ids.map(|id| ((id.topic_id, id.partition), id.offset));
-        let mut reasons = self.lock();
-        if reason.is_empty() {
-            records.for_each(|record| reasons.remove(record));
-        } else {
-            reasons.insert(records, reason);
-        }
-    }
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -88,14 +29,8 @@ impl DeadLetterBatch {
         self.inner.count()
     }
 
-    fn settle(
-        &self,
-        subscription: &Subscription,
-        reasons: &FailureReasons,
-        conflicts: Vec<usize>,
-        failed: Vec<usize>,
-    ) -> usize {
-        self.inner.settle(&mut subscription.lock().subscription, &mut reasons.lock(), conflicts, failed)
+    fn settle(&self, subscription: &Subscription, conflicts: Vec<usize>, failed: Vec<usize>) -> usize {
+        self.inner.settle(&mut subscription.lock().subscription, conflicts, failed)
     }
 
     fn origins(&self, subscription: &Subscription, indexes: Vec<usize>) -> Vec<Origin> {
@@ -152,12 +87,11 @@ impl DeadLetterCopier {
         lock(&self.inner).listed_count()
     }
 
-    #[pyo3(signature = (subscription, reasons, *, uses_legacy_keys))]
+    #[pyo3(signature = (subscription, *, uses_legacy_keys))]
     fn step(
         &self,
         py: Python<'_>,
         subscription: &Subscription,
-        reasons: &FailureReasons,
         uses_legacy_keys: bool,
     ) -> PyResult<DeadLetterStep> {
         let Self { name, dead_letter_topic, inner } = self;
@@ -165,7 +99,7 @@ impl DeadLetterCopier {
         let step = {
             let engine = subscription.engine.get().lock();
             let mut state = subscription.lock();
-            lock(inner).step(&engine.edge.log, &mut state.subscription, &mut reasons.lock(), &sender)
+            lock(inner).step(&engine.edge.log, &mut state.subscription, &sender)
         };
         let encode = |(partition, mut inner): (u16, LetterBatch)| {
             let records = inner.take_records();

@@ -1,12 +1,11 @@
 //! Bindings that look up, list and count the delivery states of messages.
-use super::dead_letters::FailureReasons;
 use super::Subscription;
 use crate::named_tuples::{DeliverySummary, ListedRecord, ListingStep, RecordState};
 use crate::reader::{read_request, Page};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use sprawl_core::delivery::progress::{self, DeliveryState, LEASE_EXPIRED_REASON};
-use sprawl_core::delivery::subscription::{ConsumerLeases, ListRequest, PartitionId};
+use sprawl_core::delivery::progress::{self, DeliveryState};
+use sprawl_core::delivery::subscription::{self as core, ConsumerLeases, ListRequest, PartitionId};
 
 fn parse_state(name: &str) -> PyResult<DeliveryState> {
     match name {
@@ -26,9 +25,8 @@ fn flatten(((topic_id, partition), offset): (PartitionId, u64)) -> (u64, u16, u6
 fn record_state(
     position: (PartitionId, u64),
     state: progress::RecordState,
-    reasons: &FailureReasons,
+    subscription: &core::Subscription,
 ) -> RecordState {
-    let default_reason = if state.has_timed_out { LEASE_EXPIRED_REASON } else { "" };
     RecordState {
         position: flatten(position),
         name: state.name,
@@ -36,7 +34,8 @@ fn record_state(
         until_ns: state.until_ns,
         leased_ns: state.leased_ns,
         blocker: state.blocker,
-        last_error: reasons.lock().get(position).unwrap_or(default_reason).into(),
+        last_error: subscription.last_error(position.0, position.1).unwrap_or_default().into(),
+        cause: state.settlement.map_or("", progress::Settlement::name),
     }
 }
 
@@ -47,12 +46,12 @@ impl Subscription {
         position: (u64, u16, u64),
         key: Option<&[u8]>,
         due_ns: Option<i64>,
-        reasons: &FailureReasons,
         now_ns: i64,
     ) -> Option<(RecordState, Vec<u64>)> {
         let (id, offset) = ((position.0, position.1), position.2);
-        let (state, unreplayed) = self.lock().subscription.state_of(id, offset, key, due_ns, now_ns)?;
-        Some((record_state((id, offset), state, reasons), unreplayed))
+        let subscription = &self.lock().subscription;
+        let (state, unreplayed) = subscription.state_of(id, offset, key, due_ns, now_ns)?;
+        Some((record_state((id, offset), state, subscription), unreplayed))
     }
 
     fn list_messages(
@@ -61,16 +60,16 @@ impl Subscription {
         start: (u64, u16, u64),
         count_max: usize,
         page: Option<&Page>,
-        reasons: &FailureReasons,
         now_ns: i64,
     ) -> PyResult<ListingStep> {
         let state = state.map(parse_state).transpose()?;
         let request = ListRequest { state, start: ((start.0, start.1), start.2), count_max, now_ns };
         let inner = self.engine.get().lock();
-        let mut step = self.lock().subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));
+        let subscription = &self.lock().subscription;
+        let mut step = subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));
         let previews = step.records.iter_mut().map(|record| std::mem::take(&mut record.preview)).collect();
         let records = step.records.into_iter().map(|record| ListedRecord {
-            state: record_state(record.position, record.state, reasons),
+            state: record_state(record.position, record.state, subscription),
             topic: record.topic,
             timestamp_ms: record.timestamp_ms,
             key: record.key,
@@ -89,7 +88,6 @@ impl Subscription {
         partitions: (usize, usize),
         consumers_max: usize,
         leases_max: usize,
-        reasons: &FailureReasons,
         now_ns: i64,
     ) -> DeliverySummary {
         let inner = self.engine.get().lock();
@@ -101,7 +99,7 @@ impl Subscription {
             Some(record_state(
                 (id, offset),
                 subscription.state_of(id, offset, None, None, now_ns)?.0,
-                reasons,
+                subscription,
             ))
         };
         let describe = |(consumer, leases): (u32, ConsumerLeases)| {
@@ -120,7 +118,7 @@ impl Subscription {
             last_due: summary.last_due.iter().map(|(topic_id, last)| (*topic_id, *last)).collect(),
             blocker: summary
                 .blocker
-                .map(|it| (record_state(it.position, it.state, reasons), it.blocked_count)),
+                .map(|it| (record_state(it.position, it.state, subscription), it.blocked_count)),
             consumers: consumers.into_iter().take(consumers_max).map(describe).collect(),
         }
     }

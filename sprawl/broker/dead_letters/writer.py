@@ -181,7 +181,6 @@ class DeadLetterWriter:
         while copier.queued_count and not live.is_closed:
             step = copier.step(
                 live.native,
-                live.failure_reasons,
                 uses_legacy_keys=not self._view.cluster.supports(Feature.DEAD_LETTER_KEYS),
             )
             self._record_step(live, step, outcome)
@@ -261,7 +260,7 @@ class DeadLetterWriter:
             else:
                 origins = batch.origins(live.native, failure.indexes)
                 self._record_rejection(live, origins, failure.code, failure.detail, outcome)
-        settled_count = batch.settle(live.native, live.failure_reasons, conflicts, failed)
+        settled_count = batch.settle(live.native, conflicts, failed)
         self._record_settled(live, settled_count, outcome)
 
     async def _publish_creating_topic(self, request: PublishRecords) -> list[RecordFailure]:

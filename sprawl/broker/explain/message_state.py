@@ -71,8 +71,7 @@ async def state_of(
     live.expire_leases()
 
     def look_up(offset: int, due_ns: int | None = None) -> tuple[RecordState, list[int]] | None:
-        reasons, now_ns = live.failure_reasons, live.now_ns()
-        return live.native.message_state((*place, offset), key, due_ns, reasons, now_ns)
+        return live.native.message_state((*place, offset), key, due_ns, live.now_ns())
 
     if (result := look_up(request.offset, found.stored["due_ns"])) is None:
         return MessageState("missing")

@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import dataclass, field
 
-from sprawl._native import FailureReasons, PartitionStats, Subscription
+from sprawl._native import PartitionStats, Subscription
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.limits import PARTITION_STATS_AT_ONCE
 from sprawl.predictor.loss import Loss
@@ -33,7 +33,7 @@ class DeliveryHealth:
         for one in partitions:
             if one.backlog:
                 oldest = one.topic_id, one.partition, one.floor
-                if found := native.message_state(oldest, None, None, FailureReasons(), now_ns):
+                if found := native.message_state(oldest, None, None, now_ns):
                     self.has_invalid_progress |= found[0].name == "invalid_progress"
         has_matched, rejections = native.filter_results(first, PARTITION_STATS_AT_ONCE)
         self._add_rejections(None if has_matched else rejections)

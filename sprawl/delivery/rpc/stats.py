@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
-from sprawl._native import FailureReasons, PartitionStats, Subscription
+from sprawl._native import PartitionStats, Subscription
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.rpc.states import StateSummary
@@ -28,7 +28,6 @@ class StatsSource(Protocol):
     loss: Loss | None
     loaded_ns: int
     outcomes: Outcomes
-    failure_reasons: FailureReasons
 
     def now_ns(self) -> int:
         """Return the node time."""
@@ -191,9 +190,7 @@ async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionS
         due = native.due_count(first, PARTITION_STATS_AT_ONCE, live.now_ns())
         stats.not_due += sum(one.backlog for one in partitions) - due
         indexes = first, first + PARTITION_STATS_AT_ONCE
-        summary = native.summarize(
-            indexes, STATS_CONSUMERS_MAX, leases_max, live.failure_reasons, live.now_ns()
-        )
+        summary = native.summarize(indexes, STATS_CONSUMERS_MAX, leases_max, live.now_ns())
         stats.states.join(StateSummary.from_native(summary), leases_max)
         stats.delayed += summary.unread_delayed
         await health.measure(native, first, partitions, live.now_ns())

@@ -105,11 +105,7 @@ class AckHandler:
         live.mark_busy()
         ns = None if seconds is None else int(seconds * SECOND_NS)
         live.expire_leases()
-        outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns(), accepts_late)
-        if verb == "ack" and live.failure_reasons:
-            live.failure_reasons.record(live.native, ack_ids, outcome, "")
-        elif verb != "ack" and reason:
-            live.failure_reasons.record(live.native, ack_ids, outcome, reason)
+        outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns(), accepts_late, reason)
         # Wake consumers even if all ids were rejected, because leases may have expired.
         live.wake_unblocked_consumers()
         if "ok" not in outcome:
@@ -130,7 +126,7 @@ class AckHandler:
         now_ns = live.touched_ns = self._now_ns()
         live.mark_busy()
         live.expire_leases()
-        acked = live.native.ack(body, live.failure_reasons, now_ns)
+        acked = live.native.ack(body, now_ns)
         if acked is None:
             return None
         response, has_settled, has_freed = acked

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, Never, Protocol
 
-from sprawl._native import FailureReasons, Subscription, topic_id_text, write_progress
+from sprawl._native import Subscription, topic_id_text, write_progress
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import LastSeek, config_record, slot_of_subscription
@@ -126,7 +126,6 @@ class LiveSubscription:
         # Consumers at their in-flight limit, waiting for acks instead of new messages.
         self._awaiting_credit: dict[_WaitingTask, None] = {}
         # The last failure reason for each message. Not persisted.
-        self.failure_reasons = FailureReasons()
         # When each kind of dead-letter problem may be logged again.
         self.muted_until_ns: Final[dict[str, int]] = {}
         # Parsed pull requests and wait times, cached by body.

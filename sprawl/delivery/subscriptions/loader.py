@@ -172,7 +172,6 @@ class SubscriptionLoader:
             )
             shard.scope, shard.creator = live.scope, live.creator
             shard.outcomes = live.outcomes
-            shard.failure_reasons = live.failure_reasons
             self._table.add(shard)
 
     def create_shard(self, number: int, listed: SubscriptionInfo) -> LiveSubscription:

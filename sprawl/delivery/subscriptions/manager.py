@@ -318,7 +318,6 @@ class Subscriptions:
         else:
             self._write_unsharded(live, known, has_new=has_new)
         if known is not None:
-            live.failure_reasons = known.failure_reasons
             live.outcomes = known.outcomes
             live.disconnected = known.disconnected
             live.dead_letter_depth = known.dead_letter_depth

@@ -175,8 +175,5 @@ class Scheduler:
             native.release_page()
         is_unused = unused_ns >= SECOND_NS and live not in self.busy
         if is_unused and not (native.has_page or native.has_pending_progress or native.dead(1)):
-            if native.due_ns == NEVER_NS and not native.has_suspects:
-                # Any remaining reasons belong to messages removed by a seek or by retention.
-                live.failure_reasons.clear()
             self._schedule_deadline(live)
             self.deactivate(live)

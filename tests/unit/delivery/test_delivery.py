@@ -627,9 +627,10 @@ async def test_fast_ack_settles_the_listed_ids() -> None:
     )
     await harness.all.acks.apply("work", "nack", [second], 0, "broken")
     (retry,) = await harness.pull("work")
-    assert live.failure_reasons
+    position = (*live.native.states()[0][:2], retry["offset"])
+    assert live.native.message_state(position, None, None, live.now_ns())[0].last_error == "broken"
     assert harness.all.acks.ack(live, json.dumps({"ack_ids": [retry["ack_id"]]}).encode())
-    assert not live.failure_reasons
+    assert live.native.message_state(position, None, None, live.now_ns())[0].last_error == ""
 
 
 async def test_ack_ids_survive_one_key_rotation_but_not_two() -> None:

@@ -4,7 +4,7 @@
 //!
 //! | Place | Records | Persisted as |
 //! |---|---|---|
-//! | `open` | Ready, leased, dead, or waiting for a retry | A list in the progress record |
+//! | `open` | Ready, leased, dead, or waiting for a retry | A list in the progress record, or pages if there are many |
 //! | `keys` | *Held*: never delivered, and waiting for their key | An offset range per key |
 //! | `parked` | Waiting for a retry, once there are many | Progress pages |
 //! | `schedule` | Delayed and not yet due | A watermark and offset ranges |
@@ -36,12 +36,15 @@ mod held_ranges;
 mod inspect;
 mod invalid;
 mod invariants;
+mod job_state;
 mod key_order;
 mod key_queues;
+mod last_errors;
 mod open_record;
 mod open_records;
 mod page_format;
 mod paged_record;
+mod paged_records;
 mod pages;
 mod parking;
 mod policy;
@@ -49,6 +52,7 @@ mod promotion;
 mod removal;
 mod replay;
 mod rescan;
+mod settlements;
 mod turns;
 mod upcoming;
 
@@ -56,12 +60,12 @@ pub use attempt_counts::Attempts;
 pub use by_state::StateCounts;
 pub use cancellation::CancelOutcome;
 pub(crate) use cross_partition_waits::Timeout;
-pub use expired_leases::LEASE_EXPIRED_REASON;
 pub use inspect::{DeliveryState, RecordState};
 pub use open_record::Cause;
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
 pub use policy::Policy;
+pub use settlements::Settlement;
 
 use super::delay_schedule::Schedule;
 use super::due_index::DueIndex;
@@ -69,14 +73,16 @@ use super::filter_history::FilterHistory;
 use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
-use cancellation::Cancellations;
+use cancellation::{Cancellations, Recovery};
 use key_order::KeyOrder;
 use key_queues::Held;
-use open_record::{Open, Status};
+use last_errors::LastErrors;
+use open_record::{LeaseInfo, Open, Status};
 use open_records::OpenRecords;
 use pages::Pages;
 use parking::Parked;
 use replay::{Origin, Resumed, Saved};
+use settlements::Settlements;
 use std::collections::BTreeSet;
 use std::ops::AddAssign;
 
@@ -125,6 +131,10 @@ pub struct Progress {
     pub(super) cancelled: Cancellations,
     /// Offsets whose delay no longer applies.
     promoted: BTreeSet<u64>,
+    last_errors: LastErrors,
+    settlements: Settlements,
+    /// Set for one lease after a crash or failover.
+    recovery: Option<Box<Recovery>>,
     /// Whether the state was restored from a format of feature level 12. A node that has just started may
     /// not know the level yet, and must not drop that state.
     has_job_state: bool,
@@ -182,6 +192,9 @@ impl Progress {
             keyed_from: 0,
             cancelled: Cancellations::default(),
             promoted: BTreeSet::new(),
+            last_errors: LastErrors::default(),
+            settlements: Settlements::default(),
+            recovery: None,
             has_job_state: false,
             invalid: None,
             resumed: Resumed::default(),
@@ -192,13 +205,42 @@ impl Progress {
     }
 
     /// Restarts at `next`, skipping records appended before `since_ns`. Earlier ack ids become
-    /// stale, and cancellations and promotions are forgotten.
+    /// stale, and promotions and errors are forgotten. Cancelled records stay cancelled.
     pub fn seek(&mut self, next: u64, since_ns: i64) {
+        if self.is_invalid() {
+            self.forget_acks_below(u64::MAX);
+        } else if self.since_ns == 0 {
+            // Until a time is resolved to an offset, any unsettled record may be before it.
+            self.record_unsettled_below(if since_ns == 0 { next } else { u64::MAX }, Settlement::Skipped);
+        }
         self.open.clear();
-        let (open, pages) = (std::mem::take(&mut self.open), self.pages.cleared());
-        let seeks = (self.seeks + 1) & SEEKS_MAX;
-        let Self { filter_history, totals, .. } = *self;
-        *self = Self { open, pages, filter_history, since_ns, seeks, totals, ..Self::new(next) };
+        let open = OpenRecords::with_released(std::mem::take(&mut self.open.released));
+        let old = std::mem::replace(self, Self::new(next));
+        let Self { mut pages, cancelled, settlements, filter_history, totals, has_job_state, .. } = old;
+        let (pages, seeks) = (pages.cleared(), (old.seeks + 1) & SEEKS_MAX);
+        *self = Self {
+            open,
+            pages,
+            cancelled,
+            settlements,
+            filter_history,
+            has_job_state,
+            since_ns,
+            seeks,
+            totals,
+            ..Self::new(next)
+        };
+        if since_ns == 0 {
+            self.finish_seek(next);
+        }
+    }
+
+    /// Sets the offset at which a seek, by time or not, ends.
+    pub(crate) fn finish_seek(&mut self, next: u64) {
+        self.pass(next);
+        self.since_ns = 0;
+        self.erase_settlements(self.next..u64::MAX);
+        self.settlements.known_from = self.settlements.known_from.min(self.next);
     }
 
     /// Returns `true` if the formats of feature level 12 are written.
@@ -272,7 +314,7 @@ impl Progress {
     /// Returns the number of records waiting to be dead-lettered.
     #[must_use]
     pub fn dead_count(&self) -> usize {
-        self.open.dead_count()
+        self.open.dead().len()
     }
 
     /// Returns `true` if the in-flight limit is reached.
@@ -339,6 +381,7 @@ impl Progress {
             self.keys.queues.get(key)?.position(oldest)?;
             self.remove_from_backlog(oldest, key);
         }
+        self.record_settlement(oldest..oldest + 1, Settlement::Dropped);
         Some(oldest)
     }
 
@@ -367,6 +410,7 @@ impl Progress {
             self.resumed.held.uncount(offset, key);
         }
         let leased_until_ns = self.resumed.leased_until_ns;
+        let lease = if is_listed { self.lease_info(offset) } else { LeaseInfo::default() };
         self.advance(offset + 1);
         if let Some(offer) = (is_replayed && !is_listed).then(|| self.paged_offer(offset, origin)).flatten() {
             return offer;
@@ -403,7 +447,7 @@ impl Progress {
             }
             _ => Status::Ready,
         };
-        let open = Open { is_detached, ..Open::with_origin(origin, attempts, status) };
+        let open = Open { lease, is_detached, ..Open::with_origin(origin, attempts, status) };
         let is_ordered = policy.by_key && key != 0;
         if is_listed {
             if !self.reopen(offset, open, policy.by_key) {
@@ -440,6 +484,7 @@ impl Progress {
             self.open.insert(offset, open);
         } else {
             self.open.due_ns = self.open.due_ns.min(open.status.until_ns());
+            self.open.note_changed(offset);
             self.keys.early.insert(offset, open);
         }
         is_first
@@ -461,7 +506,17 @@ impl Progress {
 
     /// Looks up a listed record, whether or not it is behind a blocker.
     fn find(&mut self, offset: u64) -> Option<&mut Open> {
-        self.open.get_mut(offset).or_else(|| self.keys.early.get_mut(&offset))
+        if let Some(early) = self.keys.early.get_mut(&offset) {
+            self.open.note_changed(offset);
+            return Some(early);
+        }
+        self.open.get_mut(offset)
+    }
+
+    /// Describes the latest lease of a listed record, which may still be awaiting replay.
+    fn lease_info(&self, offset: u64) -> LeaseInfo {
+        let open = self.open.get(offset).or_else(|| self.keys.early.get(&offset)).map(|open| open.lease);
+        open.or_else(|| self.resumed.lease_infos.get(&offset).copied()).unwrap_or_default()
     }
 
     /// Changes a record's status. For a held record, it takes effect once the key is unblocked.
@@ -482,6 +537,7 @@ impl Progress {
         }
         if let Some(held) = self.keys.early.get_mut(&offset) {
             held.status = status;
+            self.open.note_changed(offset);
             self.open.due_ns = self.open.due_ns.min(status.until_ns());
             return;
         }
@@ -533,10 +589,14 @@ impl Progress {
 
     /// Removes an open or parked record. If it was the blocker of its key, this unblocks the next one.
     pub fn settle(&mut self, offset: u64) {
+        self.forget_last_error(offset);
         self.keys.end_turn(&mut self.open, offset);
         let Some(open) = self.open.remove(offset) else {
             match self.keys.early.remove(&offset) {
-                Some(open) => self.release_key(offset, open.key),
+                Some(open) => {
+                    self.open.note_changed(offset);
+                    self.release_key(offset, open.key);
+                }
                 None => self.settle_parked(offset),
             }
             return;

@@ -19,6 +19,7 @@ fn policy(by_key: bool, attempts_max: u16) -> Policy {
         retry_ns: vec![],
         attempts_max,
         drops_oldest: false,
+        allows_job_state: false,
         ..Policy::default()
     }
 }

@@ -4,6 +4,8 @@
 //! stay listed until settled. With a hold, retention deletes only settled records.
 
 mod delays;
+mod job_model;
+mod job_state;
 mod large_queues;
 mod paged_model;
 mod queue_model;

@@ -173,7 +173,7 @@ async def test_message_is_dead_after_max_attempts(reply: bytes) -> None:
             assert receiver.texts == ["1", "1"]
             live = harness.all.table.get("work")
             (dead,) = live.native.dead(9)
-            reason = live.failure_reasons.get(dead[:3])
+            reason = live.native.message_state(dead[:3], None, None, live.now_ns())[0].last_error
             assert reason and reason == harness.circuit_status("cause")
 
 

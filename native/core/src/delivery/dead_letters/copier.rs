@@ -7,9 +7,8 @@
 
 use super::letter::{Letter, Sender};
 use super::path::Path;
-use super::{FailureReasons, RecordId};
+use super::RecordId;
 use crate::batch::{self, Builder, RecordRef};
-use crate::delivery::progress::LEASE_EXPIRED_REASON;
 use crate::delivery::subscription::{Dead, PartitionId, Subscription};
 use crate::edge::read::encode::write_id;
 use crate::edge::read::page::{Page, Want};
@@ -88,7 +87,6 @@ impl LetterBatch {
     pub fn settle(
         &self,
         subscription: &mut Subscription,
-        reasons: &mut FailureReasons,
         mut conflicts: Vec<usize>,
         mut failed: Vec<usize>,
     ) -> usize {
@@ -106,7 +104,6 @@ impl LetterBatch {
             } else {
                 subscription.settle_dead(pending.dead.topic_id, pending.dead.partition, pending.dead.offset);
             }
-            reasons.remove(pending.record_id());
             settled_count += 1;
         }
         settled_count
@@ -142,7 +139,6 @@ pub struct Step {
 struct Context<'a> {
     log: &'a Log,
     subscription: &'a mut Subscription,
-    reasons: &'a mut FailureReasons,
     sender: &'a Sender<'a>,
     /// Index of the dead-letter topic, if it is known here.
     target: Option<u32>,
@@ -191,16 +187,10 @@ impl Copier {
     }
 
     /// Builds dead letters for a bounded number of the queued records.
-    pub fn step(
-        &mut self,
-        log: &Log,
-        subscription: &mut Subscription,
-        reasons: &mut FailureReasons,
-        sender: &Sender<'_>,
-    ) -> Step {
+    pub fn step(&mut self, log: &Log, subscription: &mut Subscription, sender: &Sender<'_>) -> Step {
         let name = sender.dead_letter_topic.as_bytes();
         let target = log.topics().find(name, name_hash(name));
-        let mut context = Context { log, subscription, reasons, sender, target, step: Step::default() };
+        let mut context = Context { log, subscription, sender, target, step: Step::default() };
         let rest_count = self.queue.len().saturating_sub(STEP_RECORDS_MAX);
         while self.queue.len() > rest_count
             && context.step.want.is_none()
@@ -307,7 +297,6 @@ impl Context<'_> {
     fn lose(&mut self, pending: &Pending) {
         if pending.is_current(self.subscription) {
             self.subscription.lose_dead(self.log, pending.partition_id(), pending.dead.offset);
-            self.reasons.remove(pending.record_id());
             self.step.settled_count += 1;
         }
     }
@@ -321,7 +310,6 @@ impl Context<'_> {
                 self.step.looped.get_or_insert_with(|| pending.origin(log));
             }
             self.subscription.drop_dead(pending.partition_id(), pending.dead.offset);
-            self.reasons.remove(pending.record_id());
             self.step.settled_count += 1;
             return true;
         }
@@ -332,14 +320,13 @@ impl Context<'_> {
             .target
             .and_then(|topic| log.topics().partition_for(topic, &keys, &Options::default()).ok()?);
         let number = handle.map_or(0, |handle| log.partition(handle).number);
-        let has_timed_out = self.subscription.has_timed_out(pending.partition_id(), pending.dead.offset);
         let letter = Letter {
             record,
             dead: &pending.dead,
             message_id: &message_id,
             topic,
             path: &path,
-            reason: self.reasons.get(pending.record_id()).or(has_timed_out.then_some(LEASE_EXPIRED_REASON)),
+            reason: self.subscription.last_error(pending.partition_id(), pending.dead.offset),
             subscription: self.sender.name,
             idempotency_key: &key,
         };

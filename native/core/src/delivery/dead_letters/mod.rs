@@ -7,12 +7,10 @@
 mod copier;
 mod letter;
 mod path;
-mod reasons;
 
 pub use copier::{Copier, LetterBatch, Origin, Step};
 pub(super) use letter::original_idempotency_key;
 pub use letter::Sender;
-pub use reasons::FailureReasons;
 
 use super::subscription::PartitionId;
 

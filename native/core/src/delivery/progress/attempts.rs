@@ -1,8 +1,8 @@
 //! Starts and ends delivery attempts: leases, acks, nacks, timeouts and dead records.
 
 use super::{
-    Attempts, Cause, Open, Parked, Policy, Progress, Saved, Stale, Status, Timeout, RESTORED_CONSUMER,
-    SEEKS_MAX,
+    Attempts, Cause, LeaseInfo, Open, Parked, Policy, Progress, Saved, Stale, Status, Timeout,
+    RESTORED_CONSUMER, SEEKS_MAX,
 };
 
 impl Progress {
@@ -83,18 +83,31 @@ impl Progress {
     /// # Errors
     /// `Stale` if the attempt has ended.
     pub fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
-        // A previous leader may have delivered a parked record after it last persisted the state.
+        // A previous leader may have delivered a record after it last persisted the state.
         let is_newer = |(_, parked): (_, Parked)| parked.attempts.delivered < attempt && until_ns > now_ns;
         if self.parked.get(offset).is_some_and(is_newer) {
             self.settle(offset);
             return Ok(());
         }
         if offset < self.next {
-            self.in_flight(offset, attempt)?;
+            if let Err(stale) = self.in_flight(offset, attempt) {
+                let is_newer =
+                    |open: &Open| open.status == Status::Ready && open.attempts.delivered < attempt;
+                self.open.get(offset).filter(|open| is_newer(open) && until_ns > now_ns).ok_or(stale)?;
+            }
             self.settle(offset);
             return Ok(());
         }
-        self.resumed.ack(offset, attempt, until_ns, now_ns)
+        self.resumed.ack(offset, attempt, until_ns, now_ns)?;
+        self.forget_last_error(offset);
+        Ok(())
+    }
+
+    /// Returns `true` if an ack id with this expiry is not that of the record's latest lease, even though it
+    /// may have the same delivery number. A previous leader then granted it, and crashed before storing it.
+    pub(crate) fn has_other_lease(&self, offset: u64, until_ms: u64) -> bool {
+        let tag = self.lease_info(offset).tag;
+        tag != 0 && tag != LeaseInfo::tag_of(until_ms)
     }
 
     /// Fails an attempt. Redelivery follows after `delay_ns`, or on the retry schedule if `None`.
@@ -240,13 +253,13 @@ impl Progress {
     /// Returns `true` if any record is waiting to be dead-lettered.
     #[must_use]
     pub fn has_dead(&self) -> bool {
-        self.open.dead_count() > 0 || !self.resumed.listed.is_empty() && self.dead().next().is_some()
+        !self.open.dead().is_empty() || !self.resumed.listed.is_empty() && self.dead().next().is_some()
     }
 
     /// Returns the offset, attempt count and cause of each record waiting to be dead-lettered.
     pub fn dead(&self) -> impl Iterator<Item = (u64, u16, Cause)> + '_ {
-        let dead = self.open.iter().filter_map(|(offset, open)| match open.status {
-            Status::Dead(cause) => Some((*offset, open.attempts.count(), cause)),
+        let dead = self.open.dead().iter().filter_map(|offset| match self.status_of(*offset)? {
+            (Status::Dead(cause), attempts) => Some((*offset, attempts.count(), cause)),
             _ => None,
         });
         // Include restored records, which are not replayed until the first pull.
@@ -256,7 +269,7 @@ impl Progress {
                 _ => None,
             }
         });
-        dead.take(self.open.dead_count()).chain(ahead)
+        dead.chain(ahead)
     }
 
     /// Returns `true` if a record is waiting to be dead-lettered.
@@ -265,11 +278,14 @@ impl Progress {
             || self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)))
     }
 
-    /// Makes the restored leases that have not been replayed last until `until_ns` at least.
-    /// Returns `true` if any was extended.
+    /// Makes the restored leases last until `until_ns` at least. Returns `true` if any was extended.
     pub(crate) fn prolong_leases(&mut self, until_ns: i64) -> bool {
-        let short: Vec<_> =
-            self.resumed.leases_from(self.next).filter(|(_, end_ns)| *end_ns < until_ns).collect();
+        let open = self.open.iter().chain(&self.keys.early).filter_map(|(offset, open)| match open.status {
+            Status::InFlight { until_ns, consumer: RESTORED_CONSUMER } => Some((*offset, until_ns)),
+            _ => None,
+        });
+        let restored = open.chain(self.resumed.leases_from(self.next));
+        let short: Vec<_> = restored.filter(|(_, end_ns)| *end_ns < until_ns).collect();
         for &(offset, _) in &short {
             self.set_status(offset, Status::InFlight { until_ns, consumer: RESTORED_CONSUMER });
         }
@@ -286,6 +302,7 @@ impl Progress {
         if matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..))) {
             self.resumed.listed.insert(offset, Saved::Settled);
             self.resumed.dead.remove(&offset);
+            self.forget_last_error(offset);
             return true;
         }
         let is_dead = self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));

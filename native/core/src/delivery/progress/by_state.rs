@@ -1,6 +1,6 @@
 //! Counts and finds the unsettled records by state, from memory. [`Progress::state_of`] defines the states.
 
-use super::{Attempts, DeliveryState, Policy, Progress, Status};
+use super::{Attempts, DeliveryState, Policy, Progress, Status, RESTORED_CONSUMER};
 use std::ops::Range;
 
 /// The number of offsets that one search for candidates covers.
@@ -114,7 +114,14 @@ impl Progress {
     /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
         self.listed_statuses(0..u64::MAX).filter_map(|(offset, status, _)| match status {
-            Status::InFlight { consumer, .. } => Some((consumer, self.open.leased_ns(offset), offset)),
+            Status::InFlight { consumer, .. } => {
+                let lease = self.lease_info(offset);
+                Some((
+                    if consumer == RESTORED_CONSUMER { lease.worker } else { consumer },
+                    lease.leased_ns,
+                    offset,
+                ))
+            }
             _ => None,
         })
     }

@@ -5,13 +5,16 @@
 
 use super::{Attempts, Policy, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
+use crate::leb128;
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Cancelled offsets that are remembered although no scan can reach them, to answer a retry.
-const HISTORY_COUNT: usize = 256;
+/// Cancelled offsets that are remembered although only a seek can reach them.
+const HISTORY_COUNT: usize = 1_000_000;
+/// The same below feature level 12.
+const SHORT_HISTORY_COUNT: usize = 256;
 /// Cancellations that fit in the progress record, which is the limit while pages are not allowed.
 const LISTED_MAX: usize = 20_000;
 
@@ -20,12 +23,40 @@ const LISTED_MAX: usize = 20_000;
 pub enum CancelOutcome {
     /// The record will not be delivered.
     Cancelled,
+    /// The record will not be delivered again, but a consumer may have it under a lease that a crash kept from
+    /// being stored.
+    Uncertain,
     /// A consumer has the record.
     Leased,
     /// The record is already settled or dead.
     Settled,
     /// The partition has reached its limit of cancellations.
     LimitReached,
+}
+
+/// The time after a crash or failover in which consumers may have leases that were never stored.
+#[derive(Clone, Debug)]
+pub(super) struct Recovery {
+    /// Such a lease is on a record below this offset that was due at `at_ns`.
+    end: u64,
+    at_ns: i64,
+    until_ns: i64,
+    /// The records that were cancelled as [`CancelOutcome::Uncertain`], to respond alike to a retry.
+    cancelled: BTreeSet<u64>,
+}
+
+impl Recovery {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.end, self.at_ns as u64, self.until_ns as u64] {
+            leb128::write(out, number);
+        }
+    }
+
+    pub(super) fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let (end, at_ns, until_ns) =
+            (leb128::read(rest)?, leb128::read(rest)? as i64, leb128::read(rest)? as i64);
+        Some(Self { end, at_ns, until_ns, cancelled: BTreeSet::new() })
+    }
 }
 
 /// The offsets that must not be delivered. They count as settled.
@@ -112,17 +143,9 @@ impl Cancellations {
     }
 
     /// Returns how many of the lowest cancelled offsets may be forgotten.
-    pub(super) fn obsolete_count(&self, kept_from: u64) -> usize {
-        let surplus = self.offsets.len().saturating_sub(HISTORY_COUNT);
+    pub(super) fn obsolete_count(&self, kept_from: u64, history_count: usize) -> usize {
+        let surplus = self.offsets.len().saturating_sub(history_count);
         self.offsets.range(..kept_from).take(surplus).count()
-    }
-
-    /// Forgets the cancellations that no scan can reach, except the latest.
-    pub(super) fn forget_obsolete(&mut self, kept_from: u64) {
-        if self.offsets.len() > HISTORY_COUNT {
-            let kept = self.offsets.iter().nth(self.obsolete_count(kept_from)).copied();
-            self.forget_below(kept.expect("the history is kept"));
-        }
     }
 }
 
@@ -139,8 +162,10 @@ impl Progress {
         due_ns: Option<i64>,
         now_ns: i64,
     ) -> CancelOutcome {
+        self.end_recovery(now_ns);
         if self.is_cancelled(offset) {
-            return CancelOutcome::Cancelled;
+            let is_uncertain = self.recovery.as_ref().is_some_and(|it| it.cancelled.contains(&offset));
+            return if is_uncertain { CancelOutcome::Uncertain } else { CancelOutcome::Cancelled };
         }
         let due = due_ns.map(|ns| Due { ns, offset }).filter(|due| self.is_delayed(offset, due.ns));
         let status = self.find(offset).map(|open| open.status);
@@ -167,12 +192,16 @@ impl Progress {
             }
             _ => {}
         }
-        self.cancelled.forget_obsolete(self.kept_from());
+        self.forget_old_cancellations(policy);
         if self.cancelled.offsets().len()
             >= if policy.allows_pages { SUBSCRIPTION_CANCELLED_MAX } else { LISTED_MAX }
         {
             return CancelOutcome::LimitReached;
         }
+        let deliverable_ns = match self.status_of(offset) {
+            Some((Status::Waiting { until_ns }, _)) => until_ns,
+            _ => due_ns.filter(|_| !self.is_promoted(offset)).unwrap_or(0),
+        };
         if status.is_some() || is_parked {
             self.settle(offset);
         } else if listed.is_some() {
@@ -187,8 +216,43 @@ impl Progress {
         }
         self.cancelled.insert(offset);
         self.pages.note_cancelled(offset);
+        self.forget_last_error(offset);
+        match self.recovery.as_mut().filter(|it| offset < it.end && deliverable_ns <= it.at_ns) {
+            Some(recovery) => {
+                recovery.cancelled.insert(offset);
+                CancelOutcome::Uncertain
+            }
+            None => CancelOutcome::Cancelled,
+        }
+    }
 
-        CancelOutcome::Cancelled
+    /// Notes that until `until_ns`, consumers may have leases that were not stored, on records below `end`.
+    pub(crate) fn begin_recovery(&mut self, end: u64, now_ns: i64, until_ns: i64) {
+        let until_ns = self.recovery.as_ref().map_or(until_ns, |earlier| earlier.until_ns.max(until_ns));
+        let recovery = Recovery { end, at_ns: now_ns, until_ns, cancelled: BTreeSet::new() };
+        self.recovery = (self.floor() < end).then(|| Box::new(recovery));
+    }
+
+    pub(crate) fn end_recovery(&mut self, now_ns: i64) {
+        self.recovery.take_if(|recovery| recovery.until_ns <= now_ns);
+    }
+
+    /// Returns how many of the lowest cancelled offsets may be forgotten.
+    pub(super) fn obsolete_cancellations(&self, policy: &Policy) -> usize {
+        let history_count = if self.stores_job_state(policy) { HISTORY_COUNT } else { SHORT_HISTORY_COUNT };
+        if self.cancelled.offsets().len() <= history_count {
+            return 0;
+        }
+        self.cancelled.obsolete_count(self.kept_from(), history_count)
+    }
+
+    /// Forgets the cancellations that only a seek can reach, except the latest.
+    pub(super) fn forget_old_cancellations(&mut self, policy: &Policy) {
+        if let Some(last) = self.obsolete_cancellations(policy).checked_sub(1) {
+            let end = self.cancelled.offsets().iter().nth(last).expect("it was counted") + 1;
+            self.cancelled.forget_below(end);
+            self.forget_acks_below(end);
+        }
     }
 
     /// Returns `true` if the record at `offset` is known to have been cancelled.

@@ -148,7 +148,11 @@ impl Progress {
     fn release_delayed(&mut self, policy: &Policy, now_ns: i64) -> bool {
         let Some(mut schedule) = self.schedule.take() else { return false };
         let before = self.open.len();
-        while if policy.is_fair { self.open.can_queue() } else { !self.is_full(policy) } {
+        while if policy.is_fair {
+            self.open.can_queue()
+        } else {
+            !self.is_full(policy) && self.open.needs_ready(policy)
+        } {
             let Some(offset) = schedule.pop(policy.release_until_ns(now_ns)) else { break };
             let origin = Origin::delayed(0, schedule.released_ns());
             self.open.insert(offset, Open::with_origin(origin, Attempts::default(), Status::Ready));

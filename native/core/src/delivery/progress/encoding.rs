@@ -1,6 +1,7 @@
 //! Encodes and decodes progress records. See `docs/design/formats.md`.
 
 use super::held_ranges::HeldRanges;
+use super::job_state::JobState;
 use super::paged_record::unbundle;
 use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Totals};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
@@ -84,7 +85,8 @@ impl Progress {
     /// Returns the progress record, which omits what is in pages, and optionally the lease record.
     #[must_use]
     pub fn encode_record(&self, policy: &Policy, with_leases: bool) -> (Vec<u8>, Option<Vec<u8>>) {
-        let listed = self.listed();
+        let restored = || self.resumed.listed.iter().map(|(offset, known)| (*offset, *known)).collect();
+        let listed = if self.open.is_paged() { restored() } else { self.listed() };
         let (replay_from, mut origins) = self.replay_from(&listed);
         let held = self.held_ranges();
         // A replay cannot infer the ranges that were restored as such.
@@ -95,10 +97,16 @@ impl Progress {
         let mut record = self.write(policy, &listed, keyed_from, replay_from);
         if has_ranges {
             record = HeldRanges::encode(&held, self.may_count_purged(), record);
+        }
+        if has_ranges && !self.open.is_paged() {
             origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
             origins.sort_unstable_by_key(|(offset, _)| *offset);
         }
-        let record = self.add_paged_state(policy, self.add_filter_results(policy, record), &origins);
+        record = self.add_filter_results(policy, record);
+        if self.stores_job_state(policy) {
+            record = self.add_job_state(&record, with_leases);
+        }
+        let record = self.add_paged_state(policy, record, &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
         let leases = with_leases.then(|| lease_record::encode(&record, self.last_lease_ns(&listed), ends));
         (record, leases.flatten())
@@ -123,7 +131,7 @@ impl Progress {
             .fold(self.resumed.leased_until_ns, i64::max)
     }
 
-    /// Returns the records that the persisted state must list, in offset order.
+    /// Returns the records that the progress record lists unless they are paged, in offset order.
     pub(super) fn listed(&self) -> Vec<(u64, Saved)> {
         let open = self.open.iter().chain(&self.keys.early);
         let mut listed: Vec<_> =
@@ -165,7 +173,7 @@ impl Progress {
         if version == VERSION_WITH_CANCELLATIONS {
             write_offsets(
                 &mut out,
-                self.cancelled.offsets().iter().skip(self.cancelled.obsolete_count(self.kept_from())),
+                self.cancelled.offsets().iter().skip(self.obsolete_cancellations(policy)),
             );
         }
         if version >= VERSION_WITH_DELAYS {
@@ -188,8 +196,9 @@ impl Progress {
         Self::decode_with_pages(record, pages)
     }
 
-    /// Parses a record of version 2 to 5, with or without filter results and held ranges.
+    /// Parses a record of version 2 to 5, with or without job state, filter results and held ranges.
     pub(super) fn decode_unpaged(mut bytes: &[u8]) -> Option<Self> {
+        let job_state = JobState::decode(&mut bytes)?;
         let (mut totals, mut filter_history) = (Totals::default(), FilterHistory::default());
         if let [VERSION_WITH_FILTER, rest @ ..] = bytes {
             bytes = rest;
@@ -246,7 +255,7 @@ impl Progress {
         let resumed = Resumed { end, held, replay_from, listed, dead, leased_until_ns, ..Resumed::default() };
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
-        Some(Self {
+        let mut progress = Self {
             schedule,
             release_ns,
             keyed_from,
@@ -257,7 +266,9 @@ impl Progress {
             seeks,
             totals,
             ..Self::new(next)
-        })
+        };
+        progress.restore_job_state(job_state);
+        Some(progress)
     }
 
     /// Like [`Progress::decode`], but leases stay valid. `leases` is the lease record, or empty.
@@ -271,12 +282,9 @@ impl Progress {
                 progress.resumed.leased.insert(*offset);
             }
         }
-        progress.open.due_ns = progress
-            .resumed
-            .leases_from(progress.next)
-            .map(|(_, until_ns)| until_ns)
-            .min()
-            .unwrap_or(i64::MAX);
+        let ends = progress.resumed.leases_from(progress.next).map(|(_, until_ns)| until_ns);
+        progress.open.due_ns = ends.fold(progress.open.due_ns, i64::min);
+        progress.resumed.inherits_leases = true;
         Some(progress)
     }
 }

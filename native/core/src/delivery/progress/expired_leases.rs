@@ -2,16 +2,7 @@
 
 use super::{Policy, Progress, Status, RESTORED_CONSUMER};
 
-/// The failure reason of a record whose lease expired, unless a consumer has given one.
-pub const LEASE_EXPIRED_REASON: &str = "lease expired";
-
 impl Progress {
-    /// Returns `true` if the last attempt of an unsettled record that has ended was ended by a timeout.
-    #[must_use]
-    pub fn has_timed_out(&self, offset: u64) -> bool {
-        self.status_of(offset).is_some_and(|(_, attempts)| attempts.has_timed_out())
-    }
-
     /// Restores an expired lease for the action that follows, unless the record was delivered again or is
     /// dead. The dead letter of a dead record may already be stored.
     ///

@@ -1,6 +1,6 @@
 //! Reports the delivery state of one record without changing it.
 
-use super::{Attempts, Policy, Progress, Status};
+use super::{Attempts, Policy, Progress, Settlement, Status};
 use crate::limits::{SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX};
 
 /// The state of an unsettled record, as the API reports it.
@@ -27,12 +27,12 @@ pub struct RecordState {
     pub attempts: u16,
     /// End of the lease or delay in Unix nanoseconds; 0 if there is none.
     pub until_ns: i64,
-    /// Start of the lease; 0 if there is none, or if it was restored.
+    /// Start of the lease; 0 if there is none, or if it is unknown.
     pub leased_ns: i64,
     /// Offset of the open record that blocks this one.
     pub blocker: Option<u64>,
-    /// See [`Progress::has_timed_out`].
-    pub has_timed_out: bool,
+    /// Why it was settled, if the name is `settled`.
+    pub settlement: Option<Settlement>,
     /// Whether the record has no state of its own, so that a replay may still find a blocker.
     pub is_inferred: bool,
 }
@@ -93,6 +93,7 @@ impl Progress {
                 (state.name, state.until_ns) = ("delayed", due_ns);
             }
         }
+        state.settlement = (state.name == "settled").then(|| self.settlement(offset));
         state
     }
 
@@ -121,15 +122,14 @@ impl Progress {
 
     fn describe(&self, offset: u64, (status, attempts): (Status, Attempts), now_ns: i64) -> RecordState {
         let (name, until_ns, leased_ns) = match status {
-            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.open.leased_ns(offset)),
+            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.lease_info(offset).leased_ns),
             Status::Waiting { until_ns } if until_ns > now_ns => ("retry", until_ns, 0),
             Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
             Status::Fenced => ("fenced", 0, 0),
             Status::Suspect => ("suspect", 0, 0),
             Status::Dead(_) => ("dead", 0, 0),
         };
-        let (attempts, has_timed_out) = (attempts.count(), self.has_timed_out(offset));
-        RecordState { attempts, until_ns, leased_ns, has_timed_out, ..RecordState::named(name) }
+        RecordState { attempts: attempts.count(), until_ns, leased_ns, ..RecordState::named(name) }
     }
 
     /// `key` is `None` for a record that was published with a delay.

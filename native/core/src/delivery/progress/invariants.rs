@@ -12,7 +12,7 @@ impl Progress {
     /// every open record anyway.
     #[inline]
     pub(super) fn check_invariants(&self) {
-        if !cfg!(debug_assertions) {
+        if !cfg!(debug_assertions) || self.open.is_paged() && self.tracked_count() > CHECKED_COUNT_MAX {
             return;
         }
         self.open.check_invariants(self.next);

@@ -67,6 +67,15 @@ impl KeyOrder {
         true
     }
 
+    /// Moves all backlogs to the progress pages.
+    pub(super) fn store_backlogs(&mut self) {
+        let keys: Vec<u64> = self.queues.iter().filter(|(_, it)| !it.is_stored).map(|(key, _)| key).collect();
+        for key in keys {
+            self.queues.update(key, |queue| queue.is_stored = true);
+        }
+        self.anchors.clear();
+    }
+
     /// Returns `true` if a restore does not read an unsettled record. A replay then cannot infer the
     /// records behind it.
     pub(super) fn is_detached(&self, records: &OpenRecords, offset: u64) -> bool {

@@ -1,6 +1,11 @@
 //! The in-memory state of one open record.
 
+use super::page_format::{read_delta, write_delta};
 use super::{Attempts, Origin};
+use crate::leb128;
+
+/// Set in the consumer ids that are derived from a worker's name, and so mean the same on every node.
+const WORKER_ID_BIT: u32 = 1 << 31;
 
 /// Why a record is dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +42,41 @@ impl Status {
     }
 }
 
+/// Describes the latest lease of a record. Unknown fields are 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LeaseInfo {
+    pub leased_ns: i64,
+    /// The consumer id, if it is that of a worker.
+    pub worker: u32,
+    /// Tells the lease from one with the same delivery number, which a crash kept from being stored.
+    pub tag: u16,
+}
+
+impl LeaseInfo {
+    pub(super) fn new(until_ns: i64, consumer: u32) -> Self {
+        let worker = if consumer & WORKER_ID_BIT == 0 { 0 } else { consumer };
+        Self { leased_ns: 0, worker, tag: Self::tag_of(until_ns.div_euclid(1_000_000) as u64) }
+    }
+
+    /// Returns the tag of the lease whose ack id has this expiry.
+    pub(super) fn tag_of(until_ms: u64) -> u16 {
+        (until_ms as u16).max(1)
+    }
+
+    pub(super) fn encode(self, out: &mut Vec<u8>, previous_ns: &mut i64) {
+        write_delta(out, previous_ns, self.leased_ns);
+        leb128::write(out, u64::from(self.worker) << 16 | u64::from(self.tag));
+    }
+
+    pub(super) fn decode(rest: &mut &[u8], previous_ns: &mut i64) -> Option<Self> {
+        let (leased_ns, code) = (read_delta(rest, previous_ns)?, leb128::read(rest)?);
+        Some(Self { leased_ns, worker: (code >> 16).try_into().ok()?, tag: code as u16 })
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open {
-    /// Key hash; 0 if the record has no key. A delayed record has one only for fair delivery.
+    /// Key hash; 0 if the record has no key. That of a delayed record is 0 until a pull needs it.
     pub key: u64,
     pub attempts: Attempts,
     /// Encoded size of the last delivery.
@@ -52,8 +89,7 @@ pub(super) struct Open {
     pub expiry_ns: i64,
     /// Position of its last delivery among all deliveries of the subscription.
     pub sequence: u64,
-    /// The time of that delivery; 0 if it preceded a restore.
-    pub leased_ns: i64,
+    pub lease: LeaseInfo,
     /// Whether it no longer has to wait for other partitions.
     pub is_in_order: bool,
     /// Whether it was published with a delay.
@@ -74,7 +110,7 @@ impl Open {
             since_ns: origin.since_ns,
             expiry_ns: origin.expiry_ns,
             sequence: 0,
-            leased_ns: 0,
+            lease: LeaseInfo::default(),
             is_in_order: false,
             was_delayed: origin.was_delayed,
             is_detached: false,

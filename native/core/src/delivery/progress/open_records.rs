@@ -1,9 +1,13 @@
 //! The open records of a partition, with their indexes and counts by status.
 
+use super::open_record::LeaseInfo;
 use super::{Attempts, Cause, Open, Policy, Status, RESTORED_CONSUMER};
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
 use std::collections::{btree_map, BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
+
+/// With a high in-flight limit, due records are opened only while fewer than this many are ready.
+const READY_MAX: usize = 1_000;
 
 /// The records that are ready, leased, withheld, dead or waiting for a retry.
 #[derive(Clone, Debug)]
@@ -11,7 +15,7 @@ pub(crate) struct OpenRecords {
     by_offset: BTreeMap<u64, Open>,
     ready: BTreeSet<u64>,
     waiting: BTreeSet<u64>,
-    dead_count: usize,
+    dead: BTreeSet<u64>,
     fenced_count: usize,
     leased_count: usize,
     /// Number of records whose lease was restored from persisted state.
@@ -20,6 +24,9 @@ pub(crate) struct OpenRecords {
     pub(super) due_ns: i64,
     /// Consumer id and size of each record that is no longer in flight.
     pub(super) released: Vec<(u32, u32)>,
+    /// Whether the records are stored in the progress pages, and which have changed since the last page.
+    is_paged: bool,
+    changed: BTreeSet<u64>,
 }
 
 impl Default for OpenRecords {
@@ -28,23 +35,25 @@ impl Default for OpenRecords {
             by_offset: BTreeMap::new(),
             ready: BTreeSet::new(),
             waiting: BTreeSet::new(),
-            dead_count: 0,
+            dead: BTreeSet::new(),
             fenced_count: 0,
             leased_count: 0,
             inherited_count: 0,
             due_ns: i64::MAX,
             released: Vec::new(),
+            is_paged: false,
+            changed: BTreeSet::new(),
         }
     }
 }
 
 impl OpenRecords {
-    pub(super) fn len(&self) -> usize {
-        self.by_offset.len()
+    pub(super) fn with_released(released: Vec<(u32, u32)>) -> Self {
+        Self { released, ..Self::default() }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_offset.is_empty()
+    pub(super) fn len(&self) -> usize {
+        self.by_offset.len()
     }
 
     pub(super) fn first_offset(&self) -> Option<u64> {
@@ -61,7 +70,35 @@ impl OpenRecords {
 
     /// Only [`OpenRecords::set_status`] may change the kind of the record's status.
     pub(super) fn get_mut(&mut self, offset: u64) -> Option<&mut Open> {
-        self.by_offset.get_mut(&offset)
+        let open = self.by_offset.get_mut(&offset)?;
+        if self.is_paged {
+            self.changed.insert(offset);
+        }
+        Some(open)
+    }
+
+    pub(super) fn is_paged(&self) -> bool {
+        self.is_paged
+    }
+
+    pub(super) fn set_paged(&mut self, is_paged: bool) {
+        self.is_paged = is_paged;
+    }
+
+    /// Notes that the next page needs the entry of a record.
+    #[inline]
+    pub(super) fn note_changed(&mut self, offset: u64) {
+        if self.is_paged {
+            self.changed.insert(offset);
+        }
+    }
+
+    pub(super) fn changed(&self) -> &BTreeSet<u64> {
+        &self.changed
+    }
+
+    pub(super) fn take_changed(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.changed)
     }
 
     pub(super) fn iter(&self) -> btree_map::Iter<'_, u64, Open> {
@@ -84,8 +121,8 @@ impl OpenRecords {
         &self.waiting
     }
 
-    pub(super) fn dead_count(&self) -> usize {
-        self.dead_count
+    pub(super) fn dead(&self) -> &BTreeSet<u64> {
+        &self.dead
     }
 
     pub(super) fn leased_count(&self) -> usize {
@@ -96,7 +133,9 @@ impl OpenRecords {
         self.inherited_count
     }
 
-    pub(super) fn insert(&mut self, offset: u64, open: Open) {
+    pub(super) fn insert(&mut self, offset: u64, mut open: Open) {
+        open.is_detached |= self.is_paged;
+        self.note_changed(offset);
         self.count_in(offset, open.status);
         let before = self.by_offset.insert(offset, open);
         debug_assert!(before.is_none(), "record {offset} is already open");
@@ -105,6 +144,7 @@ impl OpenRecords {
     /// Removes a record, and releases its lease if it has one.
     pub(super) fn remove(&mut self, offset: u64) -> Option<Open> {
         let open = self.by_offset.remove(&offset)?;
+        self.note_changed(offset);
         self.count_out(offset, open.status, open.size);
         Some(open)
     }
@@ -118,7 +158,7 @@ impl OpenRecords {
     }
 
     pub(super) fn set_status(&mut self, offset: u64, status: Status) {
-        let open = self.by_offset.get_mut(&offset).expect("only an open record has a status");
+        let open = self.get_mut(offset).expect("only an open record has a status");
         let (before, size) = (std::mem::replace(&mut open.status, status), open.size);
         self.count_out(offset, before, size);
         self.count_in(offset, status);
@@ -127,9 +167,11 @@ impl OpenRecords {
     /// Leases a ready record to a consumer and returns its updated attempt counts.
     pub fn deliver(&mut self, offset: u64, until_ns: i64, consumer: u32) -> Attempts {
         assert!(self.ready.remove(&offset), "record {offset} is ready");
+        self.note_changed(offset);
         let open = self.by_offset.get_mut(&offset).expect("a ready record is open");
         debug_assert_eq!(open.status, Status::Ready, "record {offset} is not deliverable");
         open.attempts.lease();
+        open.lease = LeaseInfo::new(until_ns, consumer);
         open.status = Status::InFlight { until_ns, consumer };
         self.leased_count += 1;
         self.due_ns = self.due_ns.min(until_ns);
@@ -141,7 +183,7 @@ impl OpenRecords {
     pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64, now_ns: i64) {
         let open = self.by_offset.get_mut(&offset).expect("a delivered record is open");
         open.size = u32::try_from(size).unwrap_or(u32::MAX);
-        (open.sequence, open.leased_ns, open.is_in_order) = (sequence, now_ns, true);
+        (open.sequence, open.lease.leased_ns, open.is_in_order) = (sequence, now_ns, true);
     }
 
     /// Returns the consumer id of each released lease, without draining them.
@@ -154,7 +196,7 @@ impl OpenRecords {
             usize::from(matches!(status, Status::InFlight { consumer: RESTORED_CONSUMER, .. }));
         match status {
             Status::Ready => _ = self.ready.insert(offset),
-            Status::Dead(_) => self.dead_count += 1,
+            Status::Dead(_) => _ = self.dead.insert(offset),
             Status::Fenced => self.fenced_count += 1,
             Status::Suspect => {}
             Status::InFlight { .. } => self.leased_count += 1,
@@ -166,7 +208,7 @@ impl OpenRecords {
     fn count_out(&mut self, offset: u64, status: Status, size: u32) {
         match status {
             Status::Ready => _ = self.ready.remove(&offset),
-            Status::Dead(_) => self.dead_count -= 1,
+            Status::Dead(_) => _ = self.dead.remove(&offset),
             Status::Fenced => self.fenced_count -= 1,
             Status::Suspect => {}
             Status::Waiting { .. } => _ = self.waiting.remove(&offset),
@@ -232,12 +274,12 @@ impl OpenRecords {
             }
             Status::Dead(Cause::Attempts) if is_behind_timeout && !open.attempts.was_refunded() => {
                 open.attempts.refund_timeout();
-                self.dead_count -= 1;
+                self.dead.remove(&offset);
             }
             _ => return false,
         }
         open.status = Status::Suspect;
-
+        self.note_changed(offset);
         true
     }
 
@@ -263,11 +305,6 @@ impl OpenRecords {
         self.by_offset.values().filter(is_postponed).count() as u64
     }
 
-    /// Returns when an open record was last delivered; 0 if that is unknown.
-    pub(super) fn leased_ns(&self, offset: u64) -> i64 {
-        self.by_offset.get(&offset).map_or(0, |open| open.leased_ns)
-    }
-
     /// Returns `true` if fair delivery needs the key of an open record.
     pub(crate) fn lacks_key(&self, offset: u64) -> bool {
         self.by_offset.get(&offset).is_some_and(|open| open.was_delayed && open.key == 0 && !open.has_turn)
@@ -284,6 +321,12 @@ impl OpenRecords {
         let unleased = if policy.is_fair { self.ready.len() } else { 0 };
         self.by_offset.len() - self.waiting.len() - self.fenced_count - unleased < policy.in_flight_max
             && self.by_offset.len() < SUBSCRIPTION_OPEN_MAX
+            && (policy.is_fair || self.needs_ready(policy))
+    }
+
+    /// Returns `false` if so many records are ready that more would only lengthen the progress record.
+    pub(super) fn needs_ready(&self, policy: &Policy) -> bool {
+        policy.in_flight_max <= SUBSCRIPTION_IN_FLIGHT_MAX || self.ready.len() < READY_MAX
     }
 
     /// Returns `true` if the oldest open record may be dropped. A dead record is never dropped.
@@ -324,6 +367,6 @@ impl OpenRecords {
         assert_eq!(self.inherited_count, inherited, "wrong number of restored leases");
         assert_eq!(self.waiting.len(), waiting, "wrong number of retries");
         assert_eq!(self.fenced_count, fenced, "wrong number of fenced records");
-        assert_eq!(self.dead_count, dead, "wrong number of dead records");
+        assert_eq!(self.dead.len(), dead, "wrong number of dead records");
     }
 }

@@ -1,15 +1,33 @@
-//! The format of a progress page: a list of changes to parked records, cancellations, promotions and
-//! backlogs. See `docs/design/formats.md`.
+//! The format of a progress page: a list of changes to the paged state.
+//! See `docs/design/formats.md`.
 
 use super::key_queues::Backlog;
 use super::parking::Parked;
-use super::Attempts;
+use super::{Attempts, LeaseInfo, Origin, Saved, Settlement};
 use crate::leb128;
 
 const VERSION: u8 = 1;
 const WAS_DELAYED: u64 = 1;
 const IS_REFUNDED: u64 = 2;
 const HAS_KEY: u64 = 4;
+const HAS_EXPIRY: u64 = 2;
+/// The tag of the entries that need feature level 12. One of these kinds follows its offset.
+const EXTENDED: u64 = 7;
+const NOT_OPEN: u8 = 0;
+const OPEN: u8 = 1;
+const NO_ERROR: u8 = 2;
+const ERROR: u8 = 3;
+const SAME_ERROR: u8 = 4;
+const NO_RANGE: u8 = 5;
+const RANGE: u8 = 6;
+
+/// The stored form of an open record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct PagedRecord {
+    pub saved: Saved,
+    pub origin: Origin,
+    pub lease: LeaseInfo,
+}
 
 /// Names an entry of the paged state. The order is that of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,36 +36,79 @@ pub(super) enum EntryId {
     Cancelled(u64),
     Promoted(u64),
     Backlog(u64),
+    Open(u64),
+    Error(u64),
+    Settled(u64),
+}
+
+impl EntryId {
+    pub const FIRST: Self = Self::Parked(0);
+
+    /// Returns its offset or key.
+    pub fn number(self) -> u64 {
+        let (Self::Parked(number)
+        | Self::Cancelled(number)
+        | Self::Promoted(number)
+        | Self::Backlog(number)
+        | Self::Open(number)
+        | Self::Error(number)
+        | Self::Settled(number)) = self;
+        number
+    }
+
+    /// Returns `true` if the entry needs feature level 12.
+    pub fn is_job_state(self) -> bool {
+        self >= Self::Open(0)
+    }
 }
 
 /// The current value of an entry. `None` and `false` remove it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum Change<'a> {
     /// The offset, and the due time with the record.
     Parked(u64, Option<(i64, Parked)>),
     Cancelled(u64, bool),
     Promoted(u64, bool),
     /// The key, and its backlog.
     Backlog(u64, Option<Backlog>),
+    Open(u64, Option<PagedRecord>),
+    /// The offset, and the record's last error.
+    Error(u64, Option<&'a str>),
+    /// The start of a range of settled records, and its end with their cause.
+    Settled(u64, Option<(u64, Settlement)>),
 }
 
-impl Change {
+impl Change<'_> {
+    /// Returns the length of its text, which is the only part that can be large.
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Self::Error(_, Some(text)) => text.len(),
+            _ => 0,
+        }
+    }
+
     pub fn id(&self) -> EntryId {
         match *self {
             Self::Parked(offset, _) => EntryId::Parked(offset),
             Self::Cancelled(offset, _) => EntryId::Cancelled(offset),
             Self::Promoted(offset, _) => EntryId::Promoted(offset),
             Self::Backlog(key, _) => EntryId::Backlog(key),
+            Self::Open(offset, _) => EntryId::Open(offset),
+            Self::Error(offset, _) => EntryId::Error(offset),
+            Self::Settled(start, _) => EntryId::Settled(start),
         }
     }
 }
 
 /// The values from which the next entry's differences count.
 #[derive(Default)]
-struct Previous {
+struct Previous<'a> {
     offset: i64,
     due_ns: i64,
     since_ns: i64,
+    expiry_ns: i64,
+    leased_ns: i64,
+    error: &'a str,
 }
 
 /// Writes the signed difference from `previous`, and updates that.
@@ -70,7 +131,7 @@ pub(super) fn read_u64(rest: &mut &[u8]) -> Option<u64> {
 }
 
 /// Encodes changes. They take the least space in the order of their ids.
-pub(super) fn encode(changes: impl Iterator<Item = Change>, with_flags: bool) -> Vec<u8> {
+pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>, with_flags: bool) -> Vec<u8> {
     let (mut out, mut previous) = (vec![VERSION], Previous::default());
     for change in changes {
         match change {
@@ -103,18 +164,118 @@ pub(super) fn encode(changes: impl Iterator<Item = Change>, with_flags: bool) ->
                     out.extend_from_slice(&key.to_le_bytes());
                 }
             }
+            Change::Open(offset, _) | Change::Error(offset, _) | Change::Settled(offset, _) => {
+                write_tag(&mut out, EXTENDED, &mut previous, offset);
+                write_extended(&mut out, &mut previous, change);
+            }
         }
     }
     out
 }
 
-fn write_tag(out: &mut Vec<u8>, tag: u64, previous: &mut Previous, offset: u64) {
+fn write_extended<'a>(out: &mut Vec<u8>, previous: &mut Previous<'a>, change: Change<'a>) {
+    match change {
+        Change::Open(_, Some(record)) => write_record(out, previous, record),
+        Change::Open(..) => out.push(NOT_OPEN),
+        Change::Error(_, Some(text)) if text == previous.error => out.push(SAME_ERROR),
+        Change::Error(_, Some(text)) => {
+            out.push(ERROR);
+            write_sized(out, text.as_bytes());
+            previous.error = text;
+        }
+        Change::Error(..) => out.push(NO_ERROR),
+        Change::Settled(start, Some((end, cause))) => {
+            out.extend([RANGE, cause as u8]);
+            leb128::write(out, end - start);
+        }
+        _ => out.push(NO_RANGE),
+    }
+}
+
+fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u64) -> Option<Change<'a>> {
+    Some(match *rest.split_off_first()? {
+        NOT_OPEN => Change::Open(offset, None),
+        OPEN => Change::Open(offset, Some(read_record(rest, previous)?)),
+        NO_ERROR => Change::Error(offset, None),
+        ERROR => {
+            previous.error = std::str::from_utf8(read_sized(rest)?).ok()?;
+            Change::Error(offset, Some(previous.error))
+        }
+        SAME_ERROR => Change::Error(offset, Some(previous.error)),
+        NO_RANGE => Change::Settled(offset, None),
+        RANGE => {
+            let cause = *Settlement::ALL.get(usize::from(*rest.split_off_first()?))?;
+            let end = offset.checked_add(leb128::read(rest)?).filter(|end| *end > offset)?;
+            Change::Settled(offset, Some((end, cause)))
+        }
+        _ => return None,
+    })
+}
+
+fn write_record(
+    out: &mut Vec<u8>,
+    previous: &mut Previous<'_>,
+    PagedRecord { saved, origin, lease }: PagedRecord,
+) {
+    let flags = [
+        (origin.was_delayed, WAS_DELAYED),
+        (origin.expiry_ns != i64::MAX, HAS_EXPIRY),
+        (origin.key != 0, HAS_KEY),
+    ];
+    let flags: u64 = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum();
+    out.push(OPEN);
+    leb128::write(out, saved.code(true) << 3 | flags);
+    write_delta(out, &mut previous.due_ns, saved.leased_until_ns().unwrap_or(saved.waits_until_ns()));
+    write_delta(out, &mut previous.since_ns, origin.since_ns);
+    if flags & HAS_KEY != 0 {
+        out.extend_from_slice(&origin.key.to_le_bytes());
+    }
+    if flags & HAS_EXPIRY != 0 {
+        write_delta(out, &mut previous.expiry_ns, origin.expiry_ns);
+    }
+    if saved.leased_until_ns().is_some() {
+        lease.encode(out, &mut previous.leased_ns);
+    }
+}
+
+fn read_record(rest: &mut &[u8], previous: &mut Previous<'_>) -> Option<PagedRecord> {
+    let code = leb128::read(rest)?;
+    let (mut saved, due_ns) = (Saved::of(code >> 3)?, read_delta(rest, &mut previous.due_ns)?);
+    if let Saved::Open { until_ns, .. } = &mut saved {
+        *until_ns = due_ns;
+    }
+    let origin = Origin {
+        since_ns: read_delta(rest, &mut previous.since_ns)?,
+        key: if code & HAS_KEY == 0 { 0 } else { read_u64(rest)? },
+        expiry_ns: if code & HAS_EXPIRY == 0 { i64::MAX } else { read_delta(rest, &mut previous.expiry_ns)? },
+        was_delayed: code & WAS_DELAYED != 0,
+    };
+    let lease = match saved.leased_until_ns() {
+        Some(_) => LeaseInfo::decode(rest, &mut previous.leased_ns)?,
+        None => LeaseInfo::default(),
+    };
+    Some(PagedRecord { saved, origin, lease })
+}
+
+pub(super) fn write_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+    leb128::write(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+pub(super) fn read_sized<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(leb128::read(rest)?).ok()?;
+    let (bytes, after) = rest.split_at_checked(length)?;
+    *rest = after;
+    Some(bytes)
+}
+
+fn write_tag(out: &mut Vec<u8>, tag: u64, previous: &mut Previous<'_>, offset: u64) {
     leb128::write(out, tag);
     write_delta(out, &mut previous.offset, offset as i64);
 }
 
 /// Passes each change of a page to `apply`. Returns `None` if it is corrupt or of an unknown version.
-pub(super) fn decode(page: &[u8], mut apply: impl FnMut(Change)) -> Option<()> {
+pub(super) fn decode(page: &[u8], mut apply: impl FnMut(Change<'_>)) -> Option<()> {
     let (mut bytes, mut previous) = (page.strip_prefix(&[VERSION])?, Previous::default());
     let rest = &mut bytes;
     while !rest.is_empty() {
@@ -128,6 +289,7 @@ pub(super) fn decode(page: &[u8], mut apply: impl FnMut(Change)) -> Option<()> {
             0 => Change::Parked(offset, None),
             1 | 2 => Change::Cancelled(offset, tag == 2),
             5 | 6 => Change::Promoted(offset, tag == 6),
+            EXTENDED => read_extended(rest, &mut previous, offset)?,
             4 => {
                 let (key, last) = (read_u64(rest)?, offset.checked_add(leb128::read(rest)?)?);
                 // The count includes removed records below the range, until a rescan reports them as lost.

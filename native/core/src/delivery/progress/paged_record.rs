@@ -1,7 +1,7 @@
 //! Encodes the progress record that accompanies pages, and the *bundle* of a record with its pages.
 //! See `docs/design/formats.md`.
 
-use super::page_format::{self, read_delta, read_u64, write_delta, EntryId};
+use super::page_format::{self, read_delta, read_sized, read_u64, write_delta, write_sized, EntryId};
 use super::replay::Origin;
 use super::{Policy, Progress};
 use crate::leb128;
@@ -69,18 +69,6 @@ fn has_all(pages: &PagesByNumber<'_>, range: &Range<u64>) -> bool {
     pages.range(range.clone()).count() as u64 == range.end - range.start
 }
 
-fn write_sized(out: &mut Vec<u8>, bytes: &[u8]) {
-    leb128::write(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-fn read_sized<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(leb128::read(rest)?).ok()?;
-    let (bytes, after) = rest.split_at_checked(length)?;
-    *rest = after;
-    Some(bytes)
-}
-
 impl Progress {
     /// Adds the paged state to a record of an earlier version, if there is any. `origins` describes
     /// the listed records that a restore does not read.
@@ -90,7 +78,8 @@ impl Progress {
         record: Vec<u8>,
         origins: &[(u64, Origin)],
     ) -> Vec<u8> {
-        if self.pages.range.is_empty() && origins.is_empty() && self.paged().count() == 0 {
+        let paged = self.paged(self.stores_job_state(policy));
+        if self.pages.range.is_empty() && origins.is_empty() && paged.count() == 0 {
             return record;
         }
         let mut out = vec![VERSION_WITH_PAGES, self.pages.has_cancellations.into()];
@@ -115,7 +104,7 @@ impl Progress {
                 write_delta(&mut out, &mut before_expiry_ns, expiry_ns);
             }
         }
-        let changes = self.paged().unpaged_changes().into_iter();
+        let changes = paged.unpaged_changes().into_iter();
         write_sized(&mut out, &page_format::encode(changes, self.stores_job_state(policy)));
         out.extend_from_slice(&record);
         out
@@ -123,8 +112,9 @@ impl Progress {
 
     /// Bundles a progress record of this state with all that its pages stand for.
     pub(super) fn bundle_paged_state(&self, record: &[u8]) -> Vec<u8> {
-        let whole = (!self.pages.range.is_empty())
-            .then(|| page_format::encode(self.paged().entries_from(EntryId::Parked(0)), true));
+        // Below feature level 12, only the bundle carries the errors through a configuration change.
+        let whole = (!self.pages.range.is_empty() || self.last_errors.bytes() > 0)
+            .then(|| page_format::encode(self.paged(true).entries_from(EntryId::FIRST), true));
         let pages = self.page_numbers().map(|number| (number, &[][..]));
         bundle(record, pages.chain(whole.as_deref().map(|whole| (WHOLE_STATE, whole))))
     }
@@ -138,6 +128,9 @@ impl Progress {
         let [VERSION_WITH_PAGES, has_cancellations, rest @ ..] = record else {
             let mut progress = Self::decode_unpaged(record)?;
             progress.pages.obsolete.extend(stored.keys());
+            if let Some(whole) = whole {
+                progress.load_pages(std::iter::empty(), whole)?;
+            }
             return Some(progress);
         };
         let mut rest = rest;
@@ -147,8 +140,9 @@ impl Progress {
         let latest = read_sized(&mut rest)?;
         let mut progress = Self::decode_unpaged(rest)?;
         if !has_all(&stored, &range) {
-            let Self { seeks, totals, since_ns, .. } = progress;
-            progress = Self { since_ns, seeks, totals, ..Self::new(kept_from) };
+            let Self { has_job_state, seeks, totals, since_ns, .. } = progress;
+            progress = Self { has_job_state, since_ns, seeks, totals, ..Self::new(kept_from) };
+            progress.forget_acks_below(kept_from);
             progress.pages.range = range.end..range.end;
             progress.pages.obsolete.extend(stored.keys());
             return Some(progress);
@@ -165,7 +159,9 @@ impl Progress {
         let end = progress.resumed.end;
         let is_past_end =
             |key: &u64| progress.keys.queues.stored_backlog(*key).is_some_and(|it| it.last >= end);
+        let is_misplaced = |(offset, _): (&u64, _)| *offset >= progress.next || !progress.open.is_paged();
         if progress.parked.first_from(end).is_some()
+            || progress.open.iter().next_back().is_some_and(is_misplaced)
             || progress.keys.queues.stored_keys().iter().any(is_past_end)
         {
             return None;

@@ -1,6 +1,7 @@
 //! Stores the parts of the progress that can grow large, at a cost that depends only on the changes.
 //!
-//! Parked records, cancellations, promotions and stored backlogs form the *paged state*. Its changes are
+//! Parked records, cancellations, promotions, stored backlogs, last errors, the causes of settlements, and the
+//! open records if there are many, form the *paged state*. Its changes are
 //! appended as immutable, numbered pages. The progress record names the range of pages in effect, and has the
 //! latest changes until they fill a page. Pages are written before the record that names them and
 //! deleted after the one that drops them, so every prefix of the log is consistent.
@@ -8,16 +9,18 @@
 //! Once most stored entries are obsolete, a *checkpoint* copies a few live entries with each page.
 //! When it has copied all, the pages from before its start are deleted.
 
-use super::key_queues::{Backlog, KeyQueues, Overflow};
+use super::key_queues::{Backlog, Overflow};
 use super::page_format::{self, Change, EntryId};
 use super::parking::OVERDUE_NS;
-use super::{Cancellations, DueIndex, Parked, Policy, Progress};
+use super::{Policy, Progress};
 use crate::delivery::due_index::Due;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Entries in one page, which then takes at most about 200 KB.
+/// Entries in one page, which then takes at most about 300 KB.
 const PAGE_ENTRIES_MAX: usize = 4_096;
+/// The text of an error counts as one more entry for each this many bytes.
+const ENTRY_TEXT_BYTES: usize = 32;
 /// Small pages of obsolete entries that are always tolerated, so that a small state is seldom copied.
 const SLACK_PAGES: usize = 32;
 /// Entries that a checkpoint copies for each change.
@@ -29,8 +32,11 @@ pub(super) struct Pages {
     pub range: Range<u64>,
     /// The number of entries in those pages, including obsolete ones.
     pub entries_count: u64,
-    /// The entries that have changed since the last page, except backlogs. Not tracked without pages.
+    /// The entries that have changed since the last page, except backlogs and open records. Not tracked
+    /// without pages.
     changed: BTreeSet<EntryId>,
+    /// An upper bound for the length of their texts.
+    changed_text_bytes: usize,
     checkpoint: Option<Checkpoint>,
     /// Pages that may be in the log, but are not in effect.
     pub obsolete: BTreeSet<u64>,
@@ -56,22 +62,30 @@ pub struct PageWrites {
 }
 
 impl Pages {
-    pub fn note_parked(&mut self, offset: u64) {
+    /// Notes that the next page needs an entry.
+    pub fn note(&mut self, id: EntryId) {
         if !self.range.is_empty() {
-            self.changed.insert(EntryId::Parked(offset));
+            self.changed.insert(id);
         }
     }
 
+    pub fn note_parked(&mut self, offset: u64) {
+        self.note(EntryId::Parked(offset));
+    }
+
     pub fn note_cancelled(&mut self, offset: u64) {
-        if !self.range.is_empty() && self.has_cancellations {
-            self.changed.insert(EntryId::Cancelled(offset));
+        if self.has_cancellations {
+            self.note(EntryId::Cancelled(offset));
         }
     }
 
     pub fn note_promoted(&mut self, offset: u64) {
-        if !self.range.is_empty() {
-            self.changed.insert(EntryId::Promoted(offset));
-        }
+        self.note(EntryId::Promoted(offset));
+    }
+
+    pub fn note_error(&mut self, offset: u64, text_bytes: usize) {
+        self.note(EntryId::Error(offset));
+        self.changed_text_bytes += text_bytes;
     }
 
     /// Returns a state without pages, which remembers to delete the current ones.
@@ -83,76 +97,138 @@ impl Pages {
 }
 
 /// A view of the parts of the progress that pages store.
+#[derive(Clone, Copy)]
 pub(super) struct PagedState<'a> {
-    pages: &'a Pages,
-    parked: &'a DueIndex<Parked>,
-    cancelled: &'a Cancellations,
-    promoted: &'a BTreeSet<u64>,
-    queues: &'a KeyQueues,
-    /// Every backlog may extend to this offset, because a replay has yet to infer its rest.
-    unreplayed_last: u64,
+    progress: &'a Progress,
+    /// Whether it includes the entries that need feature level 12.
+    has_job_state: bool,
 }
 
-impl PagedState<'_> {
+impl<'a> PagedState<'a> {
     /// Returns the number of entries in the paged state.
-    pub(super) fn count(&self) -> usize {
-        let cancelled = if self.pages.has_cancellations { self.cancelled.offsets().len() } else { 0 };
-        self.parked.len() + cancelled + self.promoted.len() + self.queues.stored_keys().len()
+    pub(super) fn count(self) -> usize {
+        let Progress { pages, cancelled, .. } = self.progress;
+        self.uncancelled_count() + if pages.has_cancellations { cancelled.offsets().len() } else { 0 }
+    }
+
+    fn uncancelled_count(self) -> usize {
+        let Progress { parked, promoted, keys, open, last_errors, settlements, .. } = self.progress;
+        let open_count = if open.is_paged() { self.progress.unsettled_count() } else { 0 };
+        let job_state_count = open_count + last_errors.by_offset().len() + settlements.ranges.len();
+        parked.len()
+            + promoted.len()
+            + keys.queues.stored_keys().len()
+            + if self.has_job_state { job_state_count } else { 0 }
     }
 
     /// Iterates over the paged state, starting at an entry.
-    pub(super) fn entries_from(&self, from: EntryId) -> impl Iterator<Item = Change> + '_ {
-        let (parked, cancelled, promoted, key) = match from {
-            EntryId::Parked(offset) => (offset, 0, 0, 0),
-            EntryId::Cancelled(offset) => (u64::MAX, offset, 0, 0),
-            EntryId::Promoted(offset) => (u64::MAX, u64::MAX, offset, 0),
-            EntryId::Backlog(key) => (u64::MAX, u64::MAX, u64::MAX, key),
+    pub(super) fn entries_from(self, from: EntryId) -> impl Iterator<Item = Change<'a>> {
+        let Progress { pages, parked, cancelled, promoted, keys, open, last_errors, settlements, .. } =
+            self.progress;
+        let start = move |kind: fn(u64) -> EntryId, is_paged: bool| match from {
+            _ if !is_paged || from > kind(u64::MAX) => None,
+            _ if from <= kind(0) => Some(0),
+            _ => Some(from.number()),
         };
-        let cancelled = if self.pages.has_cancellations { cancelled } else { u64::MAX };
-        let parked = self.parked.iter_from(parked).map(|(due, record)| {
-            Change::Parked(due.offset, Some((if due.ns == OVERDUE_NS { 0 } else { due.ns }, record)))
-        });
+        let parked = start(EntryId::Parked, true).into_iter().flat_map(|from| parked.iter_from(from));
         let cancelled =
-            self.cancelled.offsets().range(cancelled..).map(|offset| Change::Cancelled(*offset, true));
-        let promoted = self.promoted.range(promoted..).map(|offset| Change::Promoted(*offset, true));
-        let backlogs = self.queues.stored_keys().range(key..).map(|key| self.entry(EntryId::Backlog(*key)));
-        parked.chain(cancelled).chain(promoted).chain(backlogs)
+            start(EntryId::Cancelled, pages.has_cancellations).map(|from| cancelled.offsets().range(from..));
+        let promoted = start(EntryId::Promoted, true).map(|from| promoted.range(from..));
+        let backlogs = start(EntryId::Backlog, true).map(|from| keys.queues.stored_keys().range(from..));
+        let open = start(EntryId::Open, open.is_paged())
+            .map(|from| merge(open.range(from..), keys.early.range(from..)));
+        let errors =
+            start(EntryId::Error, self.has_job_state).map(|from| last_errors.by_offset().range(from..));
+        let settled =
+            start(EntryId::Settled, self.has_job_state).map(|from| settlements.ranges.range(from..));
+        (parked.map(|(due, record)| Change::Parked(due.offset, Some((stored_due_ns(due), record)))))
+            .chain(cancelled.into_iter().flatten().map(|offset| Change::Cancelled(*offset, true)))
+            .chain(promoted.into_iter().flatten().map(|offset| Change::Promoted(*offset, true)))
+            .chain(backlogs.into_iter().flatten().map(move |key| self.entry(EntryId::Backlog(*key))))
+            .chain(open.into_iter().flatten().map(|(offset, open)| Change::Open(*offset, Some(open.into()))))
+            .chain(errors.into_iter().flatten().map(|(offset, text)| Change::Error(*offset, Some(text))))
+            .chain(settled.into_iter().flatten().map(|(start, range)| Change::Settled(*start, Some(*range))))
     }
 
-    pub(super) fn entry(&self, id: EntryId) -> Change {
+    fn entry(self, id: EntryId) -> Change<'a> {
+        let progress = self.progress;
         match id {
-            EntryId::Parked(offset) => {
-                let due_ns = |due: Due| if due.ns == OVERDUE_NS { 0 } else { due.ns };
-                Change::Parked(offset, self.parked.get(offset).map(|(due, record)| (due_ns(due), record)))
-            }
-            EntryId::Cancelled(offset) => Change::Cancelled(offset, self.cancelled.contains(offset)),
-            EntryId::Promoted(offset) => Change::Promoted(offset, self.promoted.contains(&offset)),
+            EntryId::Parked(offset) => Change::Parked(
+                offset,
+                progress.parked.get(offset).map(|(due, record)| (stored_due_ns(due), record)),
+            ),
+            EntryId::Cancelled(offset) => Change::Cancelled(offset, progress.cancelled.contains(offset)),
+            EntryId::Promoted(offset) => Change::Promoted(offset, progress.promoted.contains(&offset)),
             EntryId::Backlog(key) => {
-                let widen =
-                    |backlog: Backlog| Backlog { last: backlog.last.max(self.unreplayed_last), ..backlog };
-                Change::Backlog(key, self.queues.stored_backlog(key).map(widen))
+                // Every backlog may extend to the end of a replay that has yet to infer its rest.
+                let unreplayed_last = if progress.infers_keys() { progress.resumed.end - 1 } else { 0 };
+                let widen = |backlog: Backlog| Backlog { last: backlog.last.max(unreplayed_last), ..backlog };
+                Change::Backlog(key, progress.keys.queues.stored_backlog(key).map(widen))
+            }
+            EntryId::Open(offset) => {
+                let open = progress.open.get(offset).or_else(|| progress.keys.early.get(&offset));
+                Change::Open(offset, open.filter(|_| progress.open.is_paged()).map(Into::into))
+            }
+            EntryId::Error(offset) => {
+                Change::Error(offset, progress.last_errors.by_offset().get(&offset).map(|it| &**it))
+            }
+            EntryId::Settled(start) => {
+                Change::Settled(start, progress.settlements.ranges.get(&start).copied())
             }
         }
     }
 
     /// Returns the changes that are in no page yet.
-    pub(super) fn unpaged_changes(&self) -> Vec<Change> {
-        let Some(keys) = &self.queues.changed else { return self.entries_from(EntryId::Parked(0)).collect() };
-        let ids = self.pages.changed.iter().copied().chain(keys.iter().map(|key| EntryId::Backlog(*key)));
-        ids.map(|id| self.entry(id)).collect()
+    pub(super) fn unpaged_changes(self) -> Vec<Change<'a>> {
+        let Progress { pages, keys, open, .. } = self.progress;
+        let Some(keys) = &keys.queues.changed else { return self.entries_from(EntryId::FIRST).collect() };
+        let ids = (pages.changed.iter().copied())
+            .chain(keys.iter().map(|key| EntryId::Backlog(*key)))
+            .chain(open.changed().iter().map(|offset| EntryId::Open(*offset)));
+        ids.filter(|id| self.has_job_state || !id.is_job_state()).map(|id| self.entry(id)).collect()
     }
 }
 
+fn stored_due_ns(due: Due) -> i64 {
+    if due.ns == OVERDUE_NS {
+        0
+    } else {
+        due.ns
+    }
+}
+
+/// Merges two iterators that are sorted by offset.
+fn merge<'a, T: 'a>(
+    left: impl Iterator<Item = (&'a u64, &'a T)>,
+    right: impl Iterator<Item = (&'a u64, &'a T)>,
+) -> impl Iterator<Item = (&'a u64, &'a T)> {
+    let (mut left, mut right) = (left.peekable(), right.peekable());
+    std::iter::from_fn(move || {
+        let first = left.peek().map_or(u64::MAX, |(offset, _)| **offset);
+        right.next_if(|(offset, _)| **offset < first).or_else(|| left.next())
+    })
+}
+
+/// Encodes changes as pages of bounded size.
+fn encode_pages(mut changes: &[Change<'_>], with_flags: bool) -> Vec<Vec<u8>> {
+    let mut pages = Vec::new();
+    while !changes.is_empty() {
+        let mut weight = 0;
+        let fits = |change: &&Change<'_>| {
+            let has_room = weight < PAGE_ENTRIES_MAX;
+            weight += 1 + change.text_bytes() / ENTRY_TEXT_BYTES;
+            has_room
+        };
+        let (page, rest) = changes.split_at(changes.iter().take_while(fits).count());
+        pages.push(page_format::encode(page.iter().copied(), with_flags));
+        changes = rest;
+    }
+    pages
+}
+
 impl Progress {
-    pub(super) fn paged(&self) -> PagedState<'_> {
-        PagedState {
-            pages: &self.pages,
-            parked: &self.parked,
-            cancelled: &self.cancelled,
-            promoted: &self.promoted,
-            queues: &self.keys.queues,
-            unreplayed_last: if self.infers_keys() { self.resumed.end - 1 } else { 0 },
-        }
+    pub(super) fn paged(&self, has_job_state: bool) -> PagedState<'_> {
+        PagedState { progress: self, has_job_state }
     }
 
     /// Returns the numbers of all pages that may be in the log.
@@ -163,7 +239,8 @@ impl Progress {
     /// Moves the changes to pages if there are enough of them. The caller must write the result
     /// together with the next output of [`Progress::encode_record`].
     pub fn take_page_writes(&mut self, policy: &Policy) -> PageWrites {
-        self.cancelled.forget_obsolete(self.kept_from());
+        self.forget_old_cancellations(policy);
+        self.choose_record_storage(policy);
         self.forget_promotions();
         let has_many = self.cancelled.offsets().len() > policy.listed_cancellations_max();
         if has_many && !self.pages.has_cancellations {
@@ -171,12 +248,20 @@ impl Progress {
             self.cancelled.offsets().iter().for_each(|offset| self.pages.note_cancelled(*offset));
         }
         let mut added = Vec::new();
-        let changed_count =
-            self.keys.queues.changed.as_ref().map(|keys| keys.len() + self.pages.changed.len());
-        let others_count = self.parked.len() + self.promoted.len() + self.keys.queues.stored_keys().len();
+        let has_job_state = self.stores_job_state(policy);
+        let text_weight = |bytes: usize| if has_job_state { bytes / ENTRY_TEXT_BYTES } else { 0 };
+        let changed_count = self.keys.queues.changed.as_ref().map(|keys| {
+            keys.len()
+                + self.pages.changed.len()
+                + self.open.changed().len()
+                + text_weight(self.pages.changed_text_bytes)
+        });
+        let others_count =
+            self.paged(has_job_state).uncancelled_count() + text_weight(self.last_errors.bytes());
         if !has_many && others_count <= policy.listed_retries_max {
             self.pages = self.pages.cleared();
             self.keys.queues.changed = None;
+            self.open.take_changed();
         } else if changed_count.is_none_or(|count| count > policy.listed_retries_max) {
             added = self.add_pages(policy);
         }
@@ -186,31 +271,27 @@ impl Progress {
     /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others enough.
     fn add_pages(&mut self, policy: &Policy) -> Vec<(u64, Vec<u8>)> {
         let (slack, with_flags) = (SLACK_PAGES * policy.listed_retries_max, self.stores_job_state(policy));
-        let mut changes = self.paged().unpaged_changes();
-        self.pages.changed.clear();
-        self.keys.queues.changed = Some(BTreeSet::new());
-        let Pages { range, entries_count, .. } = &self.pages;
-        if self.pages.checkpoint.is_none() && *entries_count > (2 * self.paged().count() + slack) as u64 {
-            let (first_page, entries_before) = (range.end, *entries_count);
-            self.pages.checkpoint = Some(Checkpoint { first_page, entries_before, next: EntryId::Parked(0) });
-        }
-        let mut finished = None;
-        if let Some(checkpoint) = self.pages.checkpoint.take() {
-            let paged = self.paged();
+        let paged = self.paged(with_flags);
+        let mut changes = paged.unpaged_changes();
+        let Pages { ref range, entries_count, checkpoint, .. } = self.pages;
+        let first = Checkpoint { first_page: range.end, entries_before: entries_count, next: EntryId::FIRST };
+        let checkpoint = checkpoint.or((entries_count > (2 * paged.count() + slack) as u64).then_some(first));
+        let mut next = None;
+        if let Some(checkpoint) = checkpoint {
             let mut live = paged.entries_from(checkpoint.next);
             changes.extend(live.by_ref().take(COPIES_PER_CHANGE * changes.len()));
-            let next = live.next();
-            drop(live);
-            self.pages.checkpoint = next.map(|change| Checkpoint { next: change.id(), ..checkpoint });
-            finished = next.is_none().then_some(checkpoint);
+            next = live.next().map(|change| Checkpoint { next: change.id(), ..checkpoint });
         }
+        let finished = checkpoint.filter(|_| next.is_none());
+        let added: Vec<_> = (range.end..).zip(encode_pages(&changes, with_flags)).collect();
+        let changes_count = changes.len() as u64;
+        self.keys.queues.changed = Some(BTreeSet::new());
+        self.open.take_changed();
         let pages = &mut self.pages;
-        let encoded = changes
-            .chunks(PAGE_ENTRIES_MAX)
-            .map(|some| page_format::encode(some.iter().copied(), with_flags));
-        let added: Vec<_> = (pages.range.end..).zip(encoded).collect();
+        pages.changed.clear();
+        (pages.checkpoint, pages.changed_text_bytes) = (next, 0);
         pages.range.end += added.len() as u64;
-        pages.entries_count += changes.len() as u64;
+        pages.entries_count += changes_count;
         for (number, _) in &added {
             pages.obsolete.remove(number);
         }
@@ -239,15 +320,19 @@ impl Progress {
             self.apply_change(change);
             match (change.id(), &mut self.keys.queues.changed) {
                 (EntryId::Backlog(key), Some(keys)) => _ = keys.insert(key),
-                (id, Some(_)) => _ = self.pages.changed.insert(id),
+                (id, Some(_)) => {
+                    self.pages.changed.insert(id);
+                    self.pages.changed_text_bytes += change.text_bytes();
+                }
                 (_, None) => {}
             }
         })?;
-        self.resumed.has_new_parked = !self.parked.is_empty();
+        self.open.take_changed();
+        self.resumed.has_new_parked = !self.parked.is_empty() || self.open.is_paged();
         Some(())
     }
 
-    fn apply_change(&mut self, change: Change) {
+    fn apply_change(&mut self, change: Change<'_>) {
         match change {
             Change::Parked(offset, value) => {
                 self.parked.remove(offset);
@@ -255,6 +340,11 @@ impl Progress {
                     self.parked.insert(Due { ns: ns.min(OVERDUE_NS - 1), offset }, record);
                 }
             }
+            Change::Open(offset, record) => self.load_record(offset, record),
+            Change::Error(offset, Some(text)) => self.last_errors.insert(offset, text),
+            Change::Error(offset, None) => _ = self.last_errors.remove(offset),
+            Change::Settled(start, Some(range)) => _ = self.settlements.ranges.insert(start, range),
+            Change::Settled(start, None) => _ = self.settlements.ranges.remove(&start),
             Change::Cancelled(offset, true) => self.cancelled.insert(offset),
             Change::Cancelled(offset, false) => self.cancelled.remove(offset),
             Change::Promoted(offset, true) => _ = self.promoted.insert(offset),
@@ -278,6 +368,14 @@ impl Progress {
         while let Some(offset) = self.parked.first_from(end) {
             self.parked.remove(offset);
             self.pages.note_parked(offset);
+        }
+        while let Some((&offset, _)) = self.open.range(end..).next() {
+            self.open.remove(offset);
+        }
+        self.keys.out_of_order.split_off(&end);
+        self.forget_last_errors(end..u64::MAX);
+        if self.since_ns == 0 {
+            self.erase_settlements(end..u64::MAX);
         }
         self.cancelled.split_off(end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
 

@@ -62,6 +62,7 @@ impl Progress {
         let is_needed = self.open.waiting().len() > policy.listed_retries_max
             || !self.parked.is_empty()
             || self.next - oldest > REPLAY_OFFSETS_MAX
+            || self.open.is_paged()
             || policy.is_fair;
         // During a replay, only a listed record shows that later ones with its key are unsettled.
         if is_needed && policy.allows_pages && !policy.drops_oldest && !self.is_replaying() {
@@ -177,11 +178,12 @@ impl Progress {
     pub(super) fn forget_parked(&mut self, due: Due, parked: Parked) {
         let offset = due.offset;
         self.pages.note_parked(offset);
+        self.forget_last_error(offset);
         self.dequeue_parked(due, parked);
         self.release_key(offset, parked.key);
     }
 
-    /// Applies a policy to the parked records after a restore: they block their keys, and those
+    /// Applies a policy to the records in the pages after a restore: they block their keys, and those
     /// without attempts left are due at once.
     #[inline]
     pub(super) fn adopt_parked(&mut self, policy: &Policy) {
@@ -198,6 +200,7 @@ impl Progress {
             }
             self.release_ns =
                 self.parked.earliest().map_or(self.release_ns, |due| due.ns.min(self.release_ns));
+            self.adopt_paged_records(policy);
         }
     }
 }

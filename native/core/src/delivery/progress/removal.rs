@@ -99,10 +99,11 @@ impl Progress {
                 self.resumed.listed.remove(&offset).and_then(Saved::status).expect("a lease is listed");
             let origin = self.resumed.origins.get(&offset).copied().unwrap_or(Origin::delayed(0, until_ns));
             let is_detached = offset < self.resumed.replay_from;
+            let lease = self.lease_info(offset);
             self.next = offset + 1;
             self.reopen(
                 offset,
-                Open { is_detached, ..Open::with_origin(origin, attempts, status) },
+                Open { lease, is_detached, ..Open::with_origin(origin, attempts, status) },
                 self.resumed.is_ordered,
             );
             self.keys.begin_turn(&mut self.open, self.resumed.is_fair, offset);

@@ -1,7 +1,7 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
 use super::held_ranges::{HeldRange, HeldRanges};
-use super::{Attempts, Cause, Policy, Progress, Stale, Status, RESTORED_CONSUMER};
+use super::{Attempts, Cause, LeaseInfo, Policy, Progress, Stale, Status, RESTORED_CONSUMER};
 use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -103,12 +103,15 @@ pub(crate) struct Resumed {
     /// entry in `origins` were delayed, and have no key.
     pub(super) replay_from: u64,
     pub(super) origins: BTreeMap<u64, Origin>,
-    /// Whether the restored parked records do not block their keys yet.
+    /// Whether the records that were restored from pages do not block their keys yet.
     pub(super) has_new_parked: bool,
     pub(super) listed: BTreeMap<u64, Saved>,
     /// The listed records that may be leased or dead, so that finding them does not scan every retry.
     pub(super) leased: BTreeSet<u64>,
     pub(super) dead: BTreeSet<u64>,
+    pub(super) lease_infos: BTreeMap<u64, LeaseInfo>,
+    /// Whether the leases in the progress pages stay valid.
+    pub(super) inherits_leases: bool,
     /// Keys of the listed records replayed so far, each with its newest settled offset.
     pub(super) keys: HashMap<u64, Option<u64>>,
     /// Whether a listed record disappeared before replay, so any later record may have been held by
@@ -327,7 +330,7 @@ impl Progress {
     /// Clamps freshly decoded state to the partition's `end`, so that later appends count as new.
     #[must_use]
     pub fn up_to(mut self, end: u64) -> Self {
-        debug_assert!(self.open.is_empty(), "the replay has already started");
+        debug_assert!(self.open.len() == 0 || self.open.is_paged(), "the replay has already started");
         self.resumed.listed.split_off(&end);
         self.resumed.held.truncate(end);
         self.truncate_paged_state(end);

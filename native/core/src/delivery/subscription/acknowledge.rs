@@ -4,7 +4,7 @@ use super::local_partition::{UnreadScan, Unwritten};
 use super::requests_and_stats::{AckAction, AckError, Dead, MS_NS};
 use super::{PartitionId, Subscription};
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
-use crate::delivery::progress::{CancelOutcome, Progress, Stale, Totals, SEEKS_MAX};
+use crate::delivery::progress::{CancelOutcome, Progress, Settlement, Stale, Totals, SEEKS_MAX};
 use crate::log::Log;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,27 +27,21 @@ impl Subscription {
         action: AckAction,
         now_ns: i64,
     ) -> Result<(), AckError> {
-        self.apply_action(keys, ack_id, action, false, now_ns)
+        self.apply_action(keys, ack_id, action, false, "", now_ns)
     }
 
-    /// Like [`Subscription::acknowledge`], but also accepts a lease that has expired; see
-    /// [`Progress::restore_lease`].
-    pub fn acknowledge_late(
-        &mut self,
-        keys: &AckKeys,
-        ack_id: &[u8],
-        action: AckAction,
-        now_ns: i64,
-    ) -> Result<(), AckError> {
-        self.apply_action(keys, ack_id, action, true, now_ns)
-    }
-
-    fn apply_action(
+    /// Like [`Subscription::acknowledge`]. `accepts_late` also accepts a lease that has expired; see
+    /// [`Progress::restore_lease`]. A `reason` that is not empty becomes the record's last error.
+    ///
+    /// # Errors
+    /// The reason why the action had no effect.
+    pub fn apply_action(
         &mut self,
         keys: &AckKeys,
         ack_id: &[u8],
         action: AckAction,
         accepts_late: bool,
+        reason: &str,
         now_ns: i64,
     ) -> Result<(), AckError> {
         let id = keys.open(ack_id).map_err(|invalid| match invalid {
@@ -72,6 +66,10 @@ impl Subscription {
         self.has_freed |= self.has_suspects() || !self.fences.is_empty();
         let progress = &mut self.sources[at as usize].progress;
         let AckId { offset, attempt, .. } = id;
+        // An ack is true whichever lease it is for, so only the other actions pay for this lookup.
+        if action != AckAction::Ack && progress.has_other_lease(offset, id.until_ms) {
+            return Err(AckError::Stale);
+        }
         if accepts_late {
             let keeps_lease = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
             progress.restore_lease(&self.policy, offset, attempt, keeps_lease, now_ns);
@@ -88,6 +86,9 @@ impl Subscription {
             AckAction::Start(lease_ns) => progress.start(offset, attempt, now_ns.saturating_add(lease_ns)),
             AckAction::Term => progress.terminate(offset, attempt),
         };
+        if !reason.is_empty() && done.is_ok() && action != AckAction::Ack {
+            progress.set_last_error(offset, reason);
+        }
         self.has_freed |= was_full || has_unblocked(progress);
         let unwritten = match (done, action) {
             (Err(Stale), _) => Unwritten::Nothing,
@@ -117,7 +118,7 @@ impl Subscription {
         let &at = self.by_partition_id.get(&partition_id)?;
         let key = key.map_or(0, |key| xxh3_64(key).max(1));
         let outcome = self.sources[at as usize].progress.cancel(&self.policy, offset, key, due_ns, now_ns);
-        if outcome == CancelOutcome::Cancelled {
+        if matches!(outcome, CancelOutcome::Cancelled | CancelOutcome::Uncertain) {
             // The last dry run and the last measurement of the lag may have stopped at this record.
             let source = &mut self.sources[at as usize];
             source.checked.unread = None;
@@ -294,7 +295,12 @@ impl Subscription {
     /// Settles a dead record whose dead letter is stored. Does nothing if a seek has made the record
     /// deliverable again.
     pub fn settle_dead(&mut self, topic_id: u64, partition: u16, offset: u64) {
-        self.settle_dead_as((topic_id, partition), offset, Totals { dead: 1, ..Totals::default() });
+        self.settle_dead_as(
+            (topic_id, partition),
+            offset,
+            Settlement::DeadLettered,
+            Totals { dead: 1, ..Totals::default() },
+        );
     }
 
     /// Settles a dead record that is no longer readable. It counts as lost unless it was purged.
@@ -303,17 +309,29 @@ impl Subscription {
         let source = &self.sources[at as usize];
         let is_purged = !log.topics().is_deleted(source.topic, source.topic_id)
             && log.purged_until(source.handle, offset).is_some();
-        self.settle_dead_as(partition_id, offset, Totals { lost: (!is_purged).into(), ..Totals::default() });
+        self.settle_dead_as(
+            partition_id,
+            offset,
+            Settlement::Unknown,
+            Totals { lost: (!is_purged).into(), ..Totals::default() },
+        );
     }
 
     /// Settles a dead record that is not forwarded because of a dead-letter loop, as dropped.
     pub fn drop_dead(&mut self, partition_id: PartitionId, offset: u64) {
-        self.settle_dead_as(partition_id, offset, Totals { dropped: 1, ..Totals::default() });
+        self.settle_dead_as(
+            partition_id,
+            offset,
+            Settlement::Dropped,
+            Totals { dropped: 1, ..Totals::default() },
+        );
     }
 
-    fn settle_dead_as(&mut self, partition_id: PartitionId, offset: u64, totals: Totals) {
+    fn settle_dead_as(&mut self, partition_id: PartitionId, offset: u64, cause: Settlement, totals: Totals) {
         let Some(&at) = self.by_partition_id.get(&partition_id) else { return };
-        if self.sources[at as usize].progress.settle_dead(offset) {
+        let progress = &mut self.sources[at as usize].progress;
+        if progress.settle_dead(offset) {
+            progress.record_settlement(offset..offset + 1, cause);
             self.tally(at, totals);
             self.changed(at, Unwritten::Settled);
         }

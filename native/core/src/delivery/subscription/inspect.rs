@@ -30,11 +30,10 @@ impl Subscription {
         Some((state, progress.unreplayed(&self.policy, offset, hash).take_while(|_| may_follow).collect()))
     }
 
-    /// Returns `true` if the last attempt of a record that has ended was ended by a lease timeout.
+    /// Returns why an unsettled record last failed.
     #[must_use]
-    pub fn has_timed_out(&self, partition_id: PartitionId, offset: u64) -> bool {
-        let at = self.by_partition_id.get(&partition_id);
-        at.is_some_and(|at| self.sources[*at as usize].progress.has_timed_out(offset))
+    pub fn last_error(&self, partition_id: PartitionId, offset: u64) -> Option<&str> {
+        self.sources[*self.by_partition_id.get(&partition_id)? as usize].progress.last_error(offset)
     }
 
     /// Passes each unsettled record of a batch at or above `from` to `visit`. The state is `None` if the

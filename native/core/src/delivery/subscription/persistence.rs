@@ -37,6 +37,10 @@ impl Subscription {
             // The removed records may have been settled, so they do not count as lost.
             progress.pass(partition.start_offset());
         }
+        if progress.filter_history.rejected > progress.filter_history.of(self.filter_id).rejected {
+            // The records that an earlier filter rejected cannot be told from acknowledged ones.
+            progress.forget_acks_below(progress.unread_from());
+        }
         progress.configure(&self.policy, !self.filter.is_empty());
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
@@ -76,6 +80,10 @@ impl Subscription {
             }
             let (slot, topic_id, number) = (source.slot, source.topic_id, source.number);
             let mut push = |kind, value| states.push((slot, (kind, topic_id, number, value)));
+            source.progress.end_recovery(log.now_ns());
+            if !log.topics().is_deleted(source.topic, topic_id) {
+                source.progress.forget_history_below(log.partition(source.handle).start_offset());
+            }
             // A page is written only once, so the log must not reject it.
             if log.replication.check_leads(slot).is_ok() {
                 let PageWrites { added, deleted } = source.progress.take_page_writes(&self.policy);
@@ -138,6 +146,27 @@ impl Subscription {
     #[must_use]
     pub fn kept_from(&self, partition_id: PartitionId) -> Option<u64> {
         self.by_partition_id.get(&partition_id).map(|at| self.sources[*at as usize].progress.kept_from())
+    }
+
+    /// Notes that the progress of these partitions, or else of all, was restored after a crash or failover.
+    /// Until `until_ns`, consumers may have leases that were never stored.
+    pub fn mark_recovered(
+        &mut self,
+        log: &Log,
+        partition_ids: Option<&[PartitionId]>,
+        now_ns: i64,
+        until_ns: i64,
+    ) {
+        let all = || (0..self.sources.len() as u32).collect();
+        let known =
+            |ids: &[PartitionId]| ids.iter().filter_map(|id| self.by_partition_id.get(id).copied()).collect();
+        let indexes: Vec<u32> = partition_ids.map_or_else(all, known);
+        for at in indexes {
+            let source = &mut self.sources[at as usize];
+            if !log.topics().is_deleted(source.topic, source.topic_id) {
+                source.progress.begin_recovery(log.partition(source.handle).end, now_ns, until_ns);
+            }
+        }
     }
 
     /// Makes the leases that were just restored last until `until_ns` at least.

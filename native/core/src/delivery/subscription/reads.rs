@@ -25,13 +25,11 @@ impl Subscription {
         // A page requested before the seek cannot resolve the seek's timestamp.
         let is_since = since_ns != 0 && page.since_ns() == since_ns;
         if is_since && since_ns < 0 {
-            source.progress.pass(page.end().max(next));
-            source.progress.since_ns = 0;
+            source.progress.finish_seek(page.end().max(next));
         } else if is_since && page.covers(source.topic_id, source.number, next) {
             let in_memory = page.first_record() >= log.partition(source.handle).memory_start();
             let first = log.storage.first_since(source.handle, since_ns, &log.replication);
-            source.progress.pass(if in_memory { first } else { page.first_record() });
-            source.progress.since_ns = 0;
+            source.progress.finish_seek(if in_memory { first } else { page.first_record() });
         }
         let page = page.committed(log.partition(source.handle));
         self.reads.complete_page(at, source, page);

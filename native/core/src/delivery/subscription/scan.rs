@@ -17,7 +17,7 @@ use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::dead_letters::original_idempotency_key;
 use crate::delivery::due_index::Due;
-use crate::delivery::progress::{Offer, Policy, Progress};
+use crate::delivery::progress::{Offer, Policy, Progress, Settlement};
 use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
@@ -158,6 +158,7 @@ impl Scan<'_> {
         let is_sure = self.filter.is_empty() && progress.since_ns == 0 && is_new;
         if progress.next() < start_offset && is_sure && !progress.has_dead() {
             let from = progress.floor();
+            progress.record_unsettled_below(start_offset, Settlement::Dropped);
             let count = progress.settle_below(start_offset).saturating_sub(hidden);
             self.drop(from, start_offset, count);
         }

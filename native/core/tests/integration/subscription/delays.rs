@@ -86,15 +86,24 @@ impl Queue {
         self.0.subscription.expire(self.0.now_ns)
     }
 
+    pub fn partition_id(&self) -> (u64, u16) {
+        let topics = self.0.log.topics();
+        (topics.get(topics.known_matching(b"jobs.a").into_iter().next().unwrap()).id, 0)
+    }
+
     pub fn state(&self) -> Vec<u8> {
         self.0.subscription.states().remove(0).2
     }
 
     pub fn restore(&mut self, state: &[u8]) {
+        self.inherit(state, &[]);
+    }
+
+    pub fn inherit(&mut self, state: &[u8], leases: &[u8]) {
         let Harness { log, policy, .. } = &self.0;
         let mut next = subscription(log, policy);
         let topic_id = self.0.subscription.states()[0].0;
-        next.restore(log, topic_id, 0, Progress::inherit(state, &[]).unwrap());
+        next.restore(log, topic_id, 0, Progress::inherit(state, leases).unwrap());
         self.0.subscription = next;
     }
 
@@ -148,6 +157,8 @@ proptest! {
         steps in prop::collection::vec(step(), 1..200),
     ) {
         let mut queue = Queue::new(in_flight_max, held_max, false);
+        queue.0.log.replication.features.common_level = Some(11);
+        queue.0.subscription = subscription(&queue.0.log, &queue.0.policy);
         let (mut unsettled, mut leased, mut end) = (Unsettled::new(), Vec::new(), 0);
         let (mut delays, mut keys, mut version) = (Vec::new(), Vec::new(), 2);
         for step in steps {
@@ -227,7 +238,7 @@ fn one_pull_passes_cancelled_records_that_were_evicted_behind_their_key() {
 fn cancellations_are_limited_during_an_upgrade() {
     let mut queue = Queue::new(100, 99, false);
     queue.0.log.replication.features.common_level = Some(9);
-    queue.fail_over();
+    queue.0.subscription = subscription(&queue.0.log, &queue.0.policy);
     let last = 20_001;
     (0..=last).for_each(|_| queue.publish(None, 0));
     queue.wait(1);
@@ -353,7 +364,7 @@ fn the_largest_list_of_retries_fits_a_record() {
 
 #[test]
 fn many_restored_retries_are_never_early_and_under_a_second_late() {
-    let policy = Queue::new(1, 99, false).0.policy;
+    let policy = Policy { allows_job_state: false, ..Queue::new(1, 99, false).0.policy };
     let due_ns = |offset: u64| i64::try_from(offset * 7_919 % 20_000 + 1).unwrap() * 999_983;
     let retries = || (0..75_000).filter(|offset| offset % 3 != 0);
     let mut progress = Progress::new(0);

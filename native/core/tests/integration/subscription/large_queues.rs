@@ -58,7 +58,7 @@ fn retries_are_unlimited_and_cost_a_few_bytes_each() {
         assert!(stored <= 60 * (COUNT - (second + 1) * COUNT / 10), "{stored} bytes are stored");
     }
     assert!(store.written_bytes < 40 * COUNT, "{} bytes", store.written_bytes);
-    assert_eq!(queue.state()[0], 2);
+    assert!(queue.state().len() < 64, "no paged state is left");
 }
 
 #[test]
@@ -114,9 +114,10 @@ fn no_pages_are_written_while_a_member_cannot_read_them() {
 }
 
 #[test]
-fn cancellations_are_unlimited_and_forgotten_once_passed() {
+fn cancellations_are_unlimited_and_forgotten_once_passed_below_level_12() {
     const LAST: usize = 50_000;
     let (mut queue, mut store) = (Queue::new(100, 99, false), Store::default());
+    queue.0.log.replication.features.common_level = Some(11);
     (0..=LAST).for_each(|_| queue.publish(None, 0));
     queue.wait(1);
     for offset in 1..LAST {

@@ -12,6 +12,7 @@ use sprawl_core::delivery::subscription::RecordKind;
 #[derive(Clone, Default)]
 pub struct Store {
     record: Option<Vec<u8>>,
+    leases: Vec<u8>,
     pub pages: BTreeMap<u64, Vec<u8>>,
     pub written_bytes: usize,
 }
@@ -20,7 +21,7 @@ impl Store {
     /// Persists the queue's changes. Returns the store as a crash before the progress record, and before
     /// the tombstones, would leave it.
     pub fn write(&mut self, queue: &mut Queue) -> [Self; 2] {
-        let states = queue.0.subscription.take_states(&queue.0.log, true, false);
+        let states = queue.0.subscription.take_states(&queue.0.log, true, true);
         let phase = |wanted: fn(RecordKind, bool) -> bool| {
             states
                 .iter()
@@ -38,6 +39,9 @@ impl Store {
         if let Some((.., value)) = phase(|kind, _| kind == RecordKind::Progress).next() {
             self.record.clone_from(value);
         }
+        if let Some((.., value)) = phase(|kind, _| kind == RecordKind::Leases).next() {
+            self.leases = value.clone().unwrap_or_default();
+        }
         let before_tombstones = self.small_copy();
         for (kind, ..) in phase(|_, is_present| !is_present) {
             if let RecordKind::Page(number) = kind {
@@ -49,7 +53,7 @@ impl Store {
 
     /// Only the model needs the copies, and its stores are small.
     fn small_copy(&self) -> Self {
-        if self.pages.values().map(Vec::len).sum::<usize>() < 20_000 {
+        if self.pages.len() < 2_000 && self.pages.values().map(Vec::len).sum::<usize>() < 100_000 {
             self.clone()
         } else {
             Self::default()
@@ -62,7 +66,7 @@ impl Store {
 
     pub fn restore(&self, queue: &mut Queue) {
         let pages = self.pages.iter().map(|(number, page)| (*number, &page[..]));
-        queue.restore(&bundle(self.record(), pages));
+        queue.inherit(&bundle(self.record(), pages), &self.leases);
     }
 }
 
@@ -136,6 +140,7 @@ struct Message {
     ack_id: Option<Vec<u8>>,
     was_delivered: bool,
     is_settled: bool,
+    is_cancelled: bool,
     /// Whether its lease is from before the options were last changed.
     is_grandfathered: bool,
 }
@@ -322,6 +327,7 @@ impl Model {
         }
         let outcome = self.queue.cancel(offset, message.ordering_key(), message.delayed_until_ns);
         message.is_settled = message.ack_id.is_none();
+        message.is_cancelled = message.is_settled;
         assert_eq!(
             outcome,
             if message.is_settled { CancelOutcome::Cancelled } else { CancelOutcome::Leased }
@@ -383,6 +389,7 @@ impl Model {
                     ack_id: None,
                     was_delivered: false,
                     is_settled: false,
+                    is_cancelled: false,
                     is_grandfathered: false,
                 };
                 self.written.push(message.clone());
@@ -421,13 +428,20 @@ impl Model {
                     .seek(&mut self.queue.0.log, sprawl_core::log::Start::Earliest)
                     .unwrap();
                 for message in &mut self.messages[self.start_offset..] {
+                    if message.is_cancelled {
+                        continue;
+                    }
                     self.lost_before_seek += usize::from(std::mem::take(&mut message.is_lost));
                     (message.ack_id, message.was_delivered, message.is_settled) = (None, false, false);
                     (message.due_ns, message.is_grandfathered) =
                         (message.delayed_until_ns.unwrap_or(0), false);
                 }
+                let before = self.store.pages.clone();
                 self.write();
-                assert!(self.store.pages.is_empty(), "a seek deletes all pages");
+                assert!(
+                    before.keys().all(|it| !self.store.pages.contains_key(it)),
+                    "a seek deletes all pages"
+                );
             }
         }
         self.note_removals(false);

@@ -1,0 +1,81 @@
+//! Remembers why consumers last failed the unsettled records.
+
+use super::page_format::EntryId;
+use super::Progress;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The error of a record whose lease expired, unless a consumer has given one.
+const LEASE_EXPIRED_REASON: &str = "lease expired";
+/// The size of a partition's errors, beyond which those of the oldest records are dropped.
+const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The size of an entry without its text.
+const ENTRY_BYTES: usize = 16;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct LastErrors {
+    by_offset: BTreeMap<u64, Arc<str>>,
+    bytes: usize,
+    /// The text that was set last. The records of one request share it.
+    latest: Arc<str>,
+}
+
+impl LastErrors {
+    pub fn by_offset(&self) -> &BTreeMap<u64, Arc<str>> {
+        &self.by_offset
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn insert(&mut self, offset: u64, text: &str) {
+        self.remove(offset);
+        if *self.latest != *text {
+            self.latest = text.into();
+        }
+        self.by_offset.insert(offset, Arc::clone(&self.latest));
+        self.bytes += ENTRY_BYTES + text.len();
+    }
+
+    /// Returns `true` if the record had an error.
+    pub fn remove(&mut self, offset: u64) -> bool {
+        let removed = self.by_offset.remove(&offset);
+        self.bytes -= removed.as_ref().map_or(0, |text| ENTRY_BYTES + text.len());
+        removed.is_some()
+    }
+}
+
+impl Progress {
+    /// Returns the reason that a consumer last gave for an unsettled record, or else whether it timed out.
+    #[must_use]
+    pub fn last_error(&self, offset: u64) -> Option<&str> {
+        let (_, attempts) = self.status_of(offset)?;
+        let given = self.last_errors.by_offset.get(&offset).map(|text| &**text);
+        given.or(attempts.has_timed_out().then_some(LEASE_EXPIRED_REASON))
+    }
+
+    /// Stores the reason for which a consumer failed an unsettled record.
+    pub fn set_last_error(&mut self, offset: u64, text: &str) {
+        while self.last_errors.bytes + ENTRY_BYTES + text.len() > BYTES_MAX {
+            let Some(&oldest) = self.last_errors.by_offset.keys().next() else { break };
+            self.forget_last_error(oldest);
+        }
+        self.last_errors.insert(offset, text);
+        self.pages.note_error(offset, text.len());
+    }
+
+    #[inline]
+    pub(super) fn forget_last_error(&mut self, offset: u64) {
+        if self.last_errors.bytes > 0 && self.last_errors.remove(offset) {
+            self.pages.note(EntryId::Error(offset));
+        }
+    }
+
+    /// Forgets the errors of the records in a range of offsets.
+    pub(super) fn forget_last_errors(&mut self, offsets: std::ops::Range<u64>) {
+        while let Some((&offset, _)) = self.last_errors.by_offset.range(offsets.clone()).next() {
+            self.forget_last_error(offset);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Remembers why records were settled, as offset ranges. A settled record outside them was acknowledged, so
+//! an ack stores nothing.
+
+use super::page_format::EntryId;
+use super::{Progress, Saved};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Ranges per partition. Beyond that, the causes of the oldest records become unknown.
+const RANGES_MAX: usize = 65_536;
+
+/// Why a record that was not cancelled is settled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settlement {
+    /// A consumer acknowledged it.
+    Acknowledged,
+    /// A seek or the start position passed it.
+    Skipped,
+    /// `drop_oldest` displaced it, or its dead letter would have closed a loop.
+    Dropped,
+    /// Its dead letter was stored.
+    DeadLettered,
+    /// The cause was not stored, or is no longer.
+    Unknown,
+}
+
+impl Settlement {
+    /// The causes by the number that stores them.
+    pub(super) const ALL: [Self; 5] =
+        [Self::Acknowledged, Self::Skipped, Self::Dropped, Self::DeadLettered, Self::Unknown];
+
+    /// Returns the name that the Python bindings use.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Acknowledged => "acknowledged",
+            Self::Skipped => "skipped",
+            Self::Dropped => "dropped",
+            Self::DeadLettered => "dead_lettered",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settlements {
+    /// The end and the cause of each range, by its start. Ranges do not overlap.
+    pub ranges: BTreeMap<u64, (u64, Settlement)>,
+    /// Below this offset, a record outside the ranges has an unknown cause.
+    pub known_from: u64,
+}
+
+impl Progress {
+    /// Returns why a settled record was settled, unless it was cancelled.
+    #[must_use]
+    pub fn settlement(&self, offset: u64) -> Settlement {
+        match self.settlements.ranges.range(..=offset).next_back() {
+            Some((_, &(end, cause))) if offset < end => cause,
+            _ if offset < self.settlements.known_from => Settlement::Unknown,
+            _ => Settlement::Acknowledged,
+        }
+    }
+
+    /// Stops reporting the records below `end` as acknowledged.
+    pub(crate) fn forget_acks_below(&mut self, end: u64) {
+        self.settlements.known_from = self.settlements.known_from.max(end);
+    }
+
+    /// Sets the cause of a range of records.
+    pub(crate) fn record_settlement(&mut self, Range { mut start, mut end }: Range<u64>, cause: Settlement) {
+        if start >= end {
+            return;
+        }
+        self.erase_settlements(start..end);
+        if self.settlements.ranges.get(&end).is_some_and(|(_, next)| *next == cause) {
+            end = self.remove_range(end);
+        }
+        let before = self.settlements.ranges.range(..start).next_back();
+        if let Some((first, _)) = before.filter(|(_, range)| **range == (start, cause)) {
+            start = *first;
+        }
+        self.put_range(start, end, cause);
+        while self.settlements.ranges.len() > RANGES_MAX {
+            let first = *self.settlements.ranges.keys().next().expect("there are ranges");
+            let end = self.remove_range(first);
+            self.forget_acks_below(end);
+        }
+    }
+
+    /// Removes the causes of a range of records.
+    pub(super) fn erase_settlements(&mut self, Range { start, end }: Range<u64>) {
+        while let Some((&first, &(last_end, cause))) =
+            self.settlements.ranges.range(..end).next_back().filter(|(_, (last_end, _))| *last_end > start)
+        {
+            self.remove_range(first);
+            if last_end > end {
+                self.put_range(end, last_end, cause);
+            }
+            if first < start {
+                self.put_range(first, start, cause);
+            }
+        }
+    }
+
+    /// Removes the ranges that end at or below `start_offset`.
+    pub(super) fn forget_settlements_below(&mut self, start_offset: u64) {
+        while let Some((&first, _)) =
+            self.settlements.ranges.first_key_value().filter(|(_, (end, _))| *end <= start_offset)
+        {
+            self.remove_range(first);
+        }
+    }
+
+    fn put_range(&mut self, start: u64, end: u64, cause: Settlement) {
+        self.settlements.ranges.insert(start, (end, cause));
+        self.pages.note(EntryId::Settled(start));
+    }
+
+    /// Removes the range with this start, and returns its end.
+    fn remove_range(&mut self, start: u64) -> u64 {
+        self.pages.note(EntryId::Settled(start));
+        self.settlements.ranges.remove(&start).expect("the range exists").0
+    }
+
+    /// Sets the cause of all unsettled records below `end`, which the caller settles next.
+    pub(crate) fn record_unsettled_below(&mut self, end: u64, cause: Settlement) {
+        let unread_from = self.unread_from();
+        self.record_unknown(self.first_unlocated()..unread_from.min(end));
+        for run in self.located_below(end).chunk_by(|one, next| one + 1 == *next) {
+            self.record_settlement(run[0]..run[0] + run.len() as u64, cause);
+        }
+        self.record_settlement(unread_from..end, cause);
+    }
+
+    /// Marks the parts of a range that have no cause as unknown.
+    fn record_unknown(&mut self, Range { mut start, end }: Range<u64>) {
+        while start < end {
+            let ranges = &self.settlements.ranges;
+            start = ranges.range(..=start).next_back().map_or(start, |(_, (end, _))| start.max(*end));
+            let gap_end = ranges.range(start..).next().map_or(end, |(first, _)| end.min(*first));
+            self.record_settlement(start..gap_end, Settlement::Unknown);
+            start = start.max(gap_end);
+        }
+    }
+
+    /// Returns the sorted offsets of the scanned, unsettled records below `end` that are known one by one.
+    fn located_below(&self, end: u64) -> Vec<u64> {
+        let queues = self.keys.queues.by_first().range(..(end, 0));
+        let held = queues.filter_map(|(_, key)| self.keys.queues.get(*key)).flat_map(|queue| &queue.held);
+        let restored = self.resumed.listed.range(self.next..).filter(|(_, saved)| **saved != Saved::Settled);
+        let scheduled = self.schedule.iter().flat_map(|schedule| schedule.loaded_from(0));
+        let mut offsets: Vec<u64> =
+            (self.open.range(..end).chain(&self.keys.early).map(|(offset, _)| *offset))
+                .chain(restored.map(|(offset, _)| *offset))
+                .chain(held.map(|held| held.offset))
+                .chain(self.parked.iter_from(0).map(|(due, _)| due).chain(scheduled).map(|due| due.offset))
+                .filter(|offset| *offset < end)
+                .collect();
+        offsets.sort_unstable();
+        offsets
+    }
+
+    /// Returns a lower bound for the unsettled records that only the log can tell from settled ones.
+    fn first_unlocated(&self) -> u64 {
+        let evicted = self.keys.queues.iter().filter_map(|(_, queue)| Some(queue.overflow?.from));
+        let unloaded = self.schedule.iter().filter_map(|schedule| Some(schedule.next_unloaded()?.start));
+        let unreplayed =
+            if self.infers_keys() { self.next } else { self.resumed.held.first().max(self.next) };
+        evicted.chain(unloaded).fold(unreplayed, u64::min)
+    }
+}
