@@ -202,6 +202,9 @@ class Channel(StdChannel):
         def deliver(delivery: Delivery) -> bool:
             if (message := self._decode(delivery, no_ack)) is None:
                 return False
+            is_deferred = _worker.reports_start(self, message.headers.get("task"))
+            if not (is_deferred or self.start_task(delivery.tag)):
+                return False
             if task_id := self._revoked_task_id(delivery, message):
                 with _worker.revoking(task_id):
                     callback(message)
@@ -218,6 +221,10 @@ class Channel(StdChannel):
         self._receiver.consumers[consumer_tag] = Consumer(queue, no_ack, deliver, discover)
         self._update_consumers(queue)
         return consumer_tag
+
+    def start_task(self, delivery_tag: int) -> bool:
+        """Count a message's attempt. If this returns False, the message must not be processed."""
+        return self._receiver.start_attempt(delivery_tag)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if receiver := self._receivers.get(os.getpid()):
@@ -273,9 +280,10 @@ class Channel(StdChannel):
 
     def _decode(self, delivery: Delivery, no_ack: bool) -> Any:
         """Return the Kombu message, or settle the delivery and return None if there is none."""
-        tag, leased, source, _ = delivery
+        tag, leased, source, subscription = delivery
+        is_redelivery = subscription.is_redelivery(leased)
         try:
-            message = _envelope.decode(leased.data, self, tag, is_redelivery=leased.attempt > 1)
+            message = _envelope.decode(leased.data, self, tag, is_redelivery=is_redelivery)
         except ValueError as error:
             _log.warning("Rejecting message %s of %s: %s", leased.id, leased.topic, error)
             self._receiver.discard(tag, str(error))

@@ -26,12 +26,13 @@ from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails,
 from sprawl.errors import NotAllowed, StorageFull
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
-# Celery counts retries itself.
 OPTIONS: Final[SubscriptionOptions] = {
     "order": "none",
     "max_attempts": 0,
     "max_in_flight": SUBSCRIPTION_IN_FLIGHT_MAX,
 }
+# Ends a task that keeps killing its worker. A retry is a new message, which Celery counts itself.
+_ATTEMPTS_MAX: Final = 20
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}
 _DEAD_LETTER_RETENTION: Final = {"age_s": 14 * 86_400}
 _STEP_CACHE_S: Final = 2.0
@@ -167,7 +168,12 @@ class DurableQueues:
             return source
         topics = [self.topic(queue, step, is_delayed=is_delayed) for is_delayed in (False, True)]
         dead = qualify(self._namespace, "dead", queue)
-        options: SubscriptionOptions = {**OPTIONS, "from_": "earliest", "dead_letter": dead}
+        options: SubscriptionOptions = {
+            **OPTIONS,
+            "max_attempts": _ATTEMPTS_MAX,
+            "from_": "earliest",
+            "dead_letter": dead,
+        }
         retention = dict.fromkeys(topics, _RETENTION) | {dead: _DEAD_LETTER_RETENTION}
         source = Source(topics[0], topics, options, retention, priority=step)
         if step:

@@ -117,7 +117,8 @@ class Publisher:
             exchange=exchange,
             routing_key=routing_key,
             data=_envelope.encode(envelope, exchange, routing_key),
-            idempotency_key=secrets.token_hex(16),
+            # Nodes recognize this length as a generated key, and do not keep it as a job id.
+            idempotency_key=secrets.token_hex(14),
             due=due,
             ttl_s=_envelope.ttl_s(envelope),
             priority_step=step_of(properties.get("priority"), self._session.priority_steps),

@@ -112,6 +112,19 @@ class Receiver:
         if delivery := self._unacked.pop(tag, None) or self._requeued.pop(tag, None):
             self._session.loop.soon(partial(self._send, delivery, action))
 
+    def start_attempt(self, tag: int) -> bool:
+        """Mark a message as started, or release it and return False if it may not start."""
+        if (delivery := self._unacked.get(tag)) is None:
+            return tag not in self._requeued
+        lease = delivery.message.lease
+        if lease.needs_confirmation:
+            may_start = self._session.loop.call(delivery.subscription.confirm(delivery.message))
+        else:
+            may_start = lease.is_started = not lease.is_lost
+        if not may_start:
+            self.settle(tag, RELEASE)
+        return may_start
+
     def discard(self, tag: int, reason: str) -> None:
         """Dead-letter a message, or drop it if its queue is temporary."""
         if delivery := self._unacked.get(tag):
@@ -226,7 +239,7 @@ class Receiver:
                 continue
             if delivery := self._unacked.pop(tag, None):
                 self._requeued[tag] = delivery
-                self._send(delivery, REQUEUE)
+                self._send(delivery, REQUEUE if delivery.message.lease.is_started else RELEASE)
         if self._unacked:
             # Celery ends a task before it decides to acknowledge it, so check again after a delay.
             tags = [tag for tag, will_settle in surviving.items() if not will_settle()]
@@ -316,7 +329,8 @@ class Receiver:
             subscription = await self._open(source)
             if source.is_reply_queue:
                 subscription.set_reader(self._release_buffered)
-            messages = await subscription.fetch(count, 0 if has_backlog else _PULL_WAIT_S)
+            wait_s = 0 if has_backlog else _PULL_WAIT_S
+            messages = await subscription.fetch(count, wait_s, prefetch=not source.is_temporary)
         is_superseded = (
             source.is_reply_queue
             and subscription.reader != self._release_buffered

@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -27,6 +27,7 @@ from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.lease import Lease
 from sprawl.client.outage_log import OutageLog
 from sprawl.client.retry import Retry
+from sprawl.client.subscriptions import SubscriptionDetails
 from sprawl.client.sync import Client
 from sprawl.errors import NotAllowed, NotFound, SprawlError
 
@@ -38,7 +39,9 @@ RELEASE: Final[Settle] = partial(LeasedMessage.nack, untried=True)
 _IDLE_S: Final = 10.0
 _REDECLARE_S: Final = 1.0
 _DELETE_RETRY: Final = Retry(tries_max=1, timeout_s=2.0)
-# The age at which a node has stored a lease.
+_CONFIRM_WAIT_S: Final = 10.0
+_CONFIG_CACHE_S: Final = 2.0
+# The age at which a node before 0.6.0 has stored a lease.
 _LEASE_STORED_S: Final = 2.0
 # A pull that overlaps a successful ack can still return the message.
 _ACK_OVERLAP_S: Final = 2.0
@@ -52,7 +55,12 @@ _log: Final = get_logger("sprawl.celery")
 class SharedSubscription:
     """An open subscription that suppresses redeliveries of what this process has acknowledged."""
 
-    def __init__(self, subscription: Subscription, outages: OutageDetector) -> None:
+    def __init__(
+        self,
+        subscription: Subscription,
+        outages: OutageDetector,
+        describe: Callable[[], Awaitable[SubscriptionDetails]],
+    ) -> None:
         self.name: Final = subscription.name
         self.close: Final = subscription.close
         self.settling: Final[set[asyncio.Future[Effect]]] = set()
@@ -61,6 +69,8 @@ class SharedSubscription:
         self._subscription = subscription
         self._outages = outages
         self._leases: WeakSet[Lease] = WeakSet()
+        self._describe = describe
+        self._max_attempts, self._described_s = 0, -math.inf
         self._pulls_count = 0
         self._pulled_s = time.monotonic()
 
@@ -80,11 +90,13 @@ class SharedSubscription:
         if previous is not None and previous != reader:
             previous(self.name)
 
-    async def fetch(self, count: int, wait_s: float) -> list[LeasedMessage]:
-        """Lease up to ``count`` messages."""
+    async def fetch(
+        self, count: int, wait_s: float, *, prefetch: bool = False
+    ) -> list[LeasedMessage]:
+        """Lease up to ``count`` messages. With ``prefetch``, they use an attempt only if started."""
         self._pulls_count += 1
         try:
-            pulled = await self._subscription.fetch(count, wait_s)
+            pulled = await self._subscription.fetch(count, wait_s, prefetch=prefetch)
         finally:
             self._pulls_count -= 1
             self._pulled_s = time.monotonic()
@@ -96,7 +108,25 @@ class SharedSubscription:
             else:
                 self._leases.add(message.lease)
                 messages.append(message)
+        is_ambiguous = any(one.attempt == 1 and one.lease.needs_confirmation for one in messages)
+        if is_ambiguous and self._pulled_s - self._described_s >= _CONFIG_CACHE_S:
+            self._described_s = self._pulled_s
+            with suppress(SprawlError):
+                self._max_attempts = (await self._describe()).config.max_attempts
         return messages
+
+    def is_redelivery(self, message: LeasedMessage) -> bool:
+        """Return whether a message may have been started before. Any thread may call this.
+
+        A first attempt needs a confirmation if it was refunded, or if it is also the last.
+        """
+        return message.attempt > 1 or (message.lease.needs_confirmation and self._max_attempts != 1)
+
+    async def confirm(self, message: LeasedMessage) -> bool:
+        """Return whether a node has durably counted a message's attempt."""
+        request = asyncio.ensure_future(self._subscription.confirm_start(message))
+        await self._outages.wait([request], _CONFIRM_WAIT_S)
+        return not request.cancel() and request.exception() is None and request.result()
 
     def settle(self, message: LeasedMessage, action: Settle) -> "asyncio.Future[Effect]":
         """Queue an ack or nack. Requests are batched."""
@@ -176,7 +206,11 @@ class SubscriptionPool:
                 subscription = self._create(source.name)
                 config = msgspec.structs.replace(config, lease_s=lease_s)
                 subscription.open_with(config, for_worker=True)
-                self._open[key] = SharedSubscription(subscription, self.outages)
+                self._open[key] = SharedSubscription(
+                    subscription,
+                    self.outages,
+                    partial(self._async_client.subscriptions().get, source.name),
+                )
             if self._sweep_task is None or self._sweep_task.done():
                 self._sweep_task = asyncio.create_task(self._close_idle())
                 UNFLUSHED.add(self)

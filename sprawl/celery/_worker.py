@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kombu.utils.url import maybe_sanitize_url
 
-from sprawl.celery import _prefork, _retries
+from sprawl.celery import _prefork, _retries, _starts
 
 _workers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
@@ -45,6 +45,7 @@ def _install_hooks_once() -> None:
     def start(step: Any, consumer: Any) -> Any:
         # An embedded worker does not send ``celeryd_after_setup``.
         _on_worker_setup(consumer.controller)
+        _starts.install(consumer.pool)
         return original_start(step, consumer)
 
     Connection.info, Tasks.start = info, start
@@ -99,6 +100,12 @@ def is_handling_retry() -> bool:
 def is_task_channel(channel: object) -> bool:
     """Return whether a channel delivers the tasks of a worker."""
     return any(_task_channel(worker) is channel for worker in tuple(_workers))
+
+
+def reports_start(channel: object, task_name: object) -> bool:
+    """Return whether a worker will call ``start_task`` for a message that a channel delivers."""
+    workers = (worker for worker in tuple(_workers) if _task_channel(worker) is channel)
+    return any(_starts.is_reported(worker.app, task_name) for worker in workers)
 
 
 def revocation_expiry_s() -> float:

@@ -1,10 +1,12 @@
 """The Celery app of the tests. Tasks append lines to the file ``runs`` in the working directory."""
 
 import os
+import signal
 import time
 from pathlib import Path
 
 from celery import Celery
+from celery.exceptions import Reject
 
 app = Celery("tasks", set_as_current=False)
 
@@ -61,6 +63,19 @@ def hold_and_retry(self, label):
 def retry_later(self, label, countdown):
     record(label)
     raise self.retry(countdown=countdown)
+
+
+@app.task(name="requeue")
+def requeue(label, times):
+    record(label)
+    if Path("runs").read_text().splitlines().count(label) <= times:
+        raise Reject(requeue=True)
+
+
+@app.task(name="kill_worker")
+def kill_worker():
+    record("killer")
+    os.killpg(0, signal.SIGKILL)  # Each worker has its own process group.
 
 
 @app.task(name="crash", bind=True)
