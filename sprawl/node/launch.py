@@ -166,6 +166,7 @@ def _open_directory(settings: Settings) -> Directory:
         settings.node_id,
         __version__,
         lambda: node_id_of(os.urandom(16)),
+        has_seeds=bool(settings.seeds),
     )
 
 

@@ -129,6 +129,22 @@ def test_a_node_that_joins_takes_the_level_of_the_cluster(nodes):
 
 
 @pytest.mark.long
+@pytest.mark.no_failover
+def test_a_node_with_seeds_can_roll_back_until_it_creates_a_cluster(nodes):
+    first, second = nodes.make("first"), nodes.make("second")
+    for node in nodes.all:
+        node.settings["SPRAWL_CLUSTER_SEEDS"] = ",".join(
+            f"127.0.0.1:{one.bind_port}" for one in nodes.all
+        )
+    first.spawn()
+    until(lambda: "has no cluster for this node yet" in first.log.read_text())
+    assert _stored_level(first) == OLD
+    second.start()
+    until(first.is_ready)
+    until_level(nodes.all, NEW)
+
+
+@pytest.mark.long
 def test_nothing_changes_while_a_member_is_down_or_draining(nodes):
     cluster = first, *_, last = start_sharded(nodes, 4, "unfinalized")
     until(lambda: ask(first, "/v1/cluster")["upgrade"] == "pending")

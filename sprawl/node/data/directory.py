@@ -22,6 +22,7 @@ from msgspec import Struct
 
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
+from sprawl.features import AUTOMATIC_LEVEL_MAX
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import require_writable, sync_folder
@@ -176,7 +177,13 @@ class Directory(Struct):
 
 
 def open_directory(
-    path: str, bind_port: int, node_id: str, version: str, make_id: Callable[[], str]
+    path: str,
+    bind_port: int,
+    node_id: str,
+    version: str,
+    make_id: Callable[[], str],
+    *,
+    has_seeds: bool = False,
 ) -> Directory:
     """Select, create and lock the data directory.
 
@@ -195,6 +202,9 @@ def open_directory(
             try:
                 found = validate_directory(chosen)
                 identity = next_identity(found, bind_port, node_id, version, make_id)
+                if found is None and has_seeds:
+                    # The cluster that it will join may still be able to roll back.
+                    identity = replace(identity, feature_level=AUTOMATIC_LEVEL_MAX)
                 if found is not None and found.node_id != identity.node_id:
                     _reject_id_change(chosen, found.node_id)
                 warnings += _identity_differences(chosen, found, identity)

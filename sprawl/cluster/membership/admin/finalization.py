@@ -81,9 +81,9 @@ class Finalizer:
     async def _check_members(self) -> None:
         loads = await self._monitor.poll()
         members = self._raft.state.members.values()
-        if silent := [member for member in members if member.node_id not in loads]:
+        if unresponsive := [member for member in members if member.node_id not in loads]:
             raise Unavailable(
-                f"the upgrade cannot be finalized without a response from {_names(silent)}; "
+                f"the upgrade cannot be finalized without a response from {_names(unresponsive)}; "
                 "start every node, or remove the lost ones",
                 retry_after_s=1,
             )

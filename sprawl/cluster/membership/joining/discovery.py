@@ -106,6 +106,8 @@ class Discovery:
                 seeds, decision = bootstrap.take()
                 if isinstance(decision, Serve):
                     if not self._raft.is_open:
+                        if not data:
+                            self._take_newest_level()
                         await asyncio.to_thread(self.formation.record, is_pending=True)
                         await self._raft.open()
                     return False, bootstrap.waiting_node_ids
@@ -127,6 +129,10 @@ class Discovery:
             self._bootstrap = None
             warning.cancel()
             self.errors.clear()
+
+    def _take_newest_level(self) -> None:
+        """Raise the level of an empty node that is about to create a cluster."""
+        self._node.boots.record_feature_level(SUPPORTED_FEATURE_LEVEL)
 
     def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
         node, now_ns = self._node, self._clock.monotonic_ns()

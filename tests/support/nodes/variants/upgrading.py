@@ -5,6 +5,7 @@ import signal
 from dataclasses import replace
 
 from sprawl.cluster.membership.admin.finalization import Finalizer
+from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.features import AUTOMATIC_LEVEL_MAX
 from sprawl.node.data import directory
 
@@ -20,6 +21,7 @@ def start_unfinalized():
         return identity if found else replace(identity, feature_level=AUTOMATIC_LEVEL_MAX)
 
     directory.next_identity = next_identity
+    Discovery._take_newest_level = lambda _: None
 
 
 def _crash_if(step):
