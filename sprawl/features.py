@@ -4,7 +4,6 @@ Check one with ``supports(Feature.X)``: on the cluster view or the engine for al
 member for a request that only it receives. See "Feature levels" in docs/design/protocols.md.
 """
 
-import re
 from enum import IntEnum
 from typing import Final, Protocol
 
@@ -120,14 +119,3 @@ def common_level(cluster: FeatureSupport) -> int:
 def release_of(level: int) -> str | None:
     """Return the release that introduced a level, or None if this version does not know it."""
     return _RELEASE_BY_LEVEL.get(level)
-
-
-def level_of_release(version: str) -> int:
-    """Return the highest level of a release. An unknown later one exceeds this version's."""
-    series = _major_and_minor(version)
-    levels = (n for n, release in _RELEASE_BY_LEVEL.items() if _major_and_minor(release) >= series)
-    return min(levels, default=SUPPORTED_FEATURE_LEVEL + 1)
-
-
-def _major_and_minor(version: str) -> list[int]:
-    return [int(part) for part in re.findall(r"[0-9]{1,9}", version)[:2]]

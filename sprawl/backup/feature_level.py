@@ -7,7 +7,7 @@ whereas it drops the manifest fields that it does not know.
 from pathlib import Path
 from typing import Final
 
-from sprawl.backup.archive import INCREMENTAL_FORMAT, LMDB_FORMAT, STATES_FILE, Manifest
+from sprawl.backup.archive import LMDB_FORMAT, STATES_FILE, Manifest
 from sprawl.backup.state_files import read_states
 from sprawl.errors import ObjectDamaged
 from sprawl.features import (
@@ -15,7 +15,6 @@ from sprawl.features import (
     SUPPORTED_FEATURE_LEVEL,
     FeatureSupport,
     common_level,
-    level_of_release,
 )
 
 LEVEL_STATE: Final = b"slot:FL"
@@ -33,20 +32,23 @@ def level_states(cluster: FeatureSupport) -> dict[bytes, bytes]:
 
 def read_level(backup: Path, manifest: Manifest) -> int:
     """Return the level of a backup. Raises ObjectDamaged if this version does not support it."""
-    states = () if manifest.format == LMDB_FORMAT else read_states(backup / STATES_FILE)
-    value = next((value for name, value in states if name == LEVEL_STATE), None)
-    if value is not None:
-        if not value.isdigit():
-            raise ObjectDamaged(f"backup {backup} is corrupt: its feature level is {value[:16]!r}")
-        level = int(value)
-    elif manifest.format >= INCREMENTAL_FORMAT:
-        level = AUTOMATIC_LEVEL_MAX
-    else:
-        # An early ``sprawlctl`` is not sent the record, so assume a finalized upgrade.
-        level = max(level_of_release(manifest.origin.version), AUTOMATIC_LEVEL_MAX)
-    if level > SUPPORTED_FEATURE_LEVEL:
+    if manifest.format == LMDB_FORMAT:
+        return AUTOMATIC_LEVEL_MAX
+    try:
+        value = next(
+            (v for name, v in read_states(backup / STATES_FILE) if name == LEVEL_STATE), None
+        )
+    except OSError as error:
+        raise ObjectDamaged(
+            f"backup {backup} is corrupt: {STATES_FILE}: {error.strerror}"
+        ) from error
+    if value is None:
+        return AUTOMATIC_LEVEL_MAX
+    if not value.isdigit():
+        raise ObjectDamaged(f"backup {backup} is corrupt: its feature level is {value[:16]!r}")
+    if int(value) > SUPPORTED_FEATURE_LEVEL:
         raise ObjectDamaged(
             f"backup {backup} is too new for this sprawlctl, which supports feature level "
-            f"{SUPPORTED_FEATURE_LEVEL}; use that of version {manifest.origin.version} or later"
+            f"{SUPPORTED_FEATURE_LEVEL}; use sprawlctl {manifest.origin.version} or later"
         )
-    return level
+    return int(value)

@@ -9,6 +9,7 @@ from typing import Final, Protocol
 import msgspec
 
 from sprawl._native import Engine
+from sprawl.backup.feature_level import level_states
 from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
 from sprawl.backup.slot_export import SlotExport
 from sprawl.decoding import prepared
@@ -139,13 +140,16 @@ class LeaderSession:
     async def _begin_export(self) -> LedSlots:
         disk, slots = self._disk, self._engine.led_slots()
         if self._closed_gate is None:
+            if self.commit_gate is not None and level_states(self._engine):
+                # Only versions before 0.4.0 omit ``pause``, and they cannot copy the level.
+                raise Conflict(
+                    "this sprawlctl is too old to back up a cluster whose upgrade is finalized; "
+                    "upgrade it",
+                    code="older_version",
+                )
             await self._pause_uploads()
         await disk.sealer.seal_until_now()
-        # A ``sprawlctl`` before 0.4.0, which does not pause, cannot copy the record of the level.
-        export = partial(
-            SlotExport, disk, self._engine, slots, has_level=self._closed_gate is not None
-        )
-        self._export = await disk.pool.run(export)
+        self._export = await disk.pool.run(partial(SlotExport, disk, self._engine, slots))
         self._slots, self._unreported_losses = slots, self._known_losses()
         return LedSlots(
             slots, time_state(disk.now_ns(), self._engine.downtime()), serves_ranges=True

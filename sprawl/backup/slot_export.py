@@ -70,10 +70,7 @@ class SlotExport:
     _range_reader: RangeReader
     _batch_reader: BatchReader
 
-    def __init__(
-        self, disk: DiskTier, engine: Engine, slots: Sequence[int], *, has_level: bool = True
-    ) -> None:
-        self._has_level: Final = has_level
+    def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
         self.comparison = RangeComparison(disk, ())
         self._starts = StartOffsets.from_dict({})
         self._disk: Final = disk
@@ -268,9 +265,8 @@ class SlotExport:
         return subscription_states(records) | horizon_changes({}, horizons)[0]
 
     def _all_states(self) -> Iterator[_State]:
-        if self._has_level:
-            # The level is read after ``freeze``, so it covers a finalization during the backup.
-            yield from level_states(self._engine).items()
+        # The level is read after ``freeze``, so it covers a finalization during the backup.
+        yield from level_states(self._engine).items()
         yield from self._progress.items()
         yield from self._transactions
         yield from self._topic_states()

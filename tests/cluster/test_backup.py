@@ -94,7 +94,7 @@ def test_a_corrupt_backup_is_reported_and_not_restored(backup, tmp_path, name, c
 def test_one_backup_runs_at_a_time(source, tmp_path):
     (leader,) = msgpack.decode(step(source, {"step": "begin", "session": "x"}).content)["leaders"]
     first = {"session": "first", "node": leader}
-    assert step(source, first | {"step": "begin"}).status_code == 200
+    assert step(source, first | {"step": "pause"}).status_code == 200
     try:
         second = sprawlctl("backup", "create", tmp_path / "second", "-n", source.url, status=1)
     finally:

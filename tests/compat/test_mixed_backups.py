@@ -13,6 +13,7 @@ from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import payloads, store
 from tests.support.api.dead_letters import listed
 from tests.support.api.queues import Queue
+from tests.support.api.upgrades import finalize
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
@@ -38,6 +39,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         for number, version in enumerate(versions.split()):
             node = nodes.make(f"n{number}", *nodes.all[:1])
             node.root = release if version == "old" else CURRENT
+            node.program = "sprawl" if version == "old" else "unfinalized"
             node.start()
         cluster = list(nodes.all)
         if len(cluster) > 1:
@@ -56,7 +58,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         assert is_old_format == (versions == "old")
         words = ("restore", tmp_path / "by-new", "--path", tmp_path / "downgraded")
         errors = _backup_command(release, *words, status=0 if is_old_format else 1)
-        assert is_old_format or f"backup format {4 if versions == 'new' else 2}" in errors
+        assert is_old_format or f"backup format {3 if versions == 'new' else 2}" in errors
 
         for name in ("by-new", "by-old"):
             restored = restore_and_start(nodes.make(f"from-{name}"), tmp_path / name)
@@ -71,7 +73,9 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
 
 def test_old_sprawlctl_gets_entries_it_can_read_or_a_clear_error(release, tmp_path):
     with closing(Nodes(tmp_path)) as nodes:
-        node = nodes.start("new")
+        node = nodes.make("new")
+        node.program = "unfinalized"
+        node.start()
         # A binary batch gets envelope flags, which 0.2.0 rejects.
         batch = encode_batch([(None, b"flagged", None, 0)])
         headers = {"Content-Type": "application/x-sprawl-batch"}
@@ -88,3 +92,7 @@ def test_old_sprawlctl_gets_entries_it_can_read_or_a_clear_error(release, tmp_pa
         errors = _backup_command(release, "create", tmp_path / "failed", "-n", node.url, status=1)
         assert "with sprawlctl 0.3.0 or later" in errors
         assert not (tmp_path / "failed").exists()
+
+        finalize(node)
+        errors = _backup_command(release, "create", tmp_path / "failed", "-n", node.url, status=1)
+        assert "this sprawlctl is too old" in errors

@@ -7,7 +7,7 @@ import pytest
 
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.errors import NotAvailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature, level_of_release, require_feature
+from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature, require_feature
 
 ENGINE_TABLE = Path(__file__).parents[2] / "native/core/src/log/replication/cluster_features.rs"
 
@@ -41,11 +41,3 @@ def test_the_engine_has_the_same_levels():
 def test_the_error_names_the_command_that_finalizes_an_upgrade():
     with pytest.raises(NotAvailable, match="`sprawlctl cluster upgrade`"):
         require_feature(cluster_at(a=12, b=11), Feature.JOB_STATE, "a start")
-
-
-@pytest.mark.parametrize(
-    ("version", "level"),
-    [("0.1.0", 8), ("0.5.0", 11), ("0.6.3", 12), ("0.99.0", SUPPORTED_FEATURE_LEVEL + 1)],
-)
-def test_level_of_release(version, level):
-    assert level_of_release(version) == level
