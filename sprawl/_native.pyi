@@ -418,8 +418,8 @@ def find_key(parts: Sequence[_Buffer], keyed: _Buffer, key: str) -> list[tuple[i
     Returns (topic id, partition, offset) tuples in log order. Releases the GIL from 64 KiB.
     """
 
-def is_generated_key(key: str) -> bool:
-    """Return whether an idempotency key has a form that the clients generate for one call."""
+def may_be_generated_key(key: str) -> bool:
+    """Return whether an idempotency key has a form that some client generates for one call."""
 
 def key_hash(key: str) -> bytes:
     """Return the 16-byte hash by which index section 6 sorts an idempotency key."""

@@ -107,8 +107,8 @@ fn find_key(py: Python<'_>, parts: Vec<View>, keyed: View, key: &str) -> PyResul
 }
 
 #[pyfunction]
-fn is_generated_key(key: &str) -> bool {
-    batch::is_generated_key(key.as_bytes())
+fn may_be_generated_key(key: &str) -> bool {
+    batch::is_generated_key(key.as_bytes()) || batch::may_be_legacy_key(key.as_bytes())
 }
 
 #[pyfunction]
@@ -286,7 +286,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(seal_window, module)?)?;
     module.add_function(wrap_pyfunction!(find_key, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash, module)?)?;
-    module.add_function(wrap_pyfunction!(is_generated_key, module)?)?;
+    module.add_function(wrap_pyfunction!(may_be_generated_key, module)?)?;
     module.add_function(wrap_pyfunction!(find_key_entries, module)?)?;
     module.add_function(wrap_pyfunction!(window_header, module)?)?;
     module.add_function(wrap_pyfunction!(check_index_value, module)?)?;

@@ -24,6 +24,7 @@ from sprawl.log.catalogue.manifest_records import (
 )
 from sprawl.log.catalogue.schema import PartRow
 from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.checkpoint.job_ids import backup_job_ids_state
 from sprawl.log.checkpoint.publisher_ids import (
     IMPORTED_WINDOW,
     PUBLISHER_ID_STATE,
@@ -83,6 +84,7 @@ class SlotExport:
         self._slots: Final = frozenset(slots)
         self._slot_bits: Final = slot_bits(slots_of(slots))
         self._dedup_since_ns: Final = engine.remembered_since(disk.now_ns())
+        self._job_ids_state: Final = backup_job_ids_state(engine, disk.now_ns())
         self._floors: Final = self._load_floors()
         self._progress: Final = self._load_progress()
         # A restore advances this checkpoint by the windows that are sealed from now on.
@@ -316,6 +318,7 @@ class SlotExport:
 
     def _key_indexes(self) -> Iterator[_State]:
         """Yield the idempotency keys and producer state of batches that the export may omit."""
+        yield from self._job_ids_state.items()
         for name, value in chain(self._saved_key_indexes(), self._window_key_indexes()):
             if (ours := self._snapshots.filter_dedup(value, self._slot_bits)) is not None:
                 yield name, ours

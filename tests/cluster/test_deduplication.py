@@ -7,8 +7,9 @@ import httpx
 import pytest
 
 from sprawl.client.sync import Client
+from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, call, payloads, retry_unavailable
-from tests.support.api.jobs import cancel
+from tests.support.api.jobs import assert_consecutive, cancel, occurrences
 from tests.support.api.keyed_publishes import FORMATS, as_duplicates, json_batch
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import metric, to_disk
@@ -156,6 +157,32 @@ def test_keys_from_before_an_upgrade_still_match_after_it(nodes):
     finalize(node)
     assert send(node, "old", "k", traceparent=TRACES[0]).json()["id"] == first
     assert [send(node, "old", "new", traceparent=one).status_code for one in TRACES] == [201, 200]
+
+
+@pytest.mark.medium
+def test_a_restored_backup_keeps_its_job_ids(nodes, tmp_path):
+    node = nodes.start("n0")
+    Queue(node, "jobs")
+    first = send(node, "jobs", "job", Sprawl_Delay="86400").json()["id"]
+    create_backup(node, tmp_path / "backup")
+    restored = restore_and_start(nodes.make("restored"), tmp_path / "backup")
+    assert metric(restored, "sprawl_dedup_job_ids") == 1
+    assert send(restored, "jobs", "job", Sprawl_Delay="86400").json()["id"] == first
+
+
+def test_the_brokers_own_records_wait_for_the_checks_of_earlier_partitions(cluster):
+    node = cluster[-1]
+    for count in (3, 8):
+        for topic in ("ticks", "letters"):
+            call(node, "PUT", f"topics/{topic}", partitions=count)
+    queue = Queue(node, "failing", dead_letter="letters")
+    json_batch(node, queue.name, KEYS)
+    queue.respond("term", queue.take(len(KEYS)))
+    call(node, "PUT", "schedules/ticks", topic="ticks", every_s=1, payload="tick")
+    until(lambda: len(occurrences(node, "ticks")) >= 3)
+    call(node, "DELETE", "schedules/ticks")
+    assert_consecutive(occurrences(node, "ticks"))
+    until(lambda: sorted(payloads(node, "letters")) == sorted(KEYS))
 
 
 def test_a_cancellation_frees_an_id_once_no_subscription_needs_it(cluster):

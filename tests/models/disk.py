@@ -30,6 +30,7 @@ TRANSACTION = struct.Struct("<QQqqqIIhHHBx")
 PRODUCER_BATCHES = 5
 """Batches retained per producer and partition for deduplication."""
 
+GENERATED_KEY = re.compile("[0-9a-f]{24}[0-9a-z]{1,7}")
 TRACE_HEADERS = (b"traceparent", b"tracestate", b"baggage")
 
 SUBSCRIPTIONS = 4
@@ -97,21 +98,9 @@ def key_hash(key: str) -> bytes:
     return digest
 
 
-def is_generated_key(key: str) -> bool:
-    """Return whether a key has one of the forms that the clients generate."""
-    if re.fullmatch(r"[0-9a-f]{24}[0-9a-z]{1,7}", key):
-        return True
-    prefix = key[:16]
-    return bool(
-        re.fullmatch(r"[A-Za-z0-9_-]{16}[1-9a-f][0-9a-f]{0,7}", key)
-        and min(len(re.findall(case, prefix)) for case in (r"[A-Z]", r"[a-z]")) >= 3
-        and re.search(r"[A-Z][^a-z]", prefix)
-    )
-
-
 def job_fields(item: Stored, record: batch_model.Record) -> tuple[int, int]:
     """Return 1 and the delay of a job id, or else zeros. Only delays in seconds are modelled."""
-    if not item.has_job_ids or is_generated_key(record.idempotency_key or ""):
+    if not item.has_job_ids or GENERATED_KEY.fullmatch(record.idempotency_key or ""):
         return 0, 0
     delays = (value or b"" for name, value in record.headers if not name)
     return 1, int(next(delays, b"0").removeprefix(b"sprawl-delay="))

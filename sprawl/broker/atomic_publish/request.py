@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
-from sprawl._native import is_generated_key
+from sprawl._native import may_be_generated_key
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.topics import TopicDescription
 from sprawl.broker.operations.requests.transactions import BatchReceipt
@@ -145,9 +145,9 @@ class TransactionRequest:
             self.result.set_exception(error)
 
 
-def _is_generated(idempotency_key: str) -> bool:
+def _is_generated(key: str) -> bool:
     """Return whether a client may have generated the key. JavaScript uses 32 hex digits."""
-    return is_generated_key(idempotency_key) or bool(re.fullmatch("[0-9a-f]{32}", idempotency_key))
+    return may_be_generated_key(key) or bool(re.fullmatch("[0-9a-f]{32}", key))
 
 
 def _key_id(owner: str, idempotency_key: str) -> str:

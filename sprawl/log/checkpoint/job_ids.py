@@ -25,6 +25,13 @@ _CHECK_INTERVAL_NS: Final = 2 * SECOND_NS
 _REFRESH_INTERVAL_NS: Final = 300 * SECOND_NS
 
 
+def backup_job_ids_state(engine: Engine, now_ns: int) -> dict[bytes, bytes]:
+    """Return the record that makes a restored node load all job ids. It is the same on every node."""
+    if engine.job_ids_checkpoint(now_ns) is None:
+        return {}
+    return {_JOB_IDS_STATE: _HEADER.pack(_VERSION, 0, 0)}
+
+
 def restore_job_ids(engine: Engine, store: StateStore) -> None:
     """Tell a new engine which job ids to load. Raises LogDamaged."""
     if (value := store.get(_JOB_IDS_STATE)) is None:

@@ -26,35 +26,37 @@ pub fn key_hash(key: &[u8]) -> u128 {
     xxh3_128(key)
 }
 
-/// Returns whether a key has a form that the Python and JavaScript clients generate for one call: a
-/// random prefix and a counter. A request does not say who chose its key.
-///
-/// The prefix is 24 hex digits, or 16 base64url characters in asynchronous Python clients up to
-/// 0.5.0. That form needs several letters of each case, which names rarely have.
-#[must_use]
-pub fn is_generated_key(key: &[u8]) -> bool {
-    let is_hex = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    match key.len() {
-        25..=31 => {
-            let (prefix, counter) = key.split_at(24);
-            prefix.iter().all(is_hex) && counter.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
-        }
-        17..=24 => {
-            let (prefix, counter) = key.split_at(16);
-            let count = |is_case: fn(&u8) -> bool| prefix.iter().filter(|byte| is_case(byte)).count();
-            counter[0] != b'0'
-                && counter.iter().all(is_hex)
-                && prefix.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-                && count(u8::is_ascii_uppercase).min(count(u8::is_ascii_lowercase)) >= 3
-                && !is_camel_case(prefix)
-        }
-        _ => false,
-    }
+fn is_hex(byte: u8) -> bool {
+    matches!(byte, b'0'..=b'9' | b'a'..=b'f')
 }
 
-/// Returns whether every uppercase letter starts a word, as in `NewOrderCreated`.
-fn is_camel_case(text: &[u8]) -> bool {
-    text.windows(2).all(|pair| !pair[0].is_ascii_uppercase() || pair[1].is_ascii_lowercase())
+/// Returns whether a key has the form that the Python and JavaScript clients generate for one call:
+/// 24 random hex digits and a counter. A request does not say who chose its key.
+#[must_use]
+pub fn is_generated_key(key: &[u8]) -> bool {
+    (25..=31).contains(&key.len())
+        && key[..24].iter().copied().all(is_hex)
+        && key[24..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
+}
+
+/// Returns whether a key looks like one that an asynchronous Python client up to 0.5.0 generated: 16
+/// random base64url characters and a hex counter.
+///
+/// Many names have that form too, so the case must also change in a way that words do not. The result
+/// can still be wrong, so it must not weaken a guarantee.
+#[must_use]
+pub fn may_be_legacy_key(key: &[u8]) -> bool {
+    let Some((prefix, counter @ [first, ..])) = key.split_at_checked(16) else { return false };
+    let pairs = || prefix.windows(2).map(|pair| (pair[0], pair[1]));
+    let changes_case = |(a, b): &(u8, u8)| {
+        a.is_ascii_alphabetic() && b.is_ascii_alphabetic() && a.is_ascii_uppercase() != b.is_ascii_uppercase()
+    };
+    counter.len() <= 8
+        && *first != b'0'
+        && counter.iter().copied().all(is_hex)
+        && prefix.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+        && pairs().filter(changes_case).count() >= 2
+        && pairs().any(|(a, b)| a.is_ascii_uppercase() && !b.is_ascii_lowercase())
 }
 
 /// Returns whether a header carries W3C trace context, which differs between two attempts.
@@ -142,11 +144,13 @@ mod tests {
 
     #[test]
     fn keys_of_clients_are_told_from_keys_of_users() {
-        for key in ["0123456789abcdef012345670", "0123456789abcdef01234567zz9", "qZ3-xKT_p0aBv9Lm1f"] {
+        for key in ["0123456789abcdef012345670", "0123456789abcdef01234567zz9"] {
             assert!(is_generated_key(key.as_bytes()), "{key}");
         }
+        assert!(may_be_legacy_key(b"qZ3-xKT_p0aBv9Lm1f"));
         for key in [
             "trial-42",
+            "invoice-INV-202715",
             "order-00000000001",
             "NewOrderCreated-1",
             "INVOICE-2027-EU-15",
@@ -155,7 +159,7 @@ mod tests {
             "123e4567-e89b-12d3-a456-426614174000",
             "01ARZ3NDEKTSV4RRFFQ69G5FAV",
         ] {
-            assert!(!is_generated_key(key.as_bytes()), "{key}");
+            assert!(!is_generated_key(key.as_bytes()) && !may_be_legacy_key(key.as_bytes()), "{key}");
         }
     }
 }

@@ -28,7 +28,9 @@ pub use codec::Codec;
 pub use compact::remove_records;
 pub use control::{clear_transactional_bit, encode_gap, ControlRecord};
 pub use dead_letters::{is_copy, BROKER_HEADERS_BYTES_MAX};
-pub use dedup_hashes::{content_hash, is_generated_key, key_hash, keyed, record_hash, Keyed};
+pub use dedup_hashes::{
+    content_hash, is_generated_key, key_hash, keyed, may_be_legacy_key, record_hash, Keyed,
+};
 pub use erase::erase_records;
 pub use error::BatchError;
 pub use header::{stamp, Header, HEADER_LEN};

@@ -266,7 +266,7 @@ impl Keys {
                 match self.overdue_entry(handle, (hash, offset)) {
                     // A longer window has extended it.
                     Some(entry) if entry.until_ns > now_ns => {
-                        self.by_end.push(Reverse((entry.until_ns, hash)))
+                        self.by_end.push(Reverse((entry.until_ns, hash)));
                     }
                     Some(_) if offset >= settled.get(handle) => break,
                     Some(entry) => drop(self.take(hash, |e| *e == entry)),

@@ -6,7 +6,7 @@
 use super::checks::{Check, PartitionId};
 use super::keys::DedupEntry;
 use super::{Blocked, RETRY_WINDOW_S};
-use crate::batch::{self, is_generated_key, Keyed};
+use crate::batch::{self, is_generated_key, may_be_legacy_key, Keyed};
 use crate::log::clock::{millis, seconds};
 use crate::log::topics::earlier_layouts::{EarlierLayouts, Layout};
 use crate::log::{Feature, Log, NewRecord, Options};
@@ -159,7 +159,11 @@ impl Log {
         if original.is_taken {
             return Ok(Some(original));
         }
-        let is_resend = known.until_ns > now_ns && query.may_resend(&original, now_ns);
+        let is_released =
+            self.storage.dedup.released.contains((known.topic_id, original.partition, known.offset));
+        let is_resend = known.until_ns > now_ns
+            && (query.may_resend(&original, now_ns)
+                || (may_be_legacy_key(query.idempotency_key) && !is_released));
         if may_be_job && !is_generated_key(query.idempotency_key) {
             let checked = self.check((known.topic_id, original.partition), query.hash, now_ns)?;
             if checked.is_some_and(|it| it.is_taken && it.offset == original.offset) {
