@@ -36,6 +36,7 @@ from sprawl.features import Feature, require_feature
 _UNSETTLED_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased"})
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "cancelled": "cancelled",
+    "uncertain": "uncertain",
     "leased": "leased",
     "settled": "settled",
     "filtered": "settled",
@@ -113,7 +114,7 @@ class Cancellation(Struct, frozen=True):
             raise not_leader_error()
         place, due_ns = (request.topic_id, request.partition), found.stored["due_ns"]
         name = live.native.cancel(place, request.offset, ordering_key(found), due_ns, live.now_ns())
-        if name == "cancelled":
+        if name in {"cancelled", "uncertain"}:
             live.mark_busy()
             live.wake_unblocked_consumers()
             # The release goes first, so that no failure leaves a cancelled message with its key.

@@ -213,7 +213,12 @@ class RecordFeed:
             self._delivery.table.invalid.load(slot, {key: value})
         elif of is not None:
             listed = SubscriptionInfo(
-                of.name, of.config, slot_of_subscription(of.name), of.revision, of.creator
+                of.name,
+                of.config,
+                slot_of_subscription(of.name),
+                of.revision,
+                of.creator,
+                of.has_volatile_leases,
             )
         registry.put(number, listed)
         # No extra read is needed during the initial scan, which applies progress afterwards.

@@ -22,6 +22,8 @@ class SubscriptionInfo(NamedTuple):
     """Nonzero if the subscription is sharded."""
     creator: str = ""
     """The credential that created it. Set only in the entries of the registry."""
+    has_volatile_leases: bool = False
+    """As in ``LiveSubscription``. Set only in the entries of the registry."""
 
 
 def trie_entries(number: int, config: SubscriptionConfig) -> list[tuple[str, int]]:
@@ -52,6 +54,10 @@ class Registry:
     def get(self, number: int) -> SubscriptionInfo | None:
         """Return the subscription with this id, or None."""
         return self._by_number.get(number)
+
+    def with_volatile_leases(self) -> set[int]:
+        """Return the ids of the subscriptions that may lose leases in a failover."""
+        return {number for number, one in self._by_number.items() if one.has_volatile_leases}
 
     def put(self, number: int, listed: SubscriptionInfo | None) -> None:
         """Store the subscription with id ``number``, or remove it if ``listed`` is None.

@@ -56,7 +56,14 @@ def test_redrive_reaches_one_subscription_once(node, client):
 
 def test_message_is_intact_after_retention_and_can_fail_again(node, client):
     queue, letters = Queue(node, "again", max_attempts=2), client.dead_letters("again")
-    sent = client.publish("again", b"\xff", key=b"\xfe", headers={"h": b"\xfd"}, content_type="a/b")
+    sent = client.publish(
+        "again",
+        b"\xff",
+        key=b"\xfe",
+        headers={"h": b"\xfd"},
+        content_type="a/b",
+        idempotency_key="job-1",
+    )
     fail(queue, queue.pull())
     client.topics().purge("again")
     to_disk(node, "again.dead")
@@ -69,8 +76,10 @@ def test_message_is_intact_after_retention_and_can_fail_again(node, client):
         assert queue.pull() == []
         fields = [message[name] for name in ("topic", "base64", "key_base64", "content_type")]
         assert fields == ["again", "/w==", "/g==", "a/b"]
+        assert message["idempotency_key"] == "job-1"
         assert message["headers"] | {"redrive-letter": ""} == {
             "h": {"base64": "/Q=="},
+            "dead-letter-idempotency-key": "job-1",
             "redrive-letter": "",
             "redrive-origin": sent.id,
             "redrive-topic": "again",

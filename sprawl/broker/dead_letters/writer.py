@@ -32,7 +32,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
 from sprawl.features import Feature
-from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_LEASES_MAX
 from sprawl.native_types import ReadRequest
 
 PublishBatch = Callable[[OperationRouter, PublishRecords, int], Awaitable[list[RecordFailure]]]
@@ -122,7 +122,7 @@ class DeadLetterWriter:
         Permanently rejected ones stay pending, and at least one per partition is returned. Raises
         Unavailable or Timeout if a message cannot be read or the topic fails temporarily.
         """
-        count_max = live.native.partitions_count * SUBSCRIPTION_IN_FLIGHT_MAX
+        count_max = live.native.partitions_count * SUBSCRIPTION_LEASES_MAX
         outcome = await self._store(live, _new_copier(live), max(count_max, DEAD_LETTERS_AT_ONCE))
         if outcome.error is not None:
             raise outcome.error

@@ -1,7 +1,6 @@
 """Explain what one subscription has done with a message. Runs on the subscription's owner.
 
-Nothing is recorded for this purpose. The result comes from the partition leader's progress, the
-dead-letter topic and the redrive ledger.
+The result comes from the partition leader's progress, the dead-letter topic and the redrive ledger.
 """
 
 import asyncio
@@ -53,7 +52,7 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "delayed": ("delayed", "it is not due yet"),
     "retry": ("delayed", "it was nacked and waits for its next attempt"),
     "held": ("blocked", "earlier message {blocker} has the same key and is not settled"),
-    "fenced": ("blocked", "partitions were added, and its key may be unsettled in another one"),
+    "fenced": ("blocked", "its key may be in use after a redrive, or after partitions were added"),
     "invalid_progress": (
         "blocked",
         "the stored progress of its partition is invalid; seek to resume",
@@ -64,6 +63,15 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "skipped": ("skipped", "it was published before the subscription was created from latest"),
     "cancelled": ("cancelled", "it was cancelled"),
     "settled": ("acknowledged", "it was acknowledged"),
+}
+_CAUSE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
+    "acknowledged": ("acknowledged", "it was acknowledged"),
+    "skipped": ("skipped", "it was skipped by the start position or a seek"),
+    "dropped": (
+        "skipped",
+        "it was dropped by on_full, or its dead letter would have formed a loop",
+    ),
+    "dead_lettered": ("dead_lettered", "it failed, and its dead letter has been removed"),
 }
 
 
@@ -114,6 +122,8 @@ class DeliveryExplainer(Struct, frozen=True):
         # A copy can outlive its dead letter.
         if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
             return pending
+        if state.cause in _CAUSE_EXPLANATIONS and (state.cause != "dead_lettered" or not letters):
+            return describe_state(live, state)
         if not letters:
             found = describe_state(self.live, state)
             if found.state == "skipped" or await self._has_all_dead_letters():
@@ -129,7 +139,8 @@ class DeliveryExplainer(Struct, frozen=True):
         headers = {"redrive-origin": original.origin}
         for copy in await self._find_newest([topic], original.append_ns, headers):
             state = await self._inspect_message(copy.id)
-            if state.name in _STATE_EXPLANATIONS and state.name != "settled":
+            is_passed_over = state.name == "settled" and state.cause in {"skipped", "dropped"}
+            if is_passed_over or (state.name in _STATE_EXPLANATIONS and state.name != "settled"):
                 return self._describe_copy(state, copy.headers[DEAD_LETTER_ID_HEADER])
         return None
 
@@ -183,9 +194,15 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
     # Subscriptions from older versions have no record of their position.
     positioned = live.positioned or LastSeek(NEVER_NS)
     may_be_skipped = state.name == "settled" and state.append_ns < positioned.at_ns
-    name, reason = _STATE_EXPLANATIONS[
-        "skipped" if may_be_skipped and positioned.skipped_all else state.name
-    ]
+    is_before_start = may_be_skipped and positioned.skipped_all
+    if (
+        state.name == "settled"
+        and state.cause in _CAUSE_EXPLANATIONS
+        and not (is_before_start and state.cause == "skipped")
+    ):
+        return DeliveryStatus(*_CAUSE_EXPLANATIONS[state.cause])
+    # Without a stored cause, it is inferred from the last seek.
+    name, reason = _STATE_EXPLANATIONS["skipped" if is_before_start else state.name]
     reason = reason.format(blocker=state.blocker)
     if name == "waiting" and live.is_paused:
         reason = "the subscription is paused"

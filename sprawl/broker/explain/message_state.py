@@ -95,6 +95,7 @@ async def state_of(
         origin=origin_of(found)[0],
         append_ns=found.stored["append_ns"],
         has_dead_letters=live.native.dead_count > 0,
+        cause=native.cause,
     )
 
 

@@ -98,7 +98,8 @@ class Pulls:
         """Lease the next batch, or return None if no message arrives within ``wait_s``.
 
         ``pull_options`` holds the consumer's format and limits. With explicit acks, messages that arrive
-        during the wait may go straight to ``outlet``.
+        during the wait may go straight to ``outlet``. A caller that passes ``progress`` must commit
+        the leases before it sends them.
 
         Raises NotFound if the subscription is deleted, and Unavailable if it changes, moves or
         cannot be read. If the same request ``has_acked`` messages, returns None instead: an error
@@ -106,6 +107,8 @@ class Pulls:
         """
         if live.config.ack != "explicit":
             outlet = None
+        if progress is None:
+            self._subscriptions.note_volatile_leases(live)
         try:
             batch = await live.pull(
                 pull_options, 0 if self.is_draining else wait_s, outlet, progress=progress

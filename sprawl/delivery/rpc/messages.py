@@ -282,6 +282,7 @@ class MessageState(Struct, frozen=True, array_like=True):
     - ``detail``: the consumer's last error, or the filter header that the message lacks.
     - ``origin``: the id by which its dead letters refer to the message.
     - ``has_dead_letters``: whether this leader's partitions have ever had a dead letter.
+    - ``cause``: why a ``settled`` message is settled, as in ``RecordState``.
     """
 
     name: str
@@ -292,6 +293,7 @@ class MessageState(Struct, frozen=True, array_like=True):
     origin: str = ""
     append_ns: int = 0
     has_dead_letters: bool = False
+    cause: str = "unknown"
 
 
 class MessagePage(Struct, frozen=True, array_like=True):

@@ -60,6 +60,9 @@ class ShardLifecycle:
         self._awaiting_starts_by_owner: Final[dict[str | None, dict[int, None]]] = {}
         self._retry_queue: Final[dict[int, None]] = {}
         self._retry_ns = 0
+        # When this node last gained slots, and the subscriptions whose leases that may have lost.
+        self._slots_added_ns = 0
+        self._recovering: set[int] = set()
         self._changed: Final = asyncio.Event()
 
     async def wait_for_change(self) -> None:
@@ -100,6 +103,9 @@ class ShardLifecycle:
 
     def slots_added(self) -> None:
         """Queue all sharded subscriptions for reloading after this node gained slots."""
+        # A new leader cannot tell a failover from a transfer.
+        self._slots_added_ns = self._delivery.now_ns()
+        self._recovering = self._delivery.registry.with_volatile_leases()
         self.slots_removed()
         self._load_queue.update(
             dict.fromkeys(
@@ -232,7 +238,10 @@ class ShardLifecycle:
             (one.partition, inactive.with_pages(one), one.leases if inherits else None)
             for one in added
         ]
+        partitions_count = live.native.partitions_count
         self._delivery.loader.serve(live, served, scope, states)
+        if number in self._recovering and live.native.partitions_count > partitions_count:
+            live.mark_recovered(self._slots_added_ns)
         inactive.take(number, lambda saved: live.native.serves(saved.partition))
         if any(_needs_progress_rewrite(live, saved) for saved in added):
             live.native.mark_all_dirty()

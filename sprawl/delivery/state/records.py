@@ -140,6 +140,7 @@ class StoredSubscription:
     positioned: LastSeek | None = None
     creator: str = ""
     former_dead_letters: tuple[str, ...] = ()
+    has_volatile_leases: bool = False
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -156,6 +157,7 @@ class _ConfigRecord(Struct):
     creator: str = ""
     former_dead_letters: tuple[str, ...] = ()
     push_concurrency: int | None = None
+    volatile_leases: bool = False
 
 
 _Seconds = Annotated[float, Meta(ge=0, le=1 << 32)]
@@ -227,6 +229,7 @@ def config_record(
     positioned: LastSeek | None = None,
     creator: str = "",
     former_dead_letters: Sequence[str] = (),
+    has_volatile_leases: bool = False,
 ) -> tuple[bytes, bytes]:
     """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
 
@@ -248,6 +251,8 @@ def config_record(
         members["creator"] = creator
     if former_dead_letters:
         members["former_dead_letters"] = former_dead_letters
+    if has_volatile_leases:
+        members["volatile_leases"] = True
     value = orjson.dumps(members)
     if len(value) > TOPIC_STATE_BYTES_MAX:
         raise InvalidRequest(
@@ -376,4 +381,5 @@ def decode_config_record(value: bytes) -> StoredSubscription:
         record.positioned,
         record.creator,
         record.former_dead_letters,
+        has_volatile_leases=record.volatile_leases,
     )

@@ -70,7 +70,7 @@ class AckHandler:
         ``accepts_late`` also accepts an expired lease whose message was not delivered again.
         """
         live = self._table.get(name)
-        if verb == "start" and not live.allows_prefetch:
+        if verb == "start" and not live.stores_job_state:
             # Every lease counts as started, and older shards do not know the verb.
             verb = "extend"
         if verb not in EXTENDING_VERBS and seconds is not None and seconds > LEASE_S_MAX:

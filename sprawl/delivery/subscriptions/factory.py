@@ -59,7 +59,9 @@ class SubscriptionFactory:
         busy: set[LiveSubscription],
         counters: dict[str, int],
         now_ns: Callable[[], int],
+        write_leases: Callable[[LiveSubscription], object],
     ) -> None:
+        self._write_leases: Final = write_leases
         self._engine: Final = engine
         self._ack_signer: Final = seal
         self._due_for_maintenance: Final = busy
@@ -107,4 +109,5 @@ class SubscriptionFactory:
             self._counters,
             self._now_ns,
             revision,
+            write_leases=self._write_leases,
         )

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Final, Never, Protocol
 
 from sprawl._native import Subscription, topic_id_text, write_progress
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import LastSeek, config_record, slot_of_subscription
@@ -98,11 +99,14 @@ class LiveSubscription:
         counters: dict[str, int],
         now_ns: Callable[[], int],
         revision: int = 0,
+        *,
+        write_leases: "Callable[[LiveSubscription], object]",
     ) -> None:
         """Wrap ``native``, the subscription's Rust state machine.
 
         The subscription adds itself to the scheduler's ``busy`` set when used, and updates the
         node's metric ``counters``. ``revision`` is its configuration version if sharded, else 0.
+        ``write_leases`` schedules a write of its leases.
         """
         self.number: Final = number
         self.name: Final = name
@@ -119,6 +123,7 @@ class LiveSubscription:
         self.stalled_consumers: Final[set[int]] = set()
         self._due_for_maintenance = busy
         self._counters = counters
+        self._write_leases = write_leases
         self._now_ns = now_ns
         self._watcher: Watcher | None = None
         self._watch_target: Subscription | TopicWatch = native
@@ -136,6 +141,8 @@ class LiveSubscription:
         self.creator = ""
         # The dead-letter topics of earlier configurations, oldest first.
         self.former_dead_letters: tuple[str, ...] = ()
+        # Whether a consumer has pulled without waiting for its leases to be durable.
+        self.has_volatile_leases = False
         self._is_reading_disk = False
         self._is_scan_scheduled = False
         self._is_drained = False
@@ -183,8 +190,8 @@ class LiveSubscription:
         return self._close_error is None and not self.is_paused
 
     @property
-    def allows_prefetch(self) -> bool:
-        """Whether leases can be marked as unstarted."""
+    def stores_job_state(self) -> bool:
+        """Whether consumers ack explicitly, and the feature level allows prefetched leases."""
         return self.config.consumers_settle and self.native.supports(Feature.JOB_STATE)
 
     @property
@@ -227,6 +234,7 @@ class LiveSubscription:
             positioned=self.positioned,
             creator=self.creator,
             former_dead_letters=self.former_dead_letters,
+            has_volatile_leases=self.has_volatile_leases,
         )
 
     def connected_consumers(self) -> list[int]:
@@ -237,6 +245,12 @@ class LiveSubscription:
     def now_ns(self) -> int:
         """Return the node time."""
         return self._now_ns()
+
+    def mark_recovered(self, since_ns: int) -> None:
+        """Note that the leases granted just before a failure at ``since_ns`` may have been lost."""
+        now_ns, until_ns = self._now_ns(), since_ns + int(self.config.lease_s * SECOND_NS)
+        if now_ns < until_ns and self.stores_job_state:
+            self.native.mark_recovered(now_ns, until_ns)
 
     def mark_busy(self) -> None:
         """Schedule the subscription for maintenance in the next tick."""
@@ -288,6 +302,9 @@ class LiveSubscription:
             return None
         if limiter is not None:
             limiter.spend(self.native.messages)
+        if self.native.needs_commit and self.config.consumers_settle:
+            # A crash that loses this lease would let two jobs with one key run together.
+            self._write_leases(self)
         gaps = self.native.take_gaps()
         batch = PulledBatch(
             data, self.native.messages, tuple(map(_describe_gap, gaps)) if gaps else ()

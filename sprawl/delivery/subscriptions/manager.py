@@ -8,6 +8,8 @@ import logging
 import secrets
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from heapq import merge
 from itertools import islice, takewhile
 from operator import attrgetter
@@ -65,7 +67,7 @@ from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.delivery.subscriptions.workers import WORKER_ID_BIT, WorkerTable
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, SprawlError
 from sprawl.features import Feature, require_feature
 from sprawl.limits import (
     FORMER_DEAD_LETTER_TOPICS_MAX,
@@ -154,7 +156,12 @@ class Subscriptions:
         self._last_consumer_id = secrets.randbits(31)
         self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
         self.factory: Final = SubscriptionFactory(
-            engine, self.keyring.seal, self.scheduler.busy, self.metrics.counters, now_ns
+            engine,
+            self.keyring.seal,
+            self.scheduler.busy,
+            self.metrics.counters,
+            now_ns,
+            partial(self.writer.write_soon, with_leases=True),
         )
         self.loader: Final = SubscriptionLoader(
             self.table,
@@ -172,6 +179,9 @@ class Subscriptions:
         self.transactions: Final = TransactionTable(records, found)
         self._background_job_steps: Final = self._background_jobs()
         self.loader.take_over(slots, found)
+        for live in () if is_graceful_restart else self:
+            if live.has_volatile_leases:
+                live.mark_recovered(now_ns())
 
     def __contains__(self, name: str) -> bool:
         return name in self.table.by_name
@@ -309,7 +319,7 @@ class Subscriptions:
                 config.start, self.now_ns(), is_new=known is None and not offsets
             )
         if known is not None:
-            live.is_paused = known.is_paused
+            live.is_paused, live.has_volatile_leases = known.is_paused, known.has_volatile_leases
             live.positioned = live.positioned or known.positioned
             live.former_dead_letters = self._former_dead_letters(known, config.dead_letter)
         is_sharded = self.loader.can_shard if known is None else known.revision > 0
@@ -341,6 +351,18 @@ class Subscriptions:
         live.is_paused = is_paused
         self.records.write(live.slot, *live.config_record())
         live.wake_unblocked_consumers()
+
+    def note_volatile_leases(self, live: LiveSubscription) -> None:
+        """Record that a consumer of an owned subscription gets leases before they are durable.
+
+        After a crash or failover, a cancellation then allows for leases that were lost.
+        """
+        if live.has_volatile_leases or live.is_closed or not live.stores_job_state:
+            return
+        live.has_volatile_leases = True
+        # The pull must also work while the log rejects writes.
+        with suppress(SprawlError):
+            self.records.write(live.slot, *live.config_record())
 
     def seek(
         self, name: str, start: str | Offsets, positions: Positions | None = None
@@ -436,7 +458,7 @@ class Subscriptions:
             bytes_max=bytes_max,
             lease_ns=lease_ns,
             is_stream=is_stream,
-            is_prefetch=is_prefetch and live.allows_prefetch,
+            is_prefetch=is_prefetch and live.stores_job_state,
         )
 
     def new_consumer(self) -> int:
@@ -520,6 +542,7 @@ class Subscriptions:
         live = self.factory.create(starts.number, starts.name, starts.config, revision)
         live.is_paused, live.positioned = starts.is_paused, starts.positioned
         live.creator, live.former_dead_letters = starts.creator, starts.former_dead_letters
+        live.has_volatile_leases = starts.has_volatile_leases
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:

@@ -7,7 +7,6 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from sprawl.broker.engine import HiddenBy
 from sprawl.broker.explain.message import ExpiryCause
 from sprawl.broker.operations.requests.subscriptions import (
-    CancelResult,
     DeliveryState,
     PromoteResult,
 )
@@ -62,10 +61,14 @@ class CancelRequest(Struct, forbid_unknown_fields=True):
 
 
 class SubscriptionCancellation(TypedDict):
-    """The result in one subscription. `leased` and `settled` mean that it was too late."""
+    """The result in one subscription. `leased` and `settled` mean that it was too late.
+
+    With `uncertain`, the message is cancelled, but a consumer may have leased it before a failure.
+    """
 
     name: str
-    result: CancelResult
+    result: Literal["cancelled", "leased", "settled"]
+    uncertain: NotRequired[bool]
 
 
 class Cancellation(TypedDict):

@@ -130,9 +130,11 @@ class PullFastPath:
             return False
         worker = self._subscriptions.workers.touch(live, sender.name, sender.address)
         options = worker.batch_options(
-            limits, is_prefetch=sender.prefetches and live.allows_prefetch
+            limits, is_prefetch=sender.prefetches and live.stores_job_state
         )
         pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s, key)
+        if key is None:
+            self._subscriptions.note_volatile_leases(live)
         self.waiting[connection] = pull
         if not acks:
             pull.start()

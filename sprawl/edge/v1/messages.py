@@ -170,7 +170,12 @@ async def cancel(call: Call) -> Response:
     document: Cancellation = {
         "id": message_id,
         "cancelled": set(results.values()) == {"cancelled"},
-        "subscriptions": [{"name": name, "result": result} for name, result in results.items()],
+        "subscriptions": [
+            {"name": name, "result": "leased", "uncertain": True}
+            if result == "uncertain"
+            else {"name": name, "result": result}
+            for name, result in results.items()
+        ],
     }
     return json_response(document)
 

@@ -19,6 +19,7 @@ from sprawl.broker.subscriptions.admin import (
     seek_subscription,
 )
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
+from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put
 from sprawl.broker.subscriptions.listing import subscriptions_page
 from sprawl.broker.topics.names import check_topic_name
@@ -46,12 +47,13 @@ from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotAvailable, NotFound, Timeout, Unavailable
-from sprawl.features import Feature, describe_requirement
+from sprawl.features import Feature, describe_requirement, require_feature
 from sprawl.limits import (
     LEASE_S_MAX,
     PULL_MESSAGES_MAX,
     PUSH_CONCURRENCY_DEFAULT,
     READ_BYTES_MAX,
+    SUBSCRIPTION_IN_FLIGHT_MAX,
     SUBSCRIPTIONS_PAGE_MAX,
 )
 from sprawl.security import rights
@@ -93,9 +95,11 @@ async def _store(
     if "dead_letter" in fields:
         check_topic_name(config.dead_letter, location="/dead_letter")
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
+    live = call.broker.delivery.table.by_name.get(name)
+    stored = None if live is None else live.config
+    if "max_in_flight" not in fields:
+        config = with_default_in_flight(call.view.cluster, config, None if replaces else stored)
     if "from" not in fields:
-        live = call.broker.delivery.table.by_name.get(name)
-        stored = None if live is None else live.config
         start = await default_start_of_put(
             call.engine, call.principal, config, stored, replaces=replaces
         )
@@ -136,6 +140,9 @@ async def _store(
 
 def _require_supported_options(call: Call, config: SubscriptionConfig) -> None:
     """Raise NotAvailable if a member that became the owner would not keep one of the options."""
+    if config.max_in_flight > SUBSCRIPTION_IN_FLIGHT_MAX:
+        what = f"a max_in_flight above {SUBSCRIPTION_IN_FLIGHT_MAX}"
+        require_feature(call.view.cluster, Feature.JOB_STATE, what)
     concurrency = PUSH_CONCURRENCY_DEFAULT if config.push is None else config.push.concurrency
     is_set = {
         "fair": config.fair,

@@ -73,7 +73,7 @@ def cancel_in_one_subscription(node, name):
     assert (first.pull(), len(second.take(1))) == ([], 1)
     assert cancel(node, message_id) == (False, {name: "cancelled", second.name: "leased"})
     first.call("seek", **{"from": "earliest"})
-    assert len(first.take(1)) == 1
+    assert (first.pull(), first.stat("backlog")) == ([], 0)
 
 
 def remove_what_all_subscriptions_settled(node, name):

@@ -20,8 +20,10 @@ DeliveryState = Literal[
     "unknown",
 ]
 
-CancelResult = Literal["cancelled", "leased", "settled"]
-"""A cancellation comes too late for a message that is ``leased`` or ``settled``."""
+CancelResult = Literal["cancelled", "uncertain", "leased", "settled"]
+"""A cancellation comes too late for a message that is ``leased`` or ``settled``. An ``uncertain`` one
+is cancelled, but a consumer may have it. That result needs ``Feature.JOB_STATE``.
+"""
 
 PromoteResult = Literal["promoted", "waiting", "blocked", "leased", "settled"]
 """Either ``promoted``, or the state of a message that was not delayed."""
