@@ -122,6 +122,11 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[str]:
         parts = {field: stats[field] for field in ("in_flight", "waiting", "held", "delayed")}
         if is_exact and sum(parts.values()) > stats["backlog"]:
             yield f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}"
+        # Version 0.5.0 does not report it.
+        if "due" in stats and is_exact and stats["states"]["exact"]:
+            due = stats["backlog"] - sum(one.is_postponed for one in subscription.active)
+            if stats["due"] != due:
+                yield f"{subscription.name} has due={stats['due']}, expected {due}"
         if "lost" in stats["estimated"]:
             yield f"{subscription.name} lacks the counters of a partition leader"
 
@@ -165,8 +170,13 @@ def _expected_states(
         return states | {"dead_lettered"}
     if copies:
         return states
-    # The broker keeps no history per message, so it may not know why one is settled.
-    return states | {"acknowledged"} | ({"dead_lettered"} if "purged" in letters else set())
+    if delivery.has_cause and not letters:
+        return states | {delivery.state}
+    if delivery.has_cause and delivery.state == "dead_lettered" and letters == {"purged"}:
+        return states | {"dead_lettered"}
+    # Below feature level 12, the broker does not store why a message is settled. After a redrive,
+    # it reports the copy, which the model does not relate to a later seek.
+    return states | {"acknowledged", "skipped"} | ({"dead_lettered"} if letters else set())
 
 
 def _pending_copies(subscription: Subscription, message: Message) -> list[Delivery]:

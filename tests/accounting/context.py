@@ -2,9 +2,11 @@
 
 import random
 import time
+import uuid
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 from itertools import pairwise
 from typing import Any, TypeVar
 
@@ -48,6 +50,10 @@ class Context:
     random: random.Random
     model: Model
     steps: list[str] = field(default_factory=list)
+
+    @property
+    def has_job_state(self) -> bool:
+        return self.deployment.has_job_state
 
     def log(self, detail: str) -> None:
         """Add a detail to the description of the current step."""
@@ -119,23 +125,32 @@ class Context:
             self.log(f"{topic.name} is promoted")
 
     def publish(
-        self, topic: Topic, delay_s: float = 0, ttl_s: int = 0, reply_to: str | None = None
+        self,
+        topic: Topic,
+        delay_s: float = 0,
+        ttl_s: int = 0,
+        reply_to: str | None = None,
+        key: str | None = None,
     ) -> Message:
         self.make_writable(topic)
         payload = f"m{len(self.model.messages)}"
-        key = self.random.choice("abcd" if topic.is_compacted else [*"abcd", None, None])
+        key = key or self.random.choice("abcd" if topic.is_compacted else [*"abcd", None, None])
         options = {"Sprawl-Key": key, "Sprawl-Delay": delay_s, "Sprawl-TTL": ttl_s}
         options[f"Sprawl-Header-{REPLY_HEADER}"] = reply_to
         headers = {name: str(value) for name, value in options.items() if value}
         # A retry is deduplicated only within a partition.
         partition = self.random.randrange(TOPIC_CONFIGS[topic.original_name]["partitions"])
-        receipt = self.deployment.call(
+        send = partial(
+            self.deployment.call,
             "POST",
             f"/v1/topics/{topic.name}/messages",
             content=payload,
             headers=headers | {"Idempotency-Key": payload},
             params={} if key else {"partition": partition},
         )
+        receipt = send()
+        if delay_s and (resent := send())["id"] != receipt["id"]:
+            raise Violation(f"a publish got the receipt {receipt}, and its resend {resent}")
         position = receipt["partition"], receipt["offset"]
         message = Message(receipt["id"], payload, topic, *position, key, delay_s, reply_to=reply_to)
         message.has_idempotency_key = True
@@ -203,15 +218,39 @@ class Context:
                 if one.message.removed_by is not None and not one.is_copy:
                     self.settle(subscription, one, self.random.choice(VERBS))
 
-    def pull(self, subscription: Subscription, count: int) -> list[Delivery]:
-        """Lease up to ``count`` messages, each of which must be pending."""
-        response = self.deployment.call("POST", f"{subscription.path}:pull", {"max": count})
+    def pull(
+        self, subscription: Subscription, count: int, *, pull_id: str = "", prefetches: bool = False
+    ) -> list[Delivery]:
+        """Lease up to ``count`` messages, each of which must be pending.
+
+        In three of four steps, a pull has an id even if the caller gives none.
+        """
+        pull_id = pull_id or (uuid.uuid4().hex if len(self.steps) % 4 else "")
+        headers = {"Pull-Id": pull_id} if pull_id else {}
+        headers |= {"Prefetch": "true"} if prefetches else {}
+        path = f"{subscription.path}:pull"
+        response = self.deployment.call("POST", path, {"max": count}, headers=headers)
         subscription.has_unknown_leases |= self.deployment.was_retried
+        is_unstarted = response.get("prefetched", False)
+        if is_unstarted != (prefetches and self.has_job_state):
+            raise Violation(f"a pull with {headers} has prefetched={is_unstarted}")
         if any(gap["reason"] != "retention" for gap in response.get("gaps", [])):
             raise Violation(f"{subscription.name} reports gaps: {response['gaps']}")
-        return [self._lease(subscription, found) for found in response["messages"]]
+        is_durable = bool(pull_id) and self.has_job_state
+        return [
+            self.record_lease(subscription, found, is_durable=is_durable, is_unstarted=is_unstarted)
+            for found in response["messages"]
+        ]
 
-    def _lease(self, subscription: Subscription, found: dict[str, Any]) -> Delivery:
+    def record_lease(
+        self,
+        subscription: Subscription,
+        found: dict[str, Any],
+        *,
+        is_durable: bool,
+        is_unstarted: bool = False,
+    ) -> Delivery:
+        """Check a delivered message against the model, and record its lease."""
         key = found.get("headers", {}).get("redrive-letter", found["payload"])
         self.log(f"{subscription.name} gets {found['payload']} ({found['id']}) #{found['attempt']}")
         delivery = subscription.deliveries.get(key)
@@ -224,16 +263,51 @@ class Context:
         # A consumer may still get a value that compaction has replaced.
         is_replaced = delivery.state == "removed" and delivery.message.removed_by == "compaction"
         if is_replaced or subscription.may_repeat(delivery):
-            delivery.state = "pending"
+            delivery.state, delivery.next_attempt, delivery.last_error = "pending", None, None
         if not delivery.is_active or delivery.is_postponed:
             raise Violation(f"{subscription.name} must not get {delivery}")
         if self.model.is_valid(delivery.lease, time.time()):
             raise Violation(f"{subscription.name} got {delivery.message} while it was leased")
+        if (
+            delivery.next_attempt not in {None, found["attempt"]}
+            and not subscription.has_unknown_leases
+        ):
+            raise Violation(f"{subscription.name} got attempt {found['attempt']} of {delivery}")
+        if self.has_job_state:
+            self._check_job(subscription, delivery, found)
+        delivery.next_attempt = None
+        if delivery.lease is not None:
+            # That lease has expired, which is an error too.
+            delivery.last_error = None
+        delivery.holds_key = self.has_job_state and subscription.config["order"] == "key"
         until_s = datetime.fromisoformat(found["lease_until"]).timestamp()
         delivery.lease = Lease(
-            found["ack_id"], found["id"], found["attempt"], until_s, self.model.epoch
+            found["ack_id"],
+            found["id"],
+            found["attempt"],
+            until_s,
+            None if is_durable else self.model.epoch,
+            is_unstarted=is_unstarted,
+            needs_confirmation=found.get("confirm_start", False),
         )
         return delivery
+
+    def _check_job(
+        self, subscription: Subscription, delivery: Delivery, found: dict[str, Any]
+    ) -> None:
+        """Check that a delivered job has its id, and that no other job with its key is leased."""
+        message = delivery.message
+        if (
+            message.has_idempotency_key
+            and not delivery.is_copy
+            and found.get("idempotency_key") != message.payload
+        ):
+            raise Violation(f"{subscription.name} got {message} without its key: {found}")
+        for other in subscription.leased:
+            if other is not delivery and other.holds_key and other.message.shares_key_with(message):
+                self._observe_elections()
+                if self.model.is_valid(other.lease, time.time()):
+                    raise Violation(f"{subscription.name} got {delivery} beside {other}")
 
     def settle(
         self, subscription: Subscription, delivery: Delivery, verb: Verb, **options: object
@@ -246,19 +320,58 @@ class Context:
         assert lease is not None
         if self.model.may_reappear(delivery.message):
             verb = "ack"
-        body = {"ack_ids": [lease.ack_id], **(options if verb == "nack" else {})}
+        reason = f"attempt {lease.attempt} failed in step {len(self.steps)}"
+        body = {
+            "ack_ids": [lease.ack_id],
+            **({"reason": reason, **options} if verb == "nack" else {}),
+        }
         (result,) = self.deployment.call("POST", f"{subscription.path}:{verb}", body)["results"]
         was_retried = self.deployment.was_retried
         self.log(f"{subscription.name}: {verb} {delivery.message.payload} is {result}")
         if result == "ok" or (was_retried and not self._is_pending(subscription, lease)):
             subscription.settle(delivery, verb)
+            delivery.has_cause = self.has_job_state and not subscription.may_repeat(delivery)
+            if verb == "nack" and result == "ok":
+                delivery.next_attempt = lease.attempt + 1
+                delivery.last_error = reason if self.has_job_state else None
             return
+        delivery.last_error = None
         self._observe_elections()
         is_removable = delivery.message.removable_by and not delivery.is_copy
         is_excused = was_retried or is_removable or not self.model.is_valid(lease, time.time())
         if result != "stale" or not is_excused:
             raise Violation(f"{verb} of {delivery.message} in {subscription.name} is {result}")
         subscription.release(delivery)
+
+    def extend(self, subscription: Subscription, delivery: Delivery, **fields: Any) -> bool:
+        """Extend a lease, which must succeed while it is valid. Return whether it did."""
+        lease = delivery.lease
+        assert lease is not None
+        body = {"ack_ids": [lease.ack_id], **fields}
+        (result,) = self.deployment.call("POST", f"{subscription.path}:extend", body)["results"]
+        is_excused = self.deployment.was_retried or delivery.message.removable_by
+        self.log(f"{subscription.name}: extend {delivery.message.payload} {fields} is {result}")
+        if result == "ok":
+            if fields.get("started"):
+                delivery.lease = replace(lease, is_unstarted=False, needs_confirmation=False)
+            return True
+        self._observe_elections()
+        if result != "stale" or (self.model.is_valid(lease, time.time()) and not is_excused):
+            raise Violation(f"extend of {delivery.message} in {subscription.name} is {result}")
+        subscription.release(delivery)
+        return False
+
+    def expire(self, subscription: Subscription, delivery: Delivery) -> None:
+        """Let a lease time out. That uses an attempt unless the lease is unstarted."""
+        lease = delivery.lease
+        assert lease is not None
+        if self.extend(subscription, delivery, lease_s=0.1):
+            time.sleep(0.1)
+            subscription.release(delivery)
+            if self.has_job_state:
+                delivery.next_attempt = lease.attempt + (not lease.is_unstarted)
+            if not lease.is_unstarted:
+                delivery.last_error = None
 
     def drain(self, subscription: Subscription) -> None:
         """Acknowledge everything that is due. Every pending message must arrive."""

@@ -60,6 +60,8 @@ class Deployment:
             node.program = program or default
             node.start()
         self.stopped: list[NodeProcess] = []
+        self.has_job_state = True
+        """Whether all nodes have feature level 12. If not, they behave like version 0.5.0."""
         self.was_retried = False
         """Whether an earlier attempt of the last request may have taken effect."""
         # Polling uses a varying number of requests, which must not disturb the choice of steps.

@@ -16,6 +16,7 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
         rows = [row for page in pages for row in page["messages"]]
         states = {row["id"]: row["state"] for row in rows}
         previews = {row["id"]: row["preview"] for row in rows}
+        errors = {row["id"]: row["last_error"] for row in rows}
         if len(states) != len(rows):
             yield f"{name} lists a message twice: {rows}"
         is_complete = all(page["complete"] for page in pages)
@@ -28,6 +29,11 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
                 expected |= pending_states(model, subscription, one, time.time())
             if state not in expected:
                 yield f"{name} lists {message} as {state}, expected one of {expected}"
+            may_have_expired = subscription.has_unknown_leases or (
+                one.lease and not model.is_valid(one.lease, time.time())
+            )
+            if state and one.last_error not in {None, errors[message.id]} and not may_have_expired:
+                yield f"{name} lists {message} with {errors[message.id]!r}, not {one.last_error!r}"
             if state and previews[message.id] != message.payload:
                 yield f"{name} lists {message} with the payload {previews[message.id]}"
 

@@ -76,6 +76,14 @@ class Message:
     def ordering_key(self) -> str | None:
         return None if self.delay_s else self.key
 
+    def shares_key_with(self, other: "Message") -> bool:
+        """Whether key order keeps the two from being leased together."""
+        places = [(one.topic, one.partition, one.key) for one in (self, other)]
+        is_stored = (
+            self.removed_by is None and other.removed_by is None and not self.topic.is_deleted
+        )
+        return self.key is not None and places[0] == places[1] and is_stored
+
     def follows(self, other: "Message") -> bool:
         is_same_partition = (self.topic, self.partition) == (other.topic, other.partition)
         return is_same_partition and self.offset > other.offset
@@ -83,13 +91,18 @@ class Message:
 
 @dataclass(frozen=True)
 class Lease:
-    """A delivery that the test holds. It is valid until ``until_s``, unless ``epoch`` ends."""
+    """A delivery that the test holds. It is valid until ``until_s``, unless ``epoch`` ends.
+
+    A durable lease has no ``epoch``. An unstarted one was prefetched and has no confirmed start.
+    """
 
     ack_id: str
     message_id: str
     attempt: int
     until_s: float
-    epoch: tuple[int, int]
+    epoch: tuple[int, int] | None
+    is_unstarted: bool = False
+    needs_confirmation: bool = False
 
 
 @dataclass(eq=False)
@@ -103,6 +116,14 @@ class Delivery:
     follows_removed: bool = False
     """Whether an earlier keyed message of its partition was removed while it was pending."""
     is_promoted: bool = False
+    next_attempt: int | None = None
+    """The attempt number of its next lease, if that is certain."""
+    last_error: str | None = None
+    """The reason of its last nack, if the broker has stored it."""
+    has_cause: bool = False
+    """Whether the broker has stored why it is settled."""
+    holds_key: bool = False
+    """Whether its lease was granted under key order, which has applied ever since."""
 
     @property
     def is_postponed(self) -> bool:
@@ -233,12 +254,18 @@ class Subscription:
         self.lost.add(message.removed_by, is_certain=not self.may_be_uncounted(delivery))
         delivery.state = "removed"
 
-    def seek(self, delivery: Delivery, *, is_skipped: bool) -> None:
+    def seek(self, delivery: Delivery, *, is_skipped: bool, has_job_state: bool = True) -> None:
         """Move the position after a message, or to or before it."""
+        delivery.next_attempt = delivery.last_error = None
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.deferred = 0
-        if is_skipped:
-            delivery.state = "skipped"
+        delivery.has_cause &= has_job_state
+        if has_job_state and delivery.state == "cancelled":
+            # A seek back counts it again if it has expired.
+            self.lost.most += delivery.message.removed_by == "ttl"
+        elif is_skipped:
+            if not has_job_state or delivery.state in {"pending", "removed"}:
+                delivery.state, delivery.has_cause = "skipped", has_job_state
         elif delivery.message.removed_by is None:
             delivery.state = "pending"
         else:
@@ -339,4 +366,4 @@ class Model:
 
     def is_valid(self, lease: Lease | None, now_s: float) -> bool:
         """Whether the broker must still honour a lease."""
-        return lease is not None and lease.epoch == self.epoch and now_s < lease.until_s - 2
+        return lease is not None and lease.epoch in {None, self.epoch} and now_s < lease.until_s - 2

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 
 from sprawl.client.replies import ReplyAddress
 from tests.accounting.backups import check_backup, check_bucket_restore
@@ -174,13 +175,84 @@ def pull(context: Context) -> None:
     _lease(context)
 
 
-def _lease(context: Context) -> None:
-    subscription = context.choose(context.model.subscriptions)
+def _lease(context: Context, subscription: Subscription | None = None) -> None:
+    subscription = subscription or context.choose(context.model.subscriptions)
     for one in context.pull(subscription, context.random.randint(1, 8)):
         # A timeout of the last attempt would dead-letter the message at an unknown time.
         if one.lease is not None and subscription.is_last_attempt(one.lease):
             is_expiring = one.message.removable_by == "ttl"
             context.settle(subscription, one, "ack" if is_expiring else context.choose(VERBS))
+
+
+@operation(2)
+def repeat_pull(context: Context) -> None:
+    """Send a pull twice with one id. The repeat must lease nothing else."""
+    if not context.has_job_state:
+        raise NotApplicable
+    deployment, pull_id = context.deployment, f"step-{len(context.steps)}"
+    subscription = context.choose([one for one in context.model.subscriptions if one.active])
+    epoch = deployment.epoch()
+    leased = context.pull(subscription, context.random.randint(1, 8), pull_id=pull_id)
+    first = {one.lease.ack_id: one for one in leased if one.lease is not None}
+    found = deployment.call("POST", f"{subscription.path}:pull", {}, headers={"Pull-Id": pull_id})
+    subscription.has_unknown_leases |= deployment.was_retried
+    repeated = {one["ack_id"]: one for one in found["messages"]}
+    is_certain = first and not any(one.message.removable_by for one in leased)
+    if is_certain and repeated.keys() != first.keys() and deployment.epoch() == epoch:
+        raise Violation(f"the repeat of a pull got {found}, and the first got {leased}")
+    for ack_id in repeated.keys() - first.keys():
+        leased.append(context.record_lease(subscription, repeated[ack_id], is_durable=True))
+    for one in leased:
+        context.settle(subscription, one, context.choose(VERBS))
+
+
+@operation(3)
+def abandon_prefetched(context: Context) -> None:
+    """Prefetch messages, start some, and let the leases expire. Only a start uses an attempt."""
+    subscription = context.choose([one for one in context.model.subscriptions if one.active])
+    pull_id = f"step-{len(context.steps)}"
+    leased = context.pull(
+        subscription, context.random.randint(1, 8), pull_id=pull_id, prefetches=True
+    )
+    started = [one for one in leased if context.has_job_state and context.random.random() < 0.4]
+    for one in started:
+        context.extend(subscription, one, started=True)
+    if context.has_job_state and context.random.random() < 0.3:
+        _restart(context, is_graceful=False)
+    for one in leased:
+        if (lease := one.lease) is None:
+            continue
+        # A message that a timeout leaves with one attempt or none is isolated or dead-lettered.
+        is_near_end = subscription.is_last_attempt(replace(lease, attempt=lease.attempt + 1))
+        if one.message.removable_by or (is_near_end and not lease.is_unstarted):
+            context.settle(subscription, one, "ack")
+        else:
+            context.expire(subscription, one)
+
+
+@operation(2)
+def compete_for_key(context: Context) -> None:
+    """Lease a job whose key also has a dead letter, and make a delayed job with that key due."""
+    model = context.model
+    subscription = context.choose(
+        [one for one in model.subscriptions if one.config["order"] == "key"]
+    )
+    topic = context.choose([one for one in model.live_topics if subscription.reads(one)])
+    key = f"step-{len(context.steps)}"
+    context.drain(subscription)
+
+    def lease(message: Message) -> Delivery:
+        delivery = subscription.deliveries[message.payload]
+        context.wait_until(
+            f"{message} arrives", lambda: context.pull(subscription, 9) and delivery.lease
+        )
+        return delivery
+
+    context.settle(subscription, lease(context.publish(topic, key=key)), "term")
+    lease(context.publish(topic, key=key))
+    context.publish(topic, delay_s=0.2, key=key)
+    time.sleep(0.2)
+    _lease(context, subscription)
 
 
 @operation(8)
@@ -206,10 +278,13 @@ def cancel(context: Context) -> None:
         name = message.payload if message.has_idempotency_key and message.offset % 2 else message.id
         found = context.deployment.call("POST", f"/v1/messages/{name}:cancel")
         results = {one["name"]: one["result"] for one in found["subscriptions"]}
-        context.log(f"{message}: {results}")
+        uncertain = {one["name"] for one in found["subscriptions"] if one.get("uncertain")}
+        context.log(f"{message}: {results}, uncertain in {uncertain}")
         model.observe_slot_epoch(context.deployment.epoch())
         for subscription, delivery in model.deliveries_of(message):
             result = results.get(subscription.name)
+            if subscription.name in uncertain and model.faults:
+                result = "cancelled"
             if result not in _cancel_results(context, subscription, delivery):
                 raise Violation(f"cancel of {delivery} in {subscription.name} is {result}")
             if result == "cancelled":
@@ -221,6 +296,8 @@ def _cancel_results(context: Context, subscription: Subscription, delivery: Deli
         return {"cancelled"}
     if delivery.state != "pending":
         return {"settled", "cancelled"} if subscription.may_repeat(delivery) else {"settled"}
+    if delivery.lease is not None and delivery.lease.needs_confirmation:
+        return {"cancelled"}
     if context.model.is_valid(delivery.lease, time.time()):
         return {"leased"}
     may_be_leased = delivery.lease is not None or subscription.has_unknown_leases
@@ -307,7 +384,9 @@ def seek(context: Context) -> None:
     context.log(f"{subscription.name} to {start}")
     for one in subscription.deliveries.values():
         if start == "latest" or not one.is_copy:
-            subscription.seek(one, is_skipped=start == "latest")
+            subscription.seek(
+                one, is_skipped=start == "latest", has_job_state=context.has_job_state
+            )
 
 
 @operation(1)
@@ -321,7 +400,9 @@ def seek_partition(context: Context) -> None:
     for message in topic.messages:
         if message.partition == target.partition:
             delivery = subscription.deliveries[message.payload]
-            subscription.seek(delivery, is_skipped=target.follows(message))
+            subscription.seek(
+                delivery, is_skipped=target.follows(message), has_job_state=context.has_job_state
+            )
 
 
 @operation(2)
@@ -347,6 +428,8 @@ def edit(context: Context) -> None:
     elif name in {"fair", "order"}:
         changes["max_in_flight_per_key"] = 0
     subscription.config |= changes
+    for one in subscription.leased:
+        one.holds_key &= subscription.config["order"] == "key"
     context.deployment.call("PUT", f"{subscription.path}?replace=true", subscription.config)
     context.log(f"{subscription.name}: {changes}")
     context.model.reload(keeps_leases=True)
@@ -360,6 +443,8 @@ def redrive(context: Context) -> None:
     subscription, letters = _run_dead_letter_job(context, "redrive")
     for letter in letters:
         subscription.redrive(letter)
+    # The leases of earlier steps may hold the keys of the copies.
+    _lease(context, subscription)
 
 
 @operation(1.5)
@@ -615,7 +700,17 @@ def restore_bucket(context: Context) -> None:
 @operation(1.5)
 def restart(context: Context) -> None:
     """Stop or kill all nodes, and start them again."""
-    is_graceful = context.choose([True, False])
+    _restart(context, is_graceful=context.choose([True, False]))
+
+
+@operation(1)
+def kill_all(context: Context) -> None:
+    """Kill all nodes right after a pull. A pull with an id keeps its leases."""
+    _lease(context)
+    _restart(context, is_graceful=False)
+
+
+def _restart(context: Context, *, is_graceful: bool) -> None:
     context.log("SIGTERM" if is_graceful else "SIGKILL")
     for node in context.deployment.running:
         context.deployment.stop(node, is_graceful=is_graceful)

@@ -42,6 +42,19 @@ def test_failover_on_four_nodes(nodes: Nodes) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+def test_job_state(nodes, count):
+    steps = [
+        *(op.abandon_prefetched, op.repeat_pull, op.compete_for_key, op.kill_all, op.redrive),
+        *(op.abandon_prefetched, op.settle, op.cancel, op.fail_over, op.settle, op.seek),
+        *(op.rejoin, op.cancel, op.seek_partition, op.abandon_prefetched, op.edit, op.kill_all),
+        *(op.cancel, op.seek, op.compete_for_key, op.redrive, op.purge_dead_letters, op.seek),
+    ]
+    run(nodes, count, None, 1, steps)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("has_bucket", [False, True], ids=["disk", "bucket"])
 def test_incremental_backups(nodes, tmp_path, has_bucket):
     steps = [
