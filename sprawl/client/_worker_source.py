@@ -33,7 +33,7 @@ class _Finished(NamedTuple):
     def is_repeated_by(self, message: LeasedMessage) -> bool:
         """Return whether a delivery results from this attempt's expiry, not from a seek."""
         # A seek restarts the attempts. A refund repeats the number, and asks for a confirmed start.
-        is_refund = self.is_refundable and message.lease.has_confirm_start
+        is_refund = self.is_refundable and message.lease.requires_start_confirmation
         return message.attempt > self.attempt or (is_refund and message.attempt == self.attempt)
 
 

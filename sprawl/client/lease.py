@@ -25,7 +25,7 @@ class Lease:
         is_confidential: The message was end-to-end encrypted.
         is_started: The application has begun to process the message. Any thread may set this.
         is_prefetched: The node knows of no start, so it refunds the attempt if the lease expires.
-        has_confirm_start: The node has to confirm the start before the message is processed.
+        requires_start_confirmation: The node has to confirm the start before processing.
         is_interrupted: A stopping worker has cancelled the message's handler.
         is_overdue: A worker has cancelled the handler at its timeout.
         is_in_thread: A plain handler has not returned yet.
@@ -35,9 +35,24 @@ class Lease:
     """
 
     __slots__ = (
-        "__weakref__", "_acks", "ack_id", "has_confirm_start", "is_confidential", "is_in_thread",
-        "is_interrupted", "is_lost", "is_nacked", "is_overdue", "is_prefetched", "is_settled",
-        "is_started", "result", "seeks", "since_s", "term_reason", "until_s",
+        "__weakref__",
+        "_acks",
+        "ack_id",
+        "is_confidential",
+        "is_in_thread",
+        "is_interrupted",
+        "is_lost",
+        "is_nacked",
+        "is_overdue",
+        "is_prefetched",
+        "is_settled",
+        "is_started",
+        "requires_start_confirmation",
+        "result",
+        "seeks",
+        "since_s",
+        "term_reason",
+        "until_s",
     )  # fmt: skip
 
     def __init__(
@@ -52,7 +67,7 @@ class Lease:
         self.is_confidential = False
         self.is_started = False
         self.is_prefetched = False
-        self.has_confirm_start = False
+        self.requires_start_confirmation = False
         self.is_in_thread = False
         self.is_interrupted = False
         self.is_nacked = False
@@ -69,7 +84,7 @@ class Lease:
     @property
     def needs_confirmation(self) -> bool:
         """Whether processing must wait for ``Subscription.confirm_start``."""
-        return self.has_confirm_start and self.is_prefetched
+        return self.requires_start_confirmation and self.is_prefetched
 
     def is_kept(self, now_s: float) -> bool:  # noqa: ARG002 - kept for compatibility
         """Return whether the lease should still be extended. It has no time limit."""

@@ -468,7 +468,9 @@ class Subscription:
             )
             lease.seeks = self._seek_counter.value
         lease.is_prefetched = page.prefetched
-        lease.has_confirm_start = pulled.confirm_start or (page.prefetched and page.is_late)
+        lease.requires_start_confirmation = pulled.confirm_start or (
+            page.prefetched and page.is_late
+        )
         return None if lease is held else lease
 
     async def _extend_leases(self) -> None:

@@ -50,7 +50,7 @@ class Puller:
         self._wait_s = wait_s
         self._changed = asyncio.Event()
         # The pending acks of messages with confirmed starts, which may have no attempt left.
-        self._urgent_acks: set[asyncio.Future[Effect]] = set()
+        self._acks_before_start: set[asyncio.Future[Effect]] = set()
         self.is_stopping = False
 
     def wake(self) -> None:
@@ -73,11 +73,11 @@ class Puller:
         """Acknowledge a message in the background. Return False if the caller has to do it."""
         if self.is_stopping:
             return False
-        if message.lease.has_confirm_start:
+        if message.lease.requires_start_confirmation:
             # If the next handler crashed the worker first, this message could become a dead letter.
             result = source.track(message, message.ack())
-            self._urgent_acks.add(result)
-            result.add_done_callback(self._urgent_acks.discard)
+            self._acks_before_start.add(result)
+            result.add_done_callback(self._acks_before_start.discard)
         elif source.long_poll is None:
             source.finished.append(message)  # The next pull carries the ack.
         else:
@@ -207,7 +207,9 @@ class Puller:
         if self.is_stopping:
             source.release_buffered()
         started = source.take(count)
-        if started and (self._urgent_acks or any(one.lease.needs_confirmation for one in started)):
+        if started and (
+            self._acks_before_start or any(one.lease.needs_confirmation for one in started)
+        ):
             await self._confirm_starts(source, started)
         for message in started:
             lease = message.lease
@@ -226,7 +228,7 @@ class Puller:
 
     async def _confirm_starts(self, source: Source, messages: list[LeasedMessage]) -> None:
         """Wait for the confirmations that these messages need, and for the urgent acks."""
-        acks, confirm = list(self._urgent_acks), source.subscription.confirm_start
+        acks, confirm = list(self._acks_before_start), source.subscription.confirm_start
         try:
             await asyncio.gather(*(confirm(m) for m in messages if m.lease.needs_confirmation))
             if acks:

@@ -32,6 +32,7 @@ async def ensure_subscription(
 
     Raises:
         NotFound: It does not exist, and there are no ``topics``.
+        Conflict: It reads none of ``topics``, and ``update`` is not set.
     """
     try:
         config = (await admin.get(name)).config
@@ -47,6 +48,7 @@ async def ensure_subscription(
         config = (await admin.get(name)).config  # Another worker has just created it.
     differences = _find_differences(config, topics, options)
     if not update:
+        _require_shared_topic(name, config, topics)
         _warn_of_differences(name, differences)
     elif differences.keys() - {"from_"}:
         _log.warning(
@@ -64,7 +66,8 @@ async def declare_subscription(
     """Create a subscription for ``Client.subscription``, or return its stored settings.
 
     Raises:
-        Conflict: It has another ack mode, for which the application's code is not written.
+        Conflict: It has another ack mode, for which the application's code is not written, or
+            reads none of ``topics``.
     """
     try:
         return (await admin.put(name, topics=topics, **options)).config
@@ -74,8 +77,21 @@ async def declare_subscription(
         config = (await admin.get(name)).config
         if config.ack != options.get("ack", "explicit"):
             raise
+    _require_shared_topic(name, config, topics)
     _warn_of_differences(name, _find_differences(config, topics, options))
     return config
+
+
+def _require_shared_topic(
+    name: str, config: SubscriptionConfig, topics: Sequence[str] | None
+) -> None:
+    """Keep a consumer from acknowledging the jobs of another application that uses the same name."""
+    if topics is not None and set(topics).isdisjoint(config.topics):
+        raise Conflict(
+            f"subscription {name} reads {', '.join(config.topics)}, not {', '.join(topics)}; "
+            "choose another name, or edit the subscription",
+            code="subscription_conflict",
+        )
 
 
 def _warn_of_differences(name: str, differences: dict[str, str]) -> None:

@@ -43,6 +43,13 @@ test("an update delivers the backlog of an added topic, and close stops the work
   await running;
 });
 
+test("a worker does not take the jobs of other topics", async (context) => {
+  const client = connect(context);
+  await client.call("PUT", "/v1/subscriptions/taken", { topics: ["payments"] });
+  const running = client.worker("taken", () => {}, { topics: ["emails"] }).run();
+  await assert.rejects(running, { code: "subscription_conflict", message: /reads payments, not emails/ });
+});
+
 test("a token function times out after 20 s, and is then called again", async (context) => {
   context.mock.timers.enable({ apis: ["setTimeout"] });
   const results = [new Promise(() => {}), "fresh"];

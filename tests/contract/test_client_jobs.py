@@ -153,6 +153,14 @@ async def test_a_consumer_opens_an_edited_subscription_unless_its_ack_mode_diffe
         await client.subscription(name, topics=[name], ack="none").__aenter__()
 
 
+async def test_a_consumer_does_not_take_the_jobs_of_other_topics(client, name):
+    await client.subscriptions().put(name, topics=[name])
+    with pytest.raises(Conflict, match=f"reads {name}, not emails"):
+        await client.worker(name, print, topics=["emails"]).run()
+    with pytest.raises(Conflict, match=f"reads {name}, not emails"):
+        await client.subscription(name, topics=["emails"]).__aenter__()
+
+
 class Order(BaseModel):
     order_id: int = Field(alias="orderId")
     created: datetime

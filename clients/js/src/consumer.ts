@@ -67,7 +67,7 @@ export class Consumer {
   canRefill = false;
   isLongPolling = false;
   /** The pending acks of messages with confirmed starts, which may have no attempt left. */
-  readonly urgentAcks = new Set<Promise<unknown>>();
+  readonly acksBeforeStart = new Set<Promise<unknown>>();
   readonly #context: ConsumerContext;
   readonly #path: string;
   readonly #headers: Record<string, string>;
@@ -202,7 +202,7 @@ export class Consumer {
       this.#unconfirmed.delete(this.#unconfirmed.keys().next().value!);
     }
     if (settlement !== ACK) this.#settle(settlement, [lease]);
-    else if (lease.hasConfirmStart) this.#ackUrgently(lease);
+    else if (lease.requiresStartConfirmation) this.#ackBeforeNextStart(lease);
     else if (this.#finished.push(lease) === 1 && (this.isLongPolling || this.#isStopping)) {
       // Handlers that finish together share the request.
       this.#context.track(Promise.resolve().then(() => this.flushAcks()));
@@ -210,13 +210,13 @@ export class Consumer {
   }
 
   /** If the next handler crashed the worker before this ack, the message could become a dead letter. */
-  #ackUrgently(lease: Lease): void {
+  #ackBeforeNextStart(lease: Lease): void {
     if (this.#urgent.push(lease) > 1) return;
     // Handlers that finish together share the request.
     const request: Promise<unknown> = Promise.resolve()
       .then(() => Promise.all(this.#settle(ACK, this.#urgent.splice(0))))
-      .then(() => this.urgentAcks.delete(request));
-    this.urgentAcks.add(request);
+      .then(() => this.acksBeforeStart.delete(request));
+    this.acksBeforeStart.add(request);
     this.#context.track(request);
   }
 
@@ -302,7 +302,7 @@ export class Consumer {
     const lease = held ?? new Lease(wire, topic);
     lease.ackId = wire.ack_id;
     lease.isPrefetched = isPrefetched;
-    lease.hasConfirmStart = isPrefetched && (isLate || !!wire.confirm_start);
+    lease.requiresStartConfirmation = isPrefetched && (isLate || !!wire.confirm_start);
     if (held) return;
     const earlier = this.#unconfirmed.get(wire.id);
     // The handler has already run, but its result came too late.

@@ -29,7 +29,7 @@ export class Lease {
   /** Whether the node knows of no start, so that it refunds the attempt if the lease expires. */
   isPrefetched = false;
   /** Whether the node has to confirm the start before the handler runs. */
-  hasConfirmStart = false;
+  requiresStartConfirmation = false;
   /** Whether the handler has returned, thrown or timed out. */
   hasEnded = false;
   /** Set at the handler's timeout, and resolved when the handler ends. */
@@ -51,7 +51,7 @@ export class Lease {
   }
 
   get needsConfirmation(): boolean {
-    return this.hasConfirmStart && this.isPrefetched;
+    return this.requiresStartConfirmation && this.isPrefetched;
   }
 
   /** Created on demand, because it costs more than the rest of a job. */

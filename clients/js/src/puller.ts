@@ -144,7 +144,7 @@ export class Puller {
   }
 
   async #startHandlers(consumer: Consumer, countMax: number): Promise<number> {
-    const acks = this.#consumers.flatMap(({ urgentAcks }) => [...urgentAcks]);
+    const acks = this.#consumers.flatMap(({ acksBeforeStart }) => [...acksBeforeStart]);
     if (consumer.buffer.length && (acks.length || consumer.needsConfirmation(countMax))) {
       await Promise.all([consumer.confirmStarts(countMax), ...acks]);
       this.#hasChanged = true; // Messages may have been dropped, or have arrived meanwhile.

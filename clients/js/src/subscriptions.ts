@@ -1,6 +1,6 @@
 import { segment } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
-import { hasCode } from "./errors.js";
+import { hasCode, SprawlError } from "./errors.js";
 import { warnOnce } from "./reporting.js";
 
 /** The settings of a subscription, with the names and units of the HTTP API. */
@@ -76,6 +76,12 @@ export async function ensureSubscription(
     .join("; ");
   if (!differences) return config;
   if (!update) {
+    if (topics && !topics.some((topic) => config.topics.includes(topic))) {
+      // The worker would acknowledge the jobs of another application that uses the same name.
+      const found = `subscription ${name} reads ${config.topics.join(", ")}, not ${topics.join(", ")}`;
+      const detail = `${found}; choose another name, or edit the subscription`;
+      throw new SprawlError({ code: "subscription_conflict", status: 409, detail });
+    }
     // An operator's edit must not stop the next deployment.
     warnOnce(
       `subscription ${name}: using its stored settings, which differ from the given ones: ${differences}. ` +
