@@ -41,7 +41,8 @@ with Client(url) as client, client.subscription(name) as jobs:
 def test_only_the_message_that_crashes_the_worker_is_dead_lettered(broker, crash):
     queue = Queue(broker, crash, max_attempts=3, lease_s=1, retry=[0])
     queue.publish("job", "abcdef")
-    for _ in range(3):
+    # The first crash is refunded, because the broker was not told that the job had started.
+    for _ in range(4 if crash == "killed" else 3):
         command = [sys.executable, "-c", WORKER, broker.url, crash]
         worker = subprocess.run(command, capture_output=True, timeout=WAIT_S, check=False)
         assert worker.returncode == -9 or b"ValueError: poison" in worker.stderr

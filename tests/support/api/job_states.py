@@ -86,7 +86,7 @@ def list_and_count_as_explain_does(node, name):
 def promote_in_every_state(node, name):
     queue, other = _partitioned_queue(node, name), Queue(node, f"{name}-2", topics=[name])
     done, leased, retrying, blocked = (publish(node, name, "job", key=key) for key in "abcc")
-    scheduled = [publish(node, name, "later", key=key, delay_s=3600) for key in KEYS]
+    scheduled = [publish(node, name, "later", key=f"{key}2", delay_s=3600) for key in KEYS]
     taken = {one["id"]: one for one in queue.take(3)}
     assert queue.pull() == []
     queue.respond("ack", [taken[done]])
@@ -198,7 +198,7 @@ def keep_promotions_across(queue, crash):
     """Promote more jobs than the progress record lists, and check them after ``crash()``."""
     queue.publish("job", "a")
     # Delays this short make the first pull after a restore reload the schedule.
-    queue.publish("later", "b" * 150, delay_s=590)
+    queue.publish("later", [f"b{number}" for number in range(150)], delay_s=590)
     queue.respond("nack", queue.take(1), delay_s=86_400)
     assert queue.pull() == []
     retrying, kept, *scheduled, last = (one["id"] for one in listed(queue, "delayed", 1_000))

@@ -76,8 +76,8 @@ class Scenario:
         # Fair delivery parks expired leases. Until the replay, only an ack can reach those.
         is_late &= verb == "ack" or self.is_replayed or not self.config.get("fair")
         # After a restore, another message may have taken the key of an expired, delayed one.
-        offset = message["offset"]
-        is_late &= verb == "ack" or offset not in self.model.offsets("blocked")
+        job = self.model.jobs.get(message["offset"])
+        is_late &= verb == "ack" or not (job and job.was_delayed and job.ordering_key)
         ns = seconds * SECOND_NS
         expected = self.model.respond(
             verb, message["offset"], message["attempt"], ns, is_late=is_late

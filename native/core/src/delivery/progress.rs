@@ -239,8 +239,7 @@ impl Progress {
     pub(crate) fn finish_seek(&mut self, next: u64) {
         self.pass(next);
         self.since_ns = 0;
-        self.erase_settlements(self.next..u64::MAX);
-        self.settlements.known_from = self.settlements.known_from.min(self.next);
+        self.forget_settlements_from(self.next);
     }
 
     /// Returns `true` if the formats of feature level 12 are written.

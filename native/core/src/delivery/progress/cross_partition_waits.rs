@@ -4,6 +4,7 @@
 //! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
 use super::{Parked, Policy, Progress, Status};
+use hashbrown::HashMap;
 
 /// Parked records whose keys are reported. Later records count as not scanned.
 const REPORTED_PARKED_MAX: usize = 65_536;
@@ -74,14 +75,25 @@ impl Progress {
         self.parked.iter_from(from).map(|(_, parked)| parked).filter(|parked| parked.ordering_key() != 0)
     }
 
-    /// Returns the keys of the records that are leased or about to be, each with whether it is leased.
-    pub(crate) fn active_keys(&self) -> impl Iterator<Item = (u64, bool)> + '_ {
+    /// Returns the keys of the records that are leased or about to be.
+    pub(crate) fn active_keys(&self) -> impl Iterator<Item = u64> + '_ {
         let open = self.open.values().chain(self.keys.early.values()).filter(|open| open.key != 0);
-        open.filter_map(|open| match open.status {
-            Status::InFlight { .. } => Some((open.key, true)),
-            Status::Ready | Status::Fenced | Status::Suspect => Some((open.key, false)),
-            Status::Waiting { .. } | Status::Dead(_) => None,
-        })
+        open.filter(|open| !matches!(open.status, Status::Waiting { .. } | Status::Dead(_)))
+            .map(|open| open.key)
+    }
+
+    /// With key order, returns the keys in `wanted` that have a lease. This visits the smaller of the two sets.
+    pub(crate) fn leased_keys<T>(&self, wanted: &HashMap<u64, T>) -> Vec<u64> {
+        let blockers = wanted.keys().filter_map(|key| self.open.get(*self.keys.blockers.get(key)?));
+        let (blockers, open) = if wanted.len() < self.open.len() {
+            (Some(blockers), None)
+        } else {
+            (None, Some(self.open.values()))
+        };
+        let records =
+            blockers.into_iter().flatten().chain(open.into_iter().flatten()).chain(self.keys.early.values());
+        let leased = records.filter(|open| matches!(open.status, Status::InFlight { .. }));
+        leased.map(|open| open.key).filter(|key| wanted.contains_key(key)).collect()
     }
 
     /// Returns `true` if the keys of some restored leases are unknown until a replay.

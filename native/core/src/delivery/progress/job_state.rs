@@ -87,7 +87,9 @@ impl Progress {
 
     /// Applies the prefix to freshly decoded state. Without one, the earlier causes of settlements are unknown.
     pub(super) fn restore_job_state(&mut self, state: Option<JobState>) {
-        let Some(state) = state else { return self.forget_acks_below(self.resumed.end) };
+        let Some(state) = state else {
+            return self.forget_acks_below(if self.since_ns == 0 { self.resumed.end } else { u64::MAX });
+        };
         self.has_job_state = true;
         self.settlements.known_from = state.known_from;
         self.recovery = state.recovery.map(Box::new);

@@ -375,7 +375,7 @@ impl Progress {
         self.keys.out_of_order.split_off(&end);
         self.forget_last_errors(end..u64::MAX);
         if self.since_ns == 0 {
-            self.erase_settlements(end..u64::MAX);
+            self.forget_settlements_from(end);
         }
         self.cancelled.split_off(end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
 

@@ -88,7 +88,7 @@ impl Progress {
     }
 
     /// Removes the causes of a range of records.
-    pub(super) fn erase_settlements(&mut self, Range { start, end }: Range<u64>) {
+    fn erase_settlements(&mut self, Range { start, end }: Range<u64>) {
         while let Some((&first, &(last_end, cause))) =
             self.settlements.ranges.range(..end).next_back().filter(|(_, (last_end, _))| *last_end > start)
         {
@@ -100,6 +100,12 @@ impl Progress {
                 self.put_range(first, start, cause);
             }
         }
+    }
+
+    /// Removes the causes from `offset` on, because those records will be settled again.
+    pub(super) fn forget_settlements_from(&mut self, offset: u64) {
+        self.erase_settlements(offset..u64::MAX);
+        self.settlements.known_from = self.settlements.known_from.min(offset);
     }
 
     /// Removes the ranges that end at or below `start_offset`.

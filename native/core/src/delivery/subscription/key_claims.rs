@@ -107,7 +107,7 @@ impl Subscription {
         claims.version += 1;
         claims.is_incomplete = progress.has_unreplayed_leases();
         let new = Claim { version: claims.version, is_granted: false };
-        claims.by_key.extend(progress.active_keys().map(|(key, _)| (key, *known.get(&key).unwrap_or(&new))));
+        claims.by_key.extend(progress.active_keys().map(|key| (key, *known.get(&key).unwrap_or(&new))));
     }
 
     /// Returns `true` if this node claims keys, so that the other shards must be told.
@@ -146,8 +146,7 @@ impl Subscription {
             {
                 return None;
             }
-            let leased = source.progress.active_keys().filter(|(_, is_leased)| *is_leased);
-            keys.extend(leased.map(|(key, _)| key).filter(|key| self.claims.by_key.contains_key(key)));
+            keys.extend(source.progress.leased_keys(&self.claims.by_key));
         }
         Some(keys)
     }

@@ -436,12 +436,8 @@ impl Model {
                     (message.due_ns, message.is_grandfathered) =
                         (message.delayed_until_ns.unwrap_or(0), false);
                 }
-                let before = self.store.pages.clone();
                 self.write();
-                assert!(
-                    before.keys().all(|it| !self.store.pages.contains_key(it)),
-                    "a seek deletes all pages"
-                );
+                assert!(self.store.pages.len() <= 1, "a seek keeps only how records were settled");
             }
         }
         self.note_removals(false);
