@@ -170,6 +170,8 @@ def _expected_states(
         return states | {"dead_lettered"}
     if copies:
         return states
+    if delivery.may_lack_cause or not delivery.has_cause:
+        states |= {"unknown"}
     if delivery.has_cause and not letters:
         return states | {delivery.state}
     if delivery.has_cause and delivery.state == "dead_lettered" and letters == {"purged"}:

@@ -122,6 +122,8 @@ class Delivery:
     """The reason of its last nack, if the broker has stored it."""
     has_cause: bool = False
     """Whether the broker has stored why it is settled."""
+    may_lack_cause: bool = False
+    """Whether a seek has passed it while its key's backlog may have been stored as a range."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
 
@@ -260,6 +262,8 @@ class Subscription:
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.deferred = 0
         delivery.has_cause &= has_job_state
+        may_be_in_range = self.config.get("fair", False) or self.was_reloaded
+        delivery.may_lack_cause = is_skipped and (delivery.may_lack_cause or may_be_in_range)
         if has_job_state and delivery.state == "cancelled":
             # A seek back counts it again if it has expired.
             self.lost.most += delivery.message.removed_by == "ttl"

@@ -32,6 +32,7 @@ from sprawl.delivery.state.records import LastSeek
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import Expired, NotFound
+from sprawl.features import Feature
 from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
 
 _MS_NS: Final = 1_000_000
@@ -131,7 +132,8 @@ class DeliveryExplainer(Struct, frozen=True):
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
         if ledger.action_taken_on(letters[0].id) == "purge":
             return _describe_letter(letters[0], is_purged=True)
-        state = MessageState("settled", append_ns=letters[0].timestamp_ms * _MS_NS)
+        # A settled copy is removed with its cause. Nearly all are acknowledged.
+        state = MessageState("settled", append_ns=letters[0].timestamp_ms * _MS_NS, cause="")
         return self._describe_copy(state, letters[0].id)
 
     async def _explain_pending_copy(self, original: MessageState) -> DeliveryStatus | None:
@@ -210,6 +212,9 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
         reason = f"the subscription is at its max_rate of {live.config.max_rate:g}/s"
     elif name == "acknowledged" and may_be_skipped:
         reason += ", or skipped by the start position or a seek"
+        stores_causes = live.positioned is not None and live.native.supports(Feature.JOB_STATE)
+        if state.cause == "unknown" and stores_causes:
+            return DeliveryStatus("unknown", reason)
     elif name == "acknowledged" and live.config.on_full == "drop_oldest":
         reason += ", or dropped by on_full"
     elif state.detail and name != "acknowledged":
