@@ -211,6 +211,16 @@ class Context:
                     self.model.remove(message, message.removable_by)
                     self.log(f"{message.payload} is removed by {message.removed_by}")
 
+    def observe_cancellations(self) -> None:
+        """Find out which cancellations have outlasted a seek below feature level 12."""
+        for subscription in self.model.subscriptions:
+            for one in subscription.deliveries.values():
+                if one.may_stay_cancelled and not one.message.topic.is_deleted:
+                    one.may_stay_cancelled = False
+                    path = f"{subscription.path}/messages/{one.message.id}"
+                    if self.deployment.request("GET", path).json().get("state") == "cancelled":
+                        one.state = "cancelled"
+
     def settle_removed(self) -> None:
         """End the leases of removed messages, as a slow consumer would."""
         for subscription in self.model.subscriptions:

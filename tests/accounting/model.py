@@ -124,6 +124,8 @@ class Delivery:
     """Whether the broker has stored why it is settled."""
     may_lack_cause: bool = False
     """Whether a seek has passed it while its key's backlog may have been stored as a range."""
+    may_stay_cancelled: bool = False
+    """Whether a seek below feature level 12 has moved it. Version 0.5.0 forgets its cancellation."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
 
@@ -264,6 +266,7 @@ class Subscription:
         delivery.has_cause &= has_job_state
         may_be_in_range = self.config.get("fair", False) or self.was_reloaded
         delivery.may_lack_cause = is_skipped and (delivery.may_lack_cause or may_be_in_range)
+        delivery.may_stay_cancelled |= not has_job_state and delivery.state == "cancelled"
         if has_job_state and delivery.state == "cancelled":
             # A seek back counts it again if it has expired.
             self.lost.most += delivery.message.removed_by == "ttl"

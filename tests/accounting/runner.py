@@ -102,6 +102,7 @@ class Runner:
         deadline_s = time.monotonic() + CONVERGENCE_S
         pause_s = 0.05
         while True:
+            context.observe_cancellations()
             context.observe_removals()
             context.settle_removed()
             model.observe_slot_epoch(context.deployment.epoch())

@@ -68,6 +68,7 @@ def watched_subscriptions(at: "Delivery", *args: Any, **kwargs: Any) -> Subscrip
                 self._counters,
                 self._now_ns,
                 revision,
+                write_leases=self._write_leases,
             )
             live.at = at
             return live
