@@ -170,7 +170,7 @@ def _expected_states(
         return states | {"dead_lettered"}
     if copies:
         return states
-    if delivery.may_lack_cause or not delivery.has_cause:
+    if delivery.may_lack_cause or message.predates_job_state or not delivery.has_cause:
         states |= {"unknown"}
     if delivery.has_cause and not letters:
         return states | {delivery.state}

@@ -56,6 +56,8 @@ class Message:
     removed_by: Cause | None = None
     reply_to: str | None = None
     """The header that makes it a request."""
+    predates_job_state: bool = False
+    """Whether it was published below feature level 12, so that an ack may not be told from a seek."""
     batch_gaps: int = 0
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
 

@@ -99,6 +99,8 @@ class Runner:
     def _check(self) -> None:
         context, model = self.context, self.context.model
         sample = context.random.sample(model.messages, min(_SAMPLE_COUNT, len(model.messages)))
+        for message in () if context.has_job_state else model.messages:
+            message.predates_job_state = True
         deadline_s = time.monotonic() + CONVERGENCE_S
         pause_s = 0.05
         while True:
