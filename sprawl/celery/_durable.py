@@ -24,13 +24,8 @@ from sprawl.client import Client
 from sprawl.client._logging import get_logger
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import NotAllowed, StorageFull
-from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
-OPTIONS: Final[SubscriptionOptions] = {
-    "order": "none",
-    "max_attempts": 0,
-    "max_in_flight": SUBSCRIPTION_IN_FLIGHT_MAX,
-}
+OPTIONS: Final[SubscriptionOptions] = {"order": "none", "max_attempts": 0}
 # Ends a task that keeps killing its worker. A retry is a new message, which Celery counts itself.
 _ATTEMPTS_MAX: Final = 20
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}

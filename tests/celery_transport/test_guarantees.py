@@ -14,6 +14,7 @@ from tests.celery_transport.deployment import (
     kill_group,
     result_of,
 )
+from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.support.polling import TIMEOUT_S, until
 
 pytestmark = pytest.mark.long
@@ -177,6 +178,7 @@ def test_a_shutdown_costs_no_attempt_before_an_upgrade_is_finalized(tmp_path, no
     node.start()
     with Deployment(tmp_path, broker_url([node])) as deployment, Client(node.url) as client:
         describe = limit_attempts(broker_url([node]), client, "celery", 1)
+        assert describe().config.max_in_flight == 2_000
         worker = deployment.start_worker("w1", "-c1")
         deployment.send("hold", "running")
         deployment.send("record", "prefetched")
@@ -192,3 +194,17 @@ def test_a_shutdown_costs_no_attempt_before_an_upgrade_is_finalized(tmp_path, no
         deployment.start_worker("w2")
         until(lambda: describe().backlog == 0)
         assert deployment.runs() == ["running", "running done", "prefetched"]
+
+
+@pytest.mark.parametrize("cluster", [1], ids=["one-node"], indirect=True)
+def test_one_partition_serves_20_000_unacknowledged_tasks(connection, client, namespace):
+    queue, name = declare(connection), f"{namespace}.queue.jobs"
+    publish(connection, "task")
+    envelope = next(iter(client.read(name, follow=False))).data
+    with client.producer() as producer:
+        for _ in range(19_999):
+            producer.send(name, envelope)
+    received = consume(connection, queue)
+    while len(received) < 20_000:
+        receive(connection, received)
+    assert client.subscriptions().get(name).in_flight == 20_000
