@@ -40,3 +40,13 @@ def test_queues_are_ranked_by_their_due_jobs(page, node):
     page.expect("Due\n9", ".stats div")
     page.click("Overview")
     page.expect("Due\n18", ".stats div")
+
+
+def test_a_job_that_a_seek_passed_is_shown_as_skipped(page, node):
+    with Client(node.url) as client:
+        client.subscriptions().put("reports", topics=["reports"])
+        receipt = client.publish("reports", "job")
+        client.subscriptions().seek("reports", "latest")
+    page.open(node, f"messages/{receipt.id}")
+    page.expect("Skipped", ".badge.warn")
+    page.expect("seek", "td[data-label=Reason]")

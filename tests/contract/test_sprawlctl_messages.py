@@ -138,6 +138,15 @@ def test_due_omits_delayed_jobs(ctl, client, topic):
     assert ["due", "1"] in map(str.split, ctl("subscription", "show", topic).out.splitlines())
 
 
+def test_explain_tells_a_seek_from_an_ack(ctl, client, topic):
+    ctl("subscription", "create", topic, topic)
+    acked, skipped = client.publish(topic, "first"), client.publish(topic, "second")
+    ctl("pull", topic, "--ack", "--limit=1")
+    client.subscriptions().seek(topic, "latest")
+    assert f"{topic}: acknowledged" in ctl("message", "explain", acked.id).out
+    assert re.search(f"{topic}: skipped\n.*seek", ctl("message", "explain", skipped.id).out)
+
+
 def test_tables_have_counters_and_no_json(ctl, client, topic):
     ctl("subscription", "create", topic, topic, f"{topic}.b")
     ctl("schedule", "create", topic, f"{topic}.c", "--every=1d", "-H", "a=1")
