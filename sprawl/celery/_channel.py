@@ -17,7 +17,7 @@ from sprawl.celery._inbox import Inbox
 from sprawl.celery._publisher import Publisher
 from sprawl.celery._receiver import Consumer, Delivery, Receiver
 from sprawl.celery._session import Session
-from sprawl.celery._subscriptions import ACK, REQUEUE
+from sprawl.celery._subscriptions import ACK
 from sprawl.celery._topology import Topology, count_waiting
 from sprawl.client._logging import get_logger
 
@@ -203,7 +203,7 @@ class Channel(StdChannel):
             if (message := self._decode(delivery, no_ack)) is None:
                 return False
             is_deferred = _worker.reports_start(self, message.headers.get("task"))
-            if not (is_deferred or self.start_task(delivery.tag)):
+            if not (is_deferred or self._receiver.start_attempt(delivery.tag, in_pool=False)):
                 return False
             if task_id := self._revoked_task_id(delivery, message):
                 with _worker.revoking(task_id):
@@ -223,8 +223,12 @@ class Channel(StdChannel):
         return consumer_tag
 
     def start_task(self, delivery_tag: int) -> bool:
-        """Count a message's attempt. If this returns False, the message must not be processed."""
-        return self._receiver.start_attempt(delivery_tag)
+        """Count a task's attempt. If this returns False, the task must not run."""
+        return self._receiver.start_attempt(delivery_tag, in_pool=True)
+
+    def finish_task(self, delivery_tag: int) -> None:
+        """Record that a task has returned or raised, so that a requeue is not due to a crash."""
+        self._receiver.finish_attempt(delivery_tag)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         if receiver := self._receivers.get(os.getpid()):
@@ -250,13 +254,13 @@ class Channel(StdChannel):
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         if requeue:
-            self._receiver.settle(delivery_tag, REQUEUE)
+            self._receiver.requeue(delivery_tag)
         else:
             self._receiver.discard(delivery_tag, "rejected by the consumer")
 
     def basic_recover(self, requeue: bool = False) -> None:  # noqa: ARG002
         for tag in self._receiver.delivered_tags():
-            self._receiver.settle(tag, REQUEUE)
+            self._receiver.requeue(tag)
 
     def _update_consumers(self, queue: str) -> None:
         if receiver := self._receivers.get(os.getpid()):

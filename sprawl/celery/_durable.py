@@ -19,15 +19,13 @@ from typing import Final
 from sprawl.celery._bindings import Binding, BindingTable, default_binding
 from sprawl.celery._names import qualify
 from sprawl.celery._priorities import PRIORITIES
-from sprawl.celery._source import Source
+from sprawl.celery._source import DEFAULT_MAX_ATTEMPTS, Source
 from sprawl.client import Client
 from sprawl.client._logging import get_logger
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import NotAllowed, StorageFull
 
 OPTIONS: Final[SubscriptionOptions] = {"order": "none", "max_attempts": 0}
-# Ends a task that keeps killing its worker. A retry is a new message, which Celery counts itself.
-_ATTEMPTS_MAX: Final = 20
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}
 _DEAD_LETTER_RETENTION: Final = {"age_s": 14 * 86_400}
 _STEP_CACHE_S: Final = 2.0
@@ -165,7 +163,7 @@ class DurableQueues:
         dead = qualify(self._namespace, "dead", queue)
         options: SubscriptionOptions = {
             **OPTIONS,
-            "max_attempts": _ATTEMPTS_MAX,
+            "max_attempts": DEFAULT_MAX_ATTEMPTS,
             "from_": "earliest",
             "dead_letter": dead,
         }

@@ -181,16 +181,26 @@ class Publisher:
             self._session.client.publish(**self._arguments(message, queue, step or 0))
 
     async def _send_async(self, message: _Message) -> None:
+        if not message.revoked_ids:
+            await self._send_to_queues(message)
+            return
+        revocations = self._session.revocations
+        try:
+            is_stored = await revocations.store(message.revoked_ids)
+        except SprawlError:
+            await self._send_to_queues(message)  # The running workers must still hear of it.
+            raise
+        await self._send_to_queues(message)
+        if is_stored:
+            await revocations.promote(message.revoked_ids)
+
+    async def _send_to_queues(self, message: _Message) -> None:
         topology, route = self._topology, (message.exchange, message.routing_key)
-        revocations, revoked_ids = self._session.revocations, message.revoked_ids
-        has_revoked = bool(revoked_ids) and await revocations.store(revoked_ids)
         queues = topology.cached_route(*route)
         for queue in queues or await topology.route(*route, is_transient=message.is_transient):
             if (step := self._cached_step(queue, message)) is None:
                 step = await topology.durable.resolve_step(queue, message.priority_step)
             await self._send_to_queue(message, queue, step)
-        if has_revoked:
-            await revocations.promote(revoked_ids)
 
     async def _send_to_queue(self, message: _Message, queue: str, step: int) -> None:
         """Publish under the task's key if it is free. Celery allows several tasks with one id."""

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from kombu.exceptions import ConnectionError as KombuConnectionError
 
@@ -23,6 +24,7 @@ from sprawl.celery._session import Session
 from sprawl.celery._source import Source
 from sprawl.celery._subscriptions import ACK, RELEASE, REQUEUE, Settle, SharedSubscription
 from sprawl.client import LeasedMessage, bounds
+from sprawl.client.lease import Lease
 from sprawl.errors import NotFound, SprawlError
 
 # Pulls are short, so that closing can wait for them. The messages of a cancelled pull would be
@@ -90,6 +92,8 @@ class Receiver:
         self._unacked: dict[int, Delivery] = {}
         # Messages that were requeued on closing. Celery may still acknowledge them.
         self._requeued: dict[int, Delivery] = {}
+        # The tasks that a worker's pool has started, and that have yet to return or raise.
+        self._unfinished: WeakSet[Lease] = WeakSet()
         self._capacity_changed = asyncio.Event()
         self._pullers: list[_Puller] = []
         self._last_rank = (0, 0)
@@ -112,8 +116,21 @@ class Receiver:
         if delivery := self._unacked.pop(tag, None) or self._requeued.pop(tag, None):
             self._session.loop.soon(partial(self._send, delivery, action))
 
-    def start_attempt(self, tag: int) -> bool:
-        """Mark a message as started, or release it and return False if it may not start."""
+    def requeue(self, tag: int) -> None:
+        """Return a message to its queue, unless it is settled."""
+        if delivery := self._unacked.get(tag) or self._requeued.get(tag):
+            self.settle(tag, self._requeue_action(delivery))
+
+    def finish_attempt(self, tag: int) -> None:
+        """Record that a task has ended without a crash or a timeout."""
+        if delivery := self._unacked.get(tag):
+            self._unfinished.discard(delivery.message.lease)
+
+    def start_attempt(self, tag: int, *, in_pool: bool) -> bool:
+        """Mark a message as started, or release it and return False if it may not start.
+
+        A start ``in_pool`` counts as a crash until ``finish_attempt``.
+        """
         if (delivery := self._unacked.get(tag)) is None:
             return tag not in self._requeued
         lease = delivery.message.lease
@@ -123,6 +140,8 @@ class Receiver:
             may_start = lease.is_started = not lease.is_lost
         if not may_start:
             self.settle(tag, RELEASE)
+        elif in_pool:
+            self._unfinished.add(lease)
         return may_start
 
     def discard(self, tag: int, reason: str) -> None:
@@ -239,11 +258,19 @@ class Receiver:
                 continue
             if delivery := self._unacked.pop(tag, None):
                 self._requeued[tag] = delivery
-                self._send(delivery, REQUEUE if delivery.message.lease.is_started else RELEASE)
+                self._send(delivery, self._requeue_action(delivery))
         if self._unacked:
             # Celery ends a task before it decides to acknowledge it, so check again after a delay.
             tags = [tag for tag, will_settle in surviving.items() if not will_settle()]
             asyncio.get_running_loop().call_later(_POLL_S, self._requeue_finished, surviving, tags)
+
+    def _requeue_action(self, delivery: Delivery) -> Settle:
+        lease = delivery.message.lease
+        if not lease.is_started:
+            return RELEASE
+        if lease in self._unfinished:
+            return REQUEUE
+        return delivery.subscription.requeue_action(delivery.message)
 
     def _open(self, source: Source) -> Coroutine[Any, Any, SharedSubscription]:
         return self._session.subscriptions.open(source, self._session.lease_s)

@@ -10,6 +10,8 @@ from sprawl.client.subscriptions import SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import Conflict, NotFound
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
+# Ends a task that keeps killing its worker. A retry is a new message, which Celery counts itself.
+DEFAULT_MAX_ATTEMPTS: Final = 20
 _INHERITED_SETTINGS: Final = (
     "durability",
     "discard",

@@ -5,6 +5,7 @@ Celery has no hook that can hold a task back once the pool has room for it, so t
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from sprawl.client._logging import get_logger
@@ -39,6 +40,7 @@ class _Submitter:
         request = getattr(options.get("accept_callback"), "__self__", None)
         channel = getattr(getattr(request, "message", None), "channel", None)
         if hasattr(channel, "start_task"):
+            options["callback"] = partial(_finish, request, options["callback"])
             if self._is_queueing:
                 task = _QueuedTask(request, target, options["accept_callback"], options["callback"])
                 target = task.run
@@ -77,6 +79,12 @@ class _QueuedTask:
     def finish(self, result: Any) -> None:
         if self._is_started:
             self._on_finished(result)
+
+
+def _finish(request: Any, on_finished: Callable[[Any], None], result: Any) -> None:
+    """Handle a task's result or exception. The pool reports crashes and timeouts elsewhere."""
+    request.message.channel.finish_task(request.message.delivery_tag)
+    on_finished(result)
 
 
 def _start(request: Any) -> bool:

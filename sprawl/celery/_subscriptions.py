@@ -19,7 +19,7 @@ from weakref import WeakSet
 import msgspec
 
 from sprawl.celery._outage import OutageDetector
-from sprawl.celery._source import Source
+from sprawl.celery._source import DEFAULT_MAX_ATTEMPTS, Source
 from sprawl.client import LeasedMessage, Subscription, bounds, forking
 from sprawl.client._logging import get_logger
 from sprawl.client.ack_batcher import Effect
@@ -108,8 +108,8 @@ class SharedSubscription:
             else:
                 self._leases.add(message.lease)
                 messages.append(message)
-        is_ambiguous = any(one.attempt == 1 and one.lease.needs_confirmation for one in messages)
-        if is_ambiguous and self._pulled_s - self._described_s >= _CONFIG_CACHE_S:
+        needs_limit = any(one.attempt > 1 or one.lease.needs_confirmation for one in messages)
+        if needs_limit and self._pulled_s - self._described_s >= _CONFIG_CACHE_S:
             self._described_s = self._pulled_s
             with suppress(SprawlError):
                 self._max_attempts = (await self._describe()).config.max_attempts
@@ -121,6 +121,15 @@ class SharedSubscription:
         A first attempt needs a confirmation if it was refunded, or if it is also the last.
         """
         return message.attempt > 1 or (message.lease.needs_confirmation and self._max_attempts != 1)
+
+    def requeue_action(self, message: LeasedMessage) -> Settle:
+        """Return how to requeue a message on the application's request. Any thread may call this.
+
+        The default limit is only for crashes, but one that an operator has set also covers requeues.
+        The first one always counts, because that marks the message as redelivered.
+        """
+        is_free = message.attempt > 1 and self._max_attempts == DEFAULT_MAX_ATTEMPTS
+        return RELEASE if is_free else REQUEUE
 
     async def confirm(self, message: LeasedMessage) -> bool:
         """Return whether a node has durably counted a message's attempt."""

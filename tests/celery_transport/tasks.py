@@ -72,6 +72,14 @@ def requeue(label, times):
         raise Reject(requeue=True)
 
 
+@app.task(name="kill_process")
+def kill_process(times):
+    record("crashed")
+    if Path("runs").read_text().count("crashed") <= times:
+        os._exit(1)
+    hold("survived")
+
+
 @app.task(name="kill_worker")
 def kill_worker():
     record("killer")

@@ -128,12 +128,36 @@ def test_a_task_that_kills_its_workers_is_the_only_dead_letter(
 
 
 @pytest.mark.parametrize("cluster", [1], ids=["one-node"], indirect=True)
-def test_redeliveries_are_limited_by_default(tmp_path, url, client, namespace):
-    with Deployment(tmp_path, url) as deployment:
-        deployment.send("requeue", "endless", 1_000)
+@pytest.mark.usefixtures("each_celery")
+def test_the_default_limit_counts_crashes_but_not_requeues(tmp_path, url, client, namespace):
+    name = f"{namespace}.queue.celery"
+    with Deployment(tmp_path, url, worker_lost_wait=0.1) as deployment:
         deployment.start_worker()
-        until(lambda: client.subscriptions().get(f"{namespace}.queue.celery").dead_letters == 1)
-        assert len(deployment.runs()) == 20
+        deployment.call("requeue", "requeued", 30)
+        assert len(deployment.runs()) == 31
+        until(lambda: client.subscriptions().get(name).backlog == 0)
+        deployment.send("kill_process", 2)
+        until(lambda: "survived" in deployment.runs())
+        (leased,) = client.get(f"/v1/subscriptions/{name}/messages")["messages"]
+        assert (leased["attempts"], client.subscriptions().get(name).config.max_attempts) == (3, 20)
+
+
+@pytest.mark.parametrize("cluster", [1], ids=["one-node"], indirect=True)
+def test_kombu_requeues_without_a_limit_until_an_operator_sets_one(connection, client, namespace):
+    queue, name = declare(connection), f"{namespace}.queue.jobs"
+    publish(connection, "task")
+    for count in range(30):
+        message = until(queue.get)
+        assert message.delivery_info["redelivered"] == (count > 0)
+        message.requeue()
+    client.subscriptions().edit(name, max_attempts=5)
+
+    def is_dead_lettered():
+        if message := queue.get():
+            message.requeue()
+        return client.subscriptions().get(name).dead_letters == 1
+
+    until(is_dead_lettered)
 
 
 @pytest.mark.usefixtures("each_celery")
@@ -203,7 +227,7 @@ def test_one_partition_serves_20_000_unacknowledged_tasks(connection, client, na
     envelope = next(iter(client.read(name, follow=False))).data
     with client.producer() as producer:
         for _ in range(19_999):
-            producer.send(name, envelope)
+            producer.publish(name, envelope)
     received = consume(connection, queue)
     while len(received) < 20_000:
         receive(connection, received)

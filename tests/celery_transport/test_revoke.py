@@ -9,6 +9,7 @@ from celery.exceptions import TaskRevokedError
 
 from sprawl.celery._revocations import Revocations
 from sprawl.client import Client
+from sprawl.errors import TooLarge
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from tests.celery_transport.deployment import Deployment, enable_priorities, kill_group, result_of
@@ -95,6 +96,18 @@ def test_an_id_can_be_reused_once_its_revocation_has_expired(tmp_path, url):
         deployment.start_worker("w1", "-c1")
         until(deployment.runs)
         assert deployment.runs() == ["second"]
+
+
+@LONG
+@ONE_NODE
+def test_running_workers_hear_of_a_revocation_that_is_not_stored(tmp_path, url, client, namespace):
+    client.topics().put(f"{namespace}.revoked", max_message_bytes=1_024)
+    task_ids = [f"task-{number}" for number in range(200)]
+    with Deployment(tmp_path, url, result_backend=None) as deployment:
+        deployment.start_worker()
+        with pytest.raises(TooLarge):
+            deployment.app.control.revoke(task_ids)
+        assert set(deployment.inspect().revoked()["w1@test"]) == set(task_ids)
 
 
 @pytest.mark.medium
