@@ -23,7 +23,7 @@ from sprawl.celery._priorities import step_of
 from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
 from sprawl.client._logging import get_logger
-from sprawl.errors import Conflict, SprawlError, StorageFull
+from sprawl.errors import Conflict, RateLimited, SprawlError, StorageFull
 
 # Kombu passes the same properties to every attempt. This one holds the message after a failure.
 _RETRY_PROPERTY: Final = "sprawl_retry"
@@ -95,7 +95,10 @@ class Publisher:
                 self._send_from_task(message, is_retry=headers.get("id") == task_id)
             else:
                 self._send_until(message, time.monotonic() + self._session.outage_wait_s)
-        except SprawlError:
+        except SprawlError as error:
+            if message.revoked_ids and isinstance(error, RateLimited):
+                # Kombu would retry a control command without end, even at a partition quota.
+                raise OperationalError(f"cannot store the revocation: {error}") from error
             properties[_RETRY_PROPERTY] = message
             raise
 

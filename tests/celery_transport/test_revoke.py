@@ -6,12 +6,14 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from celery import chord
 from celery.exceptions import TaskRevokedError
+from kombu.exceptions import OperationalError
 
 from sprawl.celery._revocations import Revocations
 from sprawl.client import Client
+from sprawl.client.sync import Client as SyncClient
 from sprawl.errors import TooLarge
 from sprawl.security.auth_file import create_token
-from sprawl.security.principal import Principal
+from sprawl.security.principal import Principal, Quotas
 from tests.celery_transport.deployment import Deployment, enable_priorities, kill_group, result_of
 from tests.support.polling import TIMEOUT_S, until
 
@@ -154,3 +156,21 @@ def test_a_token_without_rights_to_the_topic_still_revokes_by_broadcast(tmp_path
         assert deployment.call("add", 1, 2) == 3
         assert "Only the running workers" in caplog.text
         assert deployment.log("w1").count("before this worker started may run") == 1
+
+
+@LONG
+def test_revoke_fails_at_the_partition_quota_after_its_broadcast(tmp_path, nodes):
+    topics = ("celery.>",)
+    rights = {"publish": topics, "read": topics, "manage": topics, "subscriptions": ("celery.*",)}
+    principal = Principal(name="worker", quotas=Quotas(partitions=20), **rights)
+    token = create_token(tmp_path / "auth.conf", principal)
+    node = nodes.start("n0", SPRAWL_AUTH_FILE=str(tmp_path / "auth.conf"))
+    url = node.url.replace("http://", f"sprawl://:{token}@")
+    with Deployment(tmp_path, url) as deployment, SyncClient(node.url, token=token) as client:
+        deployment.start_worker()
+        assert deployment.inspect().ping()
+        used_count = sum(topic.partitions for topic in client.topics().list("celery."))
+        client.topics().put("celery.filler", partitions=20 - used_count)
+        with pytest.raises(OperationalError, match=r"cannot store the revocation.*quota"):
+            deployment.app.control.revoke("revoked")
+        assert deployment.inspect().revoked() == {"w1@test": ["revoked"]}
