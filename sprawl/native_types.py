@@ -231,7 +231,7 @@ class RecordState(NamedTuple):
     """The offset of the message that blocks this one."""
     last_error: str
     """Why an attempt failed, or empty."""
-    cause: str
+    cause: str = ""
     """If the name is ``settled``: ``acknowledged``, ``skipped``, ``dropped``, ``dead_lettered`` or
     ``unknown``. Otherwise it is empty."""
 

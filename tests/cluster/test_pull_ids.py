@@ -1,8 +1,10 @@
 """A repeated pull returns the same leases, on one node and on four."""
 
 import hashlib
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import datetime
 
 import httpx
 import pytest
@@ -43,18 +45,25 @@ def pull(node, queue, pull_id, **body):
     return response.raise_for_status().json()
 
 
+def without_ends(messages):
+    return [one | {"lease_until": None} for one in messages]
+
+
 def test_repeat_at_any_node_returns_the_leases_that_are_still_valid(cluster):
     queue = make_queue(cluster, "repeated")
     publish(queue, KEYS)
     first = pull(cluster[0], queue, "one")
     assert len(first["messages"]) == len(KEYS)
     for node in cluster:
-        assert pull(node, queue, "one") == first
+        repeated = pull(node, queue, "one", lease_s=900)["messages"]
+        assert without_ends(repeated) == without_ends(first["messages"])
+        ends = [datetime.fromisoformat(one["lease_until"]).timestamp() for one in repeated]
+        assert {round(end - time.time(), -2) for end in ends} == {900}
     assert pull(cluster[0], queue, "two")["messages"] == []
 
     queue.respond("ack", first["messages"][::2])
     rest = pull(cluster[-1], queue, "one")["messages"]
-    assert rest == first["messages"][1::2]
+    assert without_ends(rest) == without_ends(first["messages"][1::2])
 
     queue.respond("ack", rest)
     publish(queue, "z")
@@ -69,7 +78,8 @@ def test_repeat_of_a_pull_with_acks_leases_nothing_more(cluster):
     first = pull(cluster[0], queue, "one", **body)
     assert first["results"] == ["ok"] and [one["key"] for one in first["messages"]] == ["a"]
     publish(queue, "c")
-    assert pull(cluster[-1], queue, "one", **body)["messages"] == first["messages"]
+    repeated = pull(cluster[-1], queue, "one", **body)["messages"]
+    assert without_ends(repeated) == without_ends(first["messages"])
     assert queue.stat("in_flight") == 2
 
 

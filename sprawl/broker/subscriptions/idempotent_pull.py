@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
@@ -18,10 +19,11 @@ from sprawl.errors import SprawlError
 
 class _Delivered(msgspec.Struct):
     ack_id: str
+    lease_until: str
 
 
 _split_messages: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_decode_ack_ids: Final = msgspec.json.Decoder(list[_Delivered]).decode
+_decode_leases: Final = msgspec.json.Decoder(list[_Delivered]).decode
 
 
 class IdempotentPulls:
@@ -76,14 +78,23 @@ class IdempotentPulls:
     ) -> PulledBatch | None:
         """Restart the leases of a batch, and return the messages whose leases are still valid."""
         array = b"[%b]" % batch.data
-        ack_ids = [message.ack_id for message in _decode_ack_ids(array)]
-        extend = AckCommand("extend", ack_ids, options.lease_ns / SECOND_NS, accepts_late=True)
+        leases = _decode_leases(array)
+        until = datetime.fromtimestamp((live.now_ns() + options.lease_ns) / SECOND_NS, UTC)
+        renewed = _lease_field(until.isoformat(timespec="milliseconds").replace("+00:00", "Z"))
+        ack_ids, lease_s = [lease.ack_id for lease in leases], options.lease_ns / SECOND_NS
+        # Taking back an expired lease is a delivery, which a pause forbids.
+        extend = AckCommand("extend", ack_ids, lease_s, accepts_late=not live.is_paused)
         results = await self._acks.execute(live.name, extend)
-        if results.count("ok") == len(results):
-            return batch
-        messages = zip(_split_messages(array), results, strict=True)
-        valid = [bytes(message) for message, result in messages if result == "ok"]
+        valid = [
+            bytes(message).replace(_lease_field(lease.lease_until), renewed)
+            for message, lease, result in zip(_split_messages(array), leases, results, strict=True)
+            if result == "ok"
+        ]
         return PulledBatch(b",".join(valid), len(valid), batch.gaps) if valid else None
+
+
+def _lease_field(until: str) -> bytes:
+    return b'"lease_until":"%b"' % until.encode()
 
 
 class _AwaitedPull(PendingPull):

@@ -305,6 +305,11 @@ class MessagePage(Struct, frozen=True, array_like=True):
     previews: Sequence[tuple[bytes, int] | None] = ()
     """The start and the size of each record's value. Version 0.4.0 sends none."""
 
+    def encode(self) -> bytes:
+        """Encode the page without ``RecordState.cause``, which earlier versions cannot decode."""
+        records = [(state[:-1], *rest) for state, *rest in self.records]
+        return encode((records, self.next_position, self.is_complete, self.previews))
+
 
 class PromotedRetries(Struct, frozen=True, array_like=True):
     """The result of ``PromoteRetries``. It is MessagePack in ``Response.data``."""

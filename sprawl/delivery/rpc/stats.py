@@ -109,7 +109,8 @@ class SubscriptionStats:
     @property
     def due(self) -> int:
         """The backlog without the messages that wait for a delay or a retry."""
-        return max(0, self.backlog - max(self.not_due, self.states.delayed))
+        not_due = 0 if self.states.is_exact else self.not_due
+        return max(0, self.backlog - max(not_due, self.states.delayed))
 
     @property
     def estimated(self) -> list[str]:

@@ -244,7 +244,7 @@ class LocalShards:
                 response.data = encode(await self._broker.promote_retries(live, request))
                 response.has_more = True
             case ListMessages():
-                response.data = encode(await self._broker.list_messages(live, request))
+                response.data = (await self._broker.list_messages(live, request)).encode()
             case Inspect():
                 response.inspected = await self._broker.inspect_message(live, request)
             case GetStats():

@@ -130,7 +130,6 @@ class LiveSubscription:
         self._waiters: deque[Waiter] = deque()
         # Consumers at their in-flight limit, waiting for acks instead of new messages.
         self._awaiting_credit: dict[_WaitingTask, None] = {}
-        # The last failure reason for each message. Not persisted.
         # When each kind of dead-letter problem may be logged again.
         self.muted_until_ns: Final[dict[str, int]] = {}
         # Parsed pull requests and wait times, cached by body.
