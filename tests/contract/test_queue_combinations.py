@@ -156,7 +156,5 @@ def test_key_order_across_growth_survives_a_restart(start, end):
         assert payloads(leased) == ["1"] * len(KEYS)
     getattr(node, end)()
     node.start()
-    if end == "stop":
-        # Leases survive a graceful restart.
-        queue.respond("nack", leased, delay_s=0)
+    queue.respond("nack", leased, delay_s=0)
     check_delivered_in_rounds(queue, "134")

@@ -216,14 +216,14 @@ impl Progress {
         self.open.clear();
         let open = OpenRecords::with_released(std::mem::take(&mut self.open.released));
         let old = std::mem::replace(self, Self::new(next));
-        let Self { mut pages, cancelled, settlements, filter_history, totals, has_job_state, .. } = old;
+        let Self { mut pages, filter_history, cancelled, settlements, has_job_state, totals, .. } = old;
         let (pages, seeks) = (pages.cleared(), (old.seeks + 1) & SEEKS_MAX);
         *self = Self {
             open,
             pages,
+            filter_history,
             cancelled,
             settlements,
-            filter_history,
             has_job_state,
             since_ns,
             seeks,

@@ -124,6 +124,12 @@ pub(super) fn read_delta(rest: &mut &[u8], previous: &mut i64) -> Option<i64> {
     Some(*previous)
 }
 
+fn read_u8(rest: &mut &[u8]) -> Option<u8> {
+    let (&byte, after) = rest.split_first()?;
+    *rest = after;
+    Some(byte)
+}
+
 pub(super) fn read_u64(rest: &mut &[u8]) -> Option<u64> {
     let (bytes, after) = rest.split_first_chunk()?;
     *rest = after;
@@ -193,7 +199,7 @@ fn write_extended<'a>(out: &mut Vec<u8>, previous: &mut Previous<'a>, change: Ch
 }
 
 fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u64) -> Option<Change<'a>> {
-    Some(match *rest.split_off_first()? {
+    Some(match read_u8(rest)? {
         NOT_OPEN => Change::Open(offset, None),
         OPEN => Change::Open(offset, Some(read_record(rest, previous)?)),
         NO_ERROR => Change::Error(offset, None),
@@ -204,7 +210,7 @@ fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u
         SAME_ERROR => Change::Error(offset, Some(previous.error)),
         NO_RANGE => Change::Settled(offset, None),
         RANGE => {
-            let cause = *Settlement::ALL.get(usize::from(*rest.split_off_first()?))?;
+            let cause = *Settlement::ALL.get(usize::from(read_u8(rest)?))?;
             let end = offset.checked_add(leb128::read(rest)?).filter(|end| *end > offset)?;
             Change::Settled(offset, Some((end, cause)))
         }

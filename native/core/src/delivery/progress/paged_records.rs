@@ -71,7 +71,7 @@ impl Progress {
                     open.status = Status::Ready;
                 }
                 Status::Ready | Status::Waiting { .. } if is_last => {
-                    open.status = Status::Dead(Cause::Attempts)
+                    open.status = Status::Dead(Cause::Attempts);
                 }
                 _ => {}
             }
@@ -83,7 +83,9 @@ impl Progress {
             }
         }
         self.open.take_changed();
-        changed.into_iter().for_each(|offset| self.open.note_changed(offset));
+        for offset in changed {
+            self.open.note_changed(offset);
+        }
     }
 }
 

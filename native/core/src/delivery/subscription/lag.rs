@@ -40,6 +40,10 @@ impl UnreadScan {
                 if record.offset as u64 >= from && !progress.is_cancelled(record.offset as u64) {
                     let due_ns = delay::due_ns(record.headers, append_ns);
                     self.due_ns = self.due_ns.min(due_ns.unwrap_or(append_ns));
+                    if progress.is_promoted(record.offset as u64) {
+                        // The time of the promotion is not stored.
+                        self.due_ns = self.due_ns.min(log.now_ns());
+                    }
                     if due_ns.is_none() {
                         self.to = u64::MAX;
                         break;

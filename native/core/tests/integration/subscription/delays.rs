@@ -88,7 +88,7 @@ impl Queue {
 
     pub fn partition_id(&self) -> (u64, u16) {
         let topics = self.0.log.topics();
-        (topics.get(topics.known_matching(b"jobs.a").into_iter().next().unwrap()).id, 0)
+        (topics.get(topics.known_matching(b"jobs.a").next().unwrap()).id, 0)
     }
 
     pub fn state(&self) -> Vec<u8> {

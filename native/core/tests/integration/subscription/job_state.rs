@@ -122,6 +122,42 @@ fn a_seek_tells_skipped_jobs_from_acknowledged_ones() {
 }
 
 #[test]
+fn delayed_jobs_wait_for_their_key_in_due_order_without_using_the_limit() {
+    let mut queue = Queue::new(2, 9, false);
+    for delay_s in [0, 0, 9, 3, 6] {
+        queue.publish(Some(1), delay_s);
+    }
+    let mut running = pull(&mut queue, 9, false).remove(0);
+    queue.wait(10);
+    queue.publish(None, 0);
+    let unrelated = pull(&mut queue, 9, false);
+    assert_eq!(unrelated.iter().map(|it| it.offset).collect::<Vec<_>>(), [5]);
+    queue.respond(&unrelated[0].ack_id, AckAction::Ack);
+    for expected in [3, 4, 2, 1] {
+        queue.respond(&running.ack_id, AckAction::Ack);
+        let mut next = pull(&mut queue, 9, false);
+        running = next.remove(0);
+        assert_eq!((running.offset, next.len()), (expected, 0));
+    }
+}
+
+#[test]
+fn an_unread_delayed_job_is_due_once_it_is_promoted() {
+    for is_counted_before in [false, true] {
+        let mut queue = Queue::new(9, 9, false);
+        queue.publish(None, 900);
+        let (partition_id, due_ns) = (queue.partition_id(), queue.0.now_ns + 900 * SECOND);
+        queue.wait(1);
+        let Harness { subscription, log, now_ns, .. } = &mut queue.0;
+        assert!(!is_counted_before || subscription.due_count(log, 0, 1, *now_ns) == 0);
+        assert!(subscription.promote(partition_id, 0, Some(due_ns), *now_ns));
+        assert_eq!(subscription.due_count(log, 0, 1, *now_ns), 1);
+        queue.fail_over();
+        assert_eq!(queue.0.subscription.due_count(&queue.0.log, 0, 1, queue.0.now_ns), 1);
+    }
+}
+
+#[test]
 fn dropped_jobs_are_not_acknowledged() {
     let mut queue = with_jobs(Queue::new(2, 9, true), 5);
     assert_eq!(queue.drain(), [3, 4]);
@@ -198,7 +234,9 @@ fn the_cost_of_an_ack_does_not_grow_with_the_leases() {
         }
         store.restore(&mut queue);
         assert!(pull(&mut queue, 1, true).is_empty());
-        leased.iter().for_each(|it| queue.respond(&it.ack_id, AckAction::Ack));
+        for Delivery { ack_id, .. } in leased {
+            queue.respond(&ack_id, AckAction::Ack);
+        }
         let bytes = store.written_bytes / 1_000;
         store.write(&mut queue);
         assert!(store.pages.is_empty() && store.record().len() < 100);

@@ -241,7 +241,7 @@ impl Model {
                 message.history.attempts -= 1;
             }
             AckAction::Extend(lease_ns) | AckAction::Start(lease_ns) => {
-                message.state = State::LeasedUntil(*now_ns + lease_ns)
+                message.state = State::LeasedUntil(*now_ns + lease_ns);
             }
             AckAction::Term => message.state = State::Dead,
         }
