@@ -163,8 +163,12 @@ class GroupCommit:
     async def _look_up(self, request: TransactionRequest, error: SprawlError | None) -> None:
         with failing_on_error(request):
             found = await self._router.run(FindReceipts(request.key_id, request.owner))
-            if found.receipts is not None:
+            if found.receipts is not None and not request.reuses_key(found.receipts):
                 request.replay(found.receipts)
+            elif request.is_resend_only and (found.receipts is not None or error is not None):
+                # The key cannot be claimed, and topics without a window must not reject it.
+                request.window_s = 0
+                self.add(request)
             elif error is not None:
                 request.fail(error)
             else:

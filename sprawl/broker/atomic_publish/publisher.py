@@ -72,7 +72,7 @@ class AtomicPublisher:
         self._topic_cache: Final[dict[str, TopicDescription]] = {}
 
     def submit(
-        self, body: bytes, idempotency_key: str | None, caller: Caller
+        self, body: bytes, idempotency_key: str | None, caller: Caller, prefer: str
     ) -> "asyncio.Future[TransactionResult]":
         """Publish the messages of a JSON body. Errors are those of a publish, with a location.
 
@@ -88,6 +88,8 @@ class AtomicPublisher:
                 with locate_errors(indexed[0][0], "topic"):
                     rights.require_publish(caller.principal, name)
         request = TransactionRequest(messages, len(body), idempotency_key, caller, self._release)
+        if prefer:
+            request.apply_preferences(prefer, self._node_view.now_ns())
         self._require_memory(request.memory_bytes)
         is_ready = self._transactions.can_share and self._try_prepare(request, by_topic)
         if not is_ready:
@@ -130,6 +132,8 @@ class AtomicPublisher:
             elif self._transactions.can_share or self.unshared is None:
                 self._group_commit.add(request)
             else:
+                if request.is_resend_only:
+                    request.window_s = 0
                 await self.unshared.run(request)
 
     async def _prepare(

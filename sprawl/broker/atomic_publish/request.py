@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from typing import Final, NamedTuple
 
 from msgspec import msgpack
@@ -20,12 +21,16 @@ from sprawl.broker.transactions.receipts import (
     TransactionResult,
     base_offsets,
 )
+from sprawl.clock import SECOND_NS
 from sprawl.decoding import prepared
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX
 from sprawl.errors import Conflict
 
 # A client needs some time for a retry, however short the window of the topics is.
 _WINDOW_S_MIN: Final = 30
+# A resend may take this much longer to arrive than its first attempt.
+_RESEND_SLACK_S: Final = 1
+_RESEND_PREFERENCE: Final = re.compile(r"(?:^|,)\s*resend=([0-9]{1,9})\s*(?:,|$)")
 # The Python objects that describe one message.
 _MESSAGE_OVERHEAD_BYTES: Final = 512
 
@@ -53,6 +58,8 @@ class TransactionRequest:
         "_is_key_generated",
         "_on_finished",
         "address",
+        "first_attempt_ns",
+        "is_resend_only",
         "key_id",
         "memory_bytes",
         "messages",
@@ -86,6 +93,10 @@ class TransactionRequest:
         self.topics: Mapping[str, TopicDescription] = {}
         self.window_s = 0
         """How long the key is remembered. 0 means that the request is not deduplicated."""
+        self.is_resend_only = False
+        """Whether the topics have no deduplication window, so that the key may be reused."""
+        self.first_attempt_ns: int | None = None
+        """The earliest time of the first attempt, if the request is marked as a resend."""
         self.replaced_claims: tuple[int, ...] = ()
         """The producer ids of transactions that have claimed the key, but cannot commit it."""
         self.received_s: Final = time.monotonic()
@@ -97,9 +108,27 @@ class TransactionRequest:
         self.topics = topics
         if self.key_id:
             window_s = max([topic.config["dedup_window_s"] for topic in topics.values()])
-            self.window_s = (
-                max(_WINDOW_S_MIN, window_s) if window_s or self._is_key_generated else 0
-            )
+            self.window_s, self.is_resend_only = max(_WINDOW_S_MIN, window_s), not window_s
+
+    def apply_preferences(self, prefer: str, now_ns: int) -> None:
+        """Mark the request as a resend if its ``Prefer`` header has ``resend=N``."""
+        if found := _RESEND_PREFERENCE.search(prefer):
+            self.first_attempt_ns = now_ns - (max(int(found[1]), 1) + _RESEND_SLACK_S) * SECOND_NS
+
+    def reuses_key(self, encoded: bytes) -> bool:
+        """Return whether the key's ``RequestReceipts`` are another call's, and do not prevent this one."""
+        if not self.is_resend_only:
+            return False
+        stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
+        if not self._has_messages_of(stored):
+            return True
+        if self._is_key_generated:
+            return False
+        stored_s = max(datetime.fromisoformat(one.timestamp).timestamp() for one in stored.batches)
+        return self.first_attempt_ns is None or stored_s * SECOND_NS < self.first_attempt_ns
+
+    def _has_messages_of(self, stored: RequestReceipts) -> bool:
+        return stored.fingerprint in {self.fingerprint(), self.fingerprint(includes_tracing=True)}
 
     def fingerprint(self, *, includes_tracing: bool = False) -> bytes:
         """Return a digest that is equal for a transaction and its retry."""
@@ -129,7 +158,7 @@ class TransactionRequest:
     def replay(self, encoded: bytes) -> None:
         """Finish with an earlier attempt's ``RequestReceipts``, or fail if it had other messages."""
         stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
-        if stored.fingerprint in {self.fingerprint(), self.fingerprint(includes_tracing=True)}:
+        if self._has_messages_of(stored):
             offsets = base_offsets(stored.batches)
             self.succeed(stored.batches, stored.batch_numbers, offsets, is_duplicate=True)
         else:

@@ -31,6 +31,12 @@ def endpoints() -> Iterator[Endpoint]:
                 "A retry with the same key and credential returns the same receipts.",
                 "header",
             ),
+            Parameter(
+                "Prefer",
+                str,
+                "`resend=N`: this repeats a transaction whose first attempt was N seconds ago.",
+                "header",
+            ),
         ),
         request=TransactionRequest,
         body_bytes_max=BODY_BYTES_MAX,

@@ -57,19 +57,21 @@ class TransactionFastPath:
         guard = connection.guard
         if not request.keep_alive or request.http_version != "1.1" or (guard and guard.error):
             return False
-        key = None
+        key, prefer = None, ""
         for name, value in request.headers:
             if name == b"idempotency-key":
                 if key is not None or not 1 <= len(value) <= IDEMPOTENCY_KEY_BYTES_MAX:
                     return False
                 key = value.decode("latin-1")
+            elif name == b"prefer":
+                prefer = value.decode("latin-1")
             elif name.startswith(_UNUSUAL_HEADER_PREFIXES) or (
                 name == b"content-type" and value != b"application/json"
             ):
                 return False
         caller = Caller(None if guard is None else guard.principal, connection.peer[0])
         try:
-            result = self._publisher.submit(request.body, key, caller)
+            result = self._publisher.submit(request.body, key, caller, prefer)
         except SprawlError:
             return False
         result.add_done_callback(partial(self._respond, connection))

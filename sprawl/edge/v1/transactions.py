@@ -33,7 +33,10 @@ _IN_PROGRESS: Final = ("open", "committing", "aborting")
 async def publish(call: Call) -> Response:
     """Store all messages (201), or return the receipts of an earlier attempt (200)."""
     result = await call.broker.atomic_publisher.submit(
-        call.take_body(), _idempotency_key(call), Caller(call.principal, call.peer)
+        call.take_body(),
+        _idempotency_key(call),
+        Caller(call.principal, call.peer),
+        call.headers.get("prefer", ""),
     )
     status, headers = (200, {"Sprawl-Duplicate": "true"}) if result.is_duplicate else (201, None)
     return Response(encode_receipts(result), status, headers, "application/json")
