@@ -35,7 +35,11 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.access import Change, OperationAccess
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig, ListGroups
-from sprawl.broker.operations.requests.idempotency_keys import CheckKeys, FindSettledOffsets
+from sprawl.broker.operations.requests.idempotency_keys import (
+    CheckKeys,
+    FindSettledOffsets,
+    InspectJobs,
+)
 from sprawl.broker.operations.requests.messages import (
     FindAppendTimes,
     FindOffsets,
@@ -217,9 +221,7 @@ class LocalBroker:
         self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
         self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
         self._settled_offsets: Final = SettledOffsets(engine, view, self.delivery, router)
-        self._key_checks: Final = KeyChecks(
-            self._settled_offsets, self.cancellation, self.disk_waits, spawn
-        )
+        self._key_checks: Final = KeyChecks(self._settled_offsets, self.disk_waits, spawn)
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
         self.schedules: Final = ScheduleAdmin(
             engine, view, router, self.delivery, self.wait_durable
@@ -428,6 +430,9 @@ class LocalBroker:
                 )
             case CheckKeys():
                 result = await self._key_checks.serve(operation)
+            case InspectJobs(subscription):
+                self.delivery.require_local_slot(subscription)
+                result = await self._key_checks.inspect_jobs(operation)
             case FindSettledOffsets():
                 result = await self._settled_offsets.serve(operation)
             case PutReply(topic, reply_id, reply, author):

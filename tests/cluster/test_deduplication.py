@@ -84,6 +84,42 @@ def test_a_resent_transaction_is_stored_once_without_a_window(cluster):
     assert payloads(node, "atomic") == ["a"]
 
 
+def test_a_users_transaction_key_matches_only_resends_without_a_window(cluster):
+    node = cluster[-1]
+    call(node, "PUT", "topics/reused", dedup_window_s=0)
+
+    def commit(key, payload, **headers):
+        body = {"messages": [{"topic": "reused", "payload": payload}]}
+        url, headers = f"{node.url}/v1/transactions", {"Idempotency-Key": key, **headers}
+        return httpx.post(url, json=body, headers=headers, timeout=60).status_code
+
+    assert commit("mine", "a") == 201
+    assert commit("mine", "a", Prefer="resend=60") == 200
+    # An unusual header bypasses the fast path.
+    assert commit("mine", "a", Prefer="use-reserve, resend=60", **{"Sprawl-Other": "1"}) == 200
+    assert [commit("mine", "a"), commit("mine", "b", Prefer="resend=60")] == [201, 201]
+    # This call began after the first one committed, and its first attempt was lost.
+    until(lambda: commit("mine", "a", Prefer="resend=1") == 201)
+    # A digest has the form of a generated key.
+    assert [commit("9e" * 16, payload) for payload in "cd"] == [201, 201]
+    assert payloads(node, "reused") == list("aabacd")
+
+
+def test_a_long_number_is_not_a_generated_key(cluster):
+    node, key = cluster[-1], "20270104120000000000000001"
+    call(node, "PUT", "topics/numbered", dedup_window_s=0)
+    assert [send(node, "numbered", key).status_code for _ in range(2)] == [201, 201]
+
+
+def test_a_cancellation_frees_a_key_that_looks_generated(cluster):
+    node, key = cluster[-1], "507f1f77bcf86cd799439011v2"
+    Queue(node, "lookalike")
+    first = send(node, "lookalike", key, Sprawl_Delay="3600").json()["id"]
+    assert cancel(node, first, subscription="lookalike")[0]
+    assert send(node, "lookalike", key, Sprawl_Delay="3600", Prefer="resend=60").status_code == 200
+    assert send(node, "lookalike", key, Sprawl_Delay="3600").status_code == 201
+
+
 def test_a_retry_in_another_trace_is_a_duplicate(cluster):
     node = cluster[-1]
     first = send(node, "traced", "k", traceparent=TRACES[0], Sprawl_Header_baggage="a=1")
@@ -131,17 +167,56 @@ def test_keyed_retries_find_their_originals_on_disk(cluster, change):
 
 
 @pytest.mark.parametrize("name", sorted(FORMATS))
-def test_an_id_is_taken_until_its_job_is_settled(cluster, name):
+def test_an_id_is_taken_while_its_job_waits(cluster, name):
     node, topic, publish = cluster[-1], f"waiting-{name}", FORMATS[name]
     call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
     queue = Queue(node, topic, topics=[topic])
     first = publish(node, topic, KEYS[:3])
-    leased = queue.take(2)
     outlast_window(node, topic)
     assert publish(node, topic, KEYS[:3]) == as_duplicates(first)
+    leased = queue.take(2)
+    queue.respond("nack", leased[:1], delay_s=3600)
     queue.respond("ack", leased[1:])
     again = publish(node, topic, KEYS[:3])
     assert [receipt.is_duplicate for receipt in again] == [True, False, True]
+
+
+@pytest.mark.parametrize("outcome", ["leased", "ack", "term"])
+def test_a_job_that_has_run_frees_its_id_although_a_subscription_lags(cluster, outcome):
+    node, topic = cluster[-1], f"recurring-{outcome}"
+    call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
+    Queue(node, f"lagging-{outcome}", topics=[topic])
+    queue = Queue(node, topic, topics=[topic])
+    assert send(node, topic, "job").status_code == 201
+    outlast_window(node, topic)
+    assert send(node, topic, "job").status_code == 200
+    leased = queue.take(1)
+    if outcome != "leased":
+        queue.respond(outcome, leased)
+    assert send(node, topic, "job", Sprawl_Delay="3600").status_code == 201
+    outlast_window(node, topic)
+    assert send(node, topic, "job", "other").status_code == 409
+
+
+@pytest.mark.parametrize("end", ["seek", "purge", "ttl", "new-topic", "new-subscription"])
+def test_a_job_that_will_never_run_frees_its_id(cluster, end):
+    node, topic = cluster[-1], f"ended-{end}"
+    call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
+    queue = Queue(node, topic, topics=[topic])
+    ttl = {"Sprawl_TTL": "1"} if end == "ttl" else {}
+    assert send(node, topic, "job", **ttl).status_code == 201
+    outlast_window(node, topic)
+    if end == "seek":
+        queue.call("seek", **{"from": "latest"})
+    elif end == "purge":
+        call(node, "POST", f"topics/{topic}:purge")
+    elif end == "new-topic":
+        call(node, "DELETE", f"topics/{topic}")
+        call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
+    elif end == "new-subscription":
+        call(node, "DELETE", f"subscriptions/{topic}")
+        Queue(node, topic, topics=[topic], **{"from": "latest"})
+    assert send(node, topic, "job", **ttl).status_code == 201
 
 
 @pytest.mark.medium

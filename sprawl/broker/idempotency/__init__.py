@@ -1,5 +1,5 @@
 """What the engine needs from the broker to deduplicate publishes.
 
-``key_checks`` finds keys at a partition's leader and tells whether their jobs are unsettled.
+``key_checks`` finds keys at a partition's leader and tells whether their jobs still wait.
 ``settled_offsets`` tells the engine which job ids it may forget.
 """

@@ -1,41 +1,50 @@
 """Run the key checks that publishes wait for, and serve them as a partition's leader.
 
-The engine requests a check if a key is past its deduplication window and its job may be unsettled, or
+The engine requests a check if a key is past its deduplication window and its job may still wait, or
 if the key belonged to a partition with another leader before partitions were added. Work per key is
 needed only for a key that is published again.
 """
 
 import asyncio
 import logging
+from functools import partial
 from typing import Final
 
 from sprawl._native import slot_of
-from sprawl.broker.cancellation import Cancellation
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.explain.delivery import describe_state
+from sprawl.broker.explain.message_state import at_partition_leader, inspect_message
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
-from sprawl.broker.messages.lookup import format_message_id, topic_name
-from sprawl.broker.operations.requests.idempotency_keys import CheckKeys, FoundKey, FoundKeys
+from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.operations.requests.idempotency_keys import (
+    CheckKeys,
+    FoundKey,
+    FoundKeys,
+    InspectJobs,
+)
+from sprawl.broker.operations.requests.subscriptions import DeliveryState
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.rpc.messages import Inspect
 from sprawl.delivery.state.records import Partition
+from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.errors import SprawlError
 
 _log: Final = logging.getLogger("sprawl.broker")
 # A publish then gets 503, well before its client's timeout.
 _TIMEOUT_S: Final = 5.0
 _JOBS_AT_ONCE: Final = 64
+_WAITING_STATES: Final = frozenset({"waiting", "delayed", "blocked"})
+_STARTED_STATES: Final = frozenset({"leased", "acknowledged", "dead_lettered"})
 
 
 class KeyChecks:
     """Connects the engine's key checks to the leaders of their partitions."""
 
-    def __init__(
-        self, offsets: SettledOffsets, cancellation: Cancellation, disk: DiskWaits, spawn: Spawn
-    ) -> None:
+    def __init__(self, offsets: SettledOffsets, disk: DiskWaits, spawn: Spawn) -> None:
         self._engine: Final = offsets.engine
         self._now_ns: Final = offsets.view.now_ns
         self._offsets: Final = offsets
-        self._cancellation: Final = cancellation
         self._disk_waits: Final = disk
         self._spawn: Final = spawn
 
@@ -56,25 +65,52 @@ class KeyChecks:
             await self._disk_waits.synced(engine.mark())
         found = [key for key, _ in matches]
         jobs = [key for key, may_be_job in matches if may_be_job and not key[-1]]
-        unsettled = await self._unsettled_offsets(partition, [key[1] for key in jobs])
-        return FoundKeys([_taken(key) if key[1] in unsettled else key for key in found], is_drained)
+        waiting = await self._waiting_offsets(partition, [key[1] for key in jobs])
+        return FoundKeys([_taken(key) if key[1] in waiting else key for key in found], is_drained)
 
-    async def _unsettled_offsets(self, partition: Partition, offsets: list[int]) -> set[int]:
-        """Return those of a partition's ``offsets`` that some subscription has yet to settle."""
+    async def inspect_jobs(self, operation: InspectJobs) -> list[DeliveryState | None]:
+        """Return the states of messages in a subscription that this node owns. Raises Unavailable.
+
+        Unlike an explanation, this never searches the dead letters.
+        """
+        engine, live = self._engine, self._offsets.delivery.table.get(operation.subscription)
+
+        async def inspect(offset: int) -> DeliveryState | None:
+            request = Inspect(*operation.partition, offset)
+            locally = partial(inspect_message, engine, self._disk_waits, live, request)
+            state = await at_partition_leader(engine, live, request, locally)
+            if state.name == "missing":
+                # The subscription has just changed, or has not added a new topic yet.
+                raise not_leader_error()
+            return None if state.name == "expired" else describe_state(live, state).state
+
+        return await asyncio.gather(*map(inspect, operation.offsets))
+
+    async def _waiting_offsets(self, partition: Partition, offsets: list[int]) -> set[int]:
+        """Return those of a partition's ``offsets`` that wait in a subscription, and started in none.
+
+        A handler can therefore schedule its next run under the same id, and a lagging subscription
+        does not keep the next run from the others.
+        """
         if not offsets or (topic := topic_name(self._engine, partition[0])) is None:
             return set()
-        names = [one.name for one in await subscribers_of(self._offsets.delivery, topic)]
+        subscribers = await subscribers_of(self._offsets.delivery, topic)
         settled_below = self._offsets.local_offset(partition) or 0
-        offsets = [offset for offset in offsets if names and offset >= settled_below]
-        unsettled: set[int] = set()
-        for at in range(0, len(offsets), _JOBS_AT_ONCE):
-            some = offsets[at : at + _JOBS_AT_ONCE]
-            ids = (format_message_id((*partition, offset)) for offset in some)
-            results = await asyncio.gather(
-                *(self._cancellation.is_unsettled(one, names) for one in ids)
-            )
-            unsettled.update(offset for offset, waits in zip(some, results, strict=True) if waits)
-        return unsettled
+        waiting: set[int] = set()
+        started: set[int] = set()
+        for subscriber in subscribers:
+            offsets = [one for one in offsets if one >= settled_below and one not in started]
+            for at in range(0, len(offsets), _JOBS_AT_ONCE):
+                operation = InspectJobs(
+                    subscriber.name, partition, offsets[at : at + _JOBS_AT_ONCE]
+                )
+                states = await self._offsets.router.run(operation)
+                for offset, state in zip(operation.offsets, states, strict=True):
+                    if state in _WAITING_STATES:
+                        waiting.add(offset)
+                    elif state in _STARTED_STATES:
+                        started.add(offset)
+        return waiting - started
 
     def _begin_round(self) -> None:
         for check in self._engine.begin_key_checks():

@@ -31,11 +31,13 @@ fn is_hex(byte: u8) -> bool {
 }
 
 /// Returns whether a key has the form that the Python and JavaScript clients generate for one call:
-/// 24 random hex digits and a counter. A request does not say who chose its key.
+/// 24 random hex digits and a counter. A request does not say who chose its key, but a decimal number
+/// is almost certainly a user's.
 #[must_use]
 pub fn is_generated_key(key: &[u8]) -> bool {
     (25..=31).contains(&key.len())
         && key[..24].iter().copied().all(is_hex)
+        && !key[..24].iter().all(u8::is_ascii_digit)
         && key[24..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
 }
 
@@ -150,6 +152,7 @@ mod tests {
         assert!(may_be_legacy_key(b"qZ3-xKT_p0aBv9Lm1f"));
         for key in [
             "trial-42",
+            "20270104120000000000000001",
             "invoice-INV-202715",
             "order-00000000001",
             "NewOrderCreated-1",

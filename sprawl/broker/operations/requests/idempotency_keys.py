@@ -5,6 +5,7 @@ from typing import Annotated, ClassVar
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation
+from sprawl.broker.operations.requests.subscriptions import DeliveryState
 from sprawl.delivery.transactions.records import Slot
 from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX
@@ -42,3 +43,13 @@ class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):
     feature: ClassVar[Feature] = Feature.JOB_IDS
     leader_of: Slot
     partitions: list[_Partition]
+
+
+class InspectJobs(Operation[list[DeliveryState | None]], tag=96, frozen=True):
+    """Return the states of a partition's messages in a subscription, or None for a removed one."""
+
+    feature: ClassVar[Feature] = Feature.JOB_IDS
+    is_delivery: ClassVar[bool] = True
+    subscription: str
+    partition: _Partition
+    offsets: list[_Offset]

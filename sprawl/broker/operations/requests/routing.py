@@ -3,7 +3,11 @@
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig, ListGroups
-from sprawl.broker.operations.requests.idempotency_keys import CheckKeys, FindSettledOffsets
+from sprawl.broker.operations.requests.idempotency_keys import (
+    CheckKeys,
+    FindSettledOffsets,
+    InspectJobs,
+)
 from sprawl.broker.operations.requests.messages import (
     FindAppendTimes,
     FindOffsets,
@@ -80,6 +84,7 @@ AnyOperation = (
     | PublishRecords
     | CheckKeys
     | FindSettledOffsets
+    | InspectJobs
     | PutReply
     | ReadPartition
     | ExplainDelivery
@@ -122,6 +127,7 @@ def slot_of_operation(operation: AnyOperation, engine: Engine) -> int:
             return slot_of(topic, operation.partition(engine) or 0)
         case (
             ExplainDelivery(name)
+            | InspectJobs(name)
             | DescribeBacklog(name)
             | CancelDelivery(name)
             | PromoteDelivery(name)

@@ -1,5 +1,5 @@
-//! Questions about idempotency keys that the log cannot answer alone: whether a key's job is still
-//! unsettled, and whether a partition with another leader has the key.
+//! Questions about idempotency keys that the log cannot answer alone: whether a key's job still
+//! waits, and whether a partition with another leader has the key.
 //!
 //! A publish requests a check and stores nothing. The driver takes the requested keys as a *round*,
 //! asks each partition's leader, and retries the publish. A job can be settled at any time, so a
@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 
 /// Seconds for which an unused result is kept.
 const RESULT_TTL_S: u64 = 5;
+/// Seconds between two scans for a topic's keys from before a layout change. A scan reads every key
+/// in memory.
+const SCAN_INTERVAL_S: u64 = 30;
 
 /// A topic id and a partition.
 pub type PartitionId = (u64, u16);
@@ -45,6 +48,8 @@ pub struct KeyChecks {
     running_count: usize,
     /// Partitions without keys from before the layout change at this time.
     drained: HashMap<PartitionId, i64>,
+    /// By topic id, the time of the next scan for such keys.
+    next_scans_ns: HashMap<u64, i64>,
 }
 
 impl KeyChecks {
@@ -122,6 +127,15 @@ impl KeyChecks {
         self.drained.get(&partition) == Some(&changed_ns)
     }
 
+    pub(super) fn is_scan_due(&self, topic_id: u64, now_ns: i64) -> bool {
+        self.next_scans_ns.get(&topic_id).is_none_or(|next_ns| *next_ns <= now_ns)
+    }
+
+    /// Records that a scan has found keys from before a topic's layout change.
+    pub(super) fn postpone_scan(&mut self, topic_id: u64, now_ns: i64) {
+        self.next_scans_ns.insert(topic_id, now_ns + seconds(SCAN_INTERVAL_S));
+    }
+
     /// Forgets the drained partitions, some of which have been purged.
     pub(super) fn clear_drained(&mut self) {
         self.drained.clear();
@@ -134,5 +148,22 @@ impl KeyChecks {
         };
         self.entries.retain(|_, entry| is_needed(entry));
         self.entries.shrink_to(4 * self.entries.len());
+        self.next_scans_ns.retain(|_, next_ns| *next_ns > now_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_with_old_keys_is_scanned_once_per_interval() {
+        let (mut checks, due_ns) = (KeyChecks::default(), seconds(SCAN_INTERVAL_S));
+        checks.postpone_scan(7, 0);
+        checks.expire(due_ns - 1);
+        assert!(!checks.is_scan_due(7, due_ns - 1) && checks.is_scan_due(8, 0));
+        assert!(checks.is_scan_due(7, due_ns));
+        checks.expire(due_ns);
+        assert!(checks.next_scans_ns.is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Decides whether a record with an idempotency key repeats a stored record, its *original*.
 //!
 //! A key is *taken* during its topic's deduplication window unless it was released, and while its job
-//! is unsettled. A client's resend also matches a key that is no longer taken.
+//! waits. A client's resend also matches a key that is no longer taken.
 
 use super::checks::{Check, PartitionId};
 use super::keys::DedupEntry;
@@ -36,7 +36,7 @@ pub struct Original {
 /// A partition leader's response to a key check.
 pub struct FoundKeys {
     /// The index of each key that was found, its record, and whether the key is also taken if that
-    /// record is unsettled.
+    /// record's job waits.
     pub found: Vec<(usize, Original, bool)>,
     /// Whether the partition has no keys from before the topic's last layout change.
     pub is_drained: bool,
@@ -57,14 +57,15 @@ impl<'a> KeyQuery<'a> {
         Self { idempotency_key, hash, record_key, resend_age_s: options.resend_age_s }
     }
 
-    /// Returns whether an earlier attempt of the same call may have stored `original`.
+    /// Returns whether the request is marked as a resend whose first attempt may have stored `original`.
     fn may_resend(&self, original: &Original, now_ns: i64) -> bool {
-        let age_s = match self.resend_age_s {
-            _ if is_generated_key(self.idempotency_key) => return true,
-            0 => return false,
-            age_s => u64::from(age_s) + RESEND_SLACK_S,
-        };
-        original.append_ms >= millis(now_ns - seconds(age_s))
+        let age_s = u64::from(self.resend_age_s) + RESEND_SLACK_S;
+        self.resend_age_s > 0 && original.append_ms >= millis(now_ns - seconds(age_s))
+    }
+
+    /// Returns whether the key may be from a client up to 0.5.0, which does not mark its resends.
+    fn may_be_generated(&self) -> bool {
+        is_generated_key(self.idempotency_key) || may_be_legacy_key(self.idempotency_key)
     }
 }
 
@@ -162,8 +163,7 @@ impl Log {
         let is_released =
             self.storage.dedup.released.contains((known.topic_id, original.partition, known.offset));
         let is_resend = known.until_ns > now_ns
-            && (query.may_resend(&original, now_ns)
-                || (may_be_legacy_key(query.idempotency_key) && !is_released));
+            && (query.may_resend(&original, now_ns) || (query.may_be_generated() && !is_released));
         if may_be_job && !is_generated_key(query.idempotency_key) {
             let checked = self.check((known.topic_id, original.partition), query.hash, now_ns)?;
             if checked.is_some_and(|it| it.is_taken && it.offset == original.offset) {
@@ -173,7 +173,7 @@ impl Log {
         Ok(is_resend.then_some(original))
     }
 
-    /// Returns the record of a remembered key, and whether the key is also taken if that is unsettled.
+    /// Returns the record of a remembered key, and whether the key is also taken while its job waits.
     fn describe_key(&self, known: &DedupEntry, now_ns: i64) -> (Original, bool) {
         let DedupEntry { topic_id, offset, append_ms, content, .. } = *known;
         let partition = &self.storage.partitions[known.handle];
@@ -289,11 +289,23 @@ impl Log {
                 found.push((index, original, may_be_job));
             }
         }
-        let switched_ns = changed_ns + seconds(STALE_LAYOUT_S);
-        let is_drained = changed_ns > 0
-            && now_ns > switched_ns
-            && !self.storage.dedup.has_keys_before(topic_id, switched_ns);
-        Ok(Some(FoundKeys { found, is_drained }))
+        Ok(Some(FoundKeys { found, is_drained: self.is_drained((topic_id, number), changed_ns, now_ns) }))
+    }
+
+    /// Returns whether a partition is known to have no keys from before the layout change at `changed_ns`.
+    fn is_drained(&mut self, partition: PartitionId, changed_ns: i64, now_ns: i64) -> bool {
+        let (dedup, switched_ns) = (&mut self.storage.dedup, changed_ns + seconds(STALE_LAYOUT_S));
+        if dedup.checks.is_drained(partition, changed_ns) {
+            return true;
+        }
+        if changed_ns == 0 || now_ns <= switched_ns || !dedup.checks.is_scan_due(partition.0, now_ns) {
+            return false;
+        }
+        let has_old_keys = dedup.has_keys_before(partition.0, switched_ns);
+        if has_old_keys {
+            dedup.checks.postpone_scan(partition.0, now_ns);
+        }
+        !has_old_keys
     }
 
     /// Returns whether a publish to a topic may have to wait for a check, or search other partitions.

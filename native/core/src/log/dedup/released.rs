@@ -90,8 +90,8 @@ impl ReleasedKeys {
 }
 
 impl Log {
-    /// Lets the next publish with a record's idempotency key store a new record, unless another
-    /// subscription has yet to settle it. `position` is its topic id, partition and offset. Does
+    /// Lets the next publish with a record's idempotency key store a new record, unless the job
+    /// still waits in another subscription. `position` is its topic id, partition and offset. Does
     /// nothing below feature level 10.
     ///
     /// # Errors
