@@ -50,6 +50,8 @@ if __name__ == "__main__":
     offset_ns = int(os.environ.get("COMPAT_CLOCK_OFFSET_NS", "0"))
     with (
         patch.object(SystemClock, "now_ns", staticmethod(lambda: time.time_ns() + offset_ns)),
+        # Credentials expire by the wall clock.
+        patch.object(time, "time", lambda: (time.time_ns() + offset_ns) / 1e9),
         # Builds with and without a transaction index would be merged only after a day.
         patch("sprawl.cloud.merge.staging.INDEX_LIFETIME_NS", 0),
         patch.object(Links, "_open", _open_to_seed),
