@@ -55,7 +55,9 @@ class BucketBinding:
         catalogue: Catalogue,
         disk: Disk,
         peers: Callable[[], Peers | None],
+        node_level: Callable[[], int],
     ) -> None:
+        self._node_level: Final = node_level
         self._object_store: Final = remote
         self._catalogue: Final = catalogue
         self._disk: Final = disk
@@ -203,7 +205,7 @@ class BucketBinding:
         # Always use a new id, because the old one may have been written to another bucket.
         history = new_history()
         await self._disk.put_states({HISTORY_STATE: history})
-        await put_history(self._object_store, cluster_id, history.hex())
+        await put_history(self._object_store, cluster_id, history.hex(), level=self._node_level())
 
     async def _wrote_marker(self, claim: str) -> bool:
         """Return whether this node wrote the bucket identity ``claim``.

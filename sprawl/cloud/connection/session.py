@@ -283,11 +283,12 @@ class BucketSession:
         claims = (
             is_used or self._disk.is_replica or self._must_claim_prefix or self._may_claim_prefix()
         )
+        level = self.recorder.bucket_level.node_level()
         try:
             await self._object_store.prepare(may_create=not expects_marker)
             if claims and (
                 expects_marker
-                or not await put_history(self._object_store, cluster_id, history)
+                or not await put_history(self._object_store, cluster_id, history, level=level)
                 or predecessor
             ):
                 await self._verify_history(history, predecessor)

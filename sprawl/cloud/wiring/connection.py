@@ -108,7 +108,9 @@ class Connection:
 
     def _create_session(self, cluster_id: str) -> None:
         log, remote, peers = self.log, self.prefix.remote, self.membership.peers
-        self.binding = BucketBinding(remote, log.catalogue, log.disk, peers)
+        self.binding = BucketBinding(
+            remote, log.catalogue, log.disk, peers, self.membership.feature_level
+        )
         self.health = Health(lambda: remote.worker.is_stopped or bool(self._ownership.fence_reason))
         self.session: BucketSession = BucketSession(
             log,
