@@ -68,8 +68,8 @@ def test_a_record_that_ends_before_its_name_is_rejected():
 
 def test_unknown_settings_are_rejected():
     record = bytearray(topic_record("a"))
-    record[3] = 128
-    with pytest.raises(BucketTooNew, match="flags 0x80"):
+    record[3] = 32
+    with pytest.raises(BucketTooNew, match="flags 0x20"):
         merge_topics([{b"id": bytes(record)}], 77)
 
 
