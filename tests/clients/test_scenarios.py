@@ -247,7 +247,7 @@ def wait_for_extensions(admin, name):
     wait_for(is_extended, "two lease extensions")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_handler_that_ignores_its_timeout_keeps_its_job_and_its_key(client, admin, name):
     for text, key in (("hang", "a"), ("same key", "a"), ("other key", "b")):
         admin.publish(name, text, key=key)
@@ -282,7 +282,7 @@ def test_a_worker_stops_if_too_many_handlers_are_stuck(client, admin, name):
     wait_for(lambda: ["error", "timeout"] in client.events(), "the worker's error")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_lease_is_extended_for_as_long_as_the_handler_runs(client, admin, name):
     admin.publish(name, "hang")
     client.start_worker(name, {"may_hang": True, "lease_s": 3})
@@ -313,6 +313,7 @@ def test_the_drain_timeout_releases_jobs_without_using_an_attempt(client, admin,
         assert [message.attempt for message in jobs.fetch(10, 0)] == [1, 1, 1]
 
 
+@pytest.mark.long
 def test_a_worker_keeps_edited_settings_unless_it_may_update_them(client, admin, name):
     admin.subscriptions().put(name, topics=[name], max_attempts=2, lease_s=7, headers={"a": "b"})
     admin.publish(name, "ok", headers={"a": "b"})
@@ -466,7 +467,7 @@ def test_a_valid_token_is_used_while_its_renewal_is_slow(driver, node, security,
         assert driver.events() == [["token"]]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "event"),
     [({}, "start"), ({"outage_timeout_s": None}, "start"), ({"outage_timeout_s": 600}, "error")],

@@ -76,6 +76,7 @@ def test_members_rejoin_with_their_disks_at_new_addresses(nodes: Nodes) -> None:
     assert [payloads(node, "t") for node in made] == [sent] * 3
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_ipv6_listeners_advertise_an_ipv6_address(nodes: Nodes) -> None:
     first, second = nodes.make("one", **SECRET), nodes.make("two", **SECRET)

@@ -65,6 +65,7 @@ def test_existing_files_are_never_overwritten(source, backup, tmp_path):
         assert files_in(tmp_path) == {tmp_path / "node.json": b"keep"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "change", "message"),
     [
@@ -169,6 +170,7 @@ def server_log(count):
             yield ""
 
 
+@pytest.mark.long
 @pytest.mark.needs("nginx")
 def test_a_log_file_published_through_nginx_survives_backup_and_restore(nodes, tmp_path):
     lines = list(server_log(20_000))
@@ -186,6 +188,7 @@ def test_a_log_file_published_through_nginx_survives_backup_and_restore(nodes, t
     assert read.stdout.split("\n") == [*lines, ""]
 
 
+@pytest.mark.long
 def test_cloud_objects_are_restored_without_touching_the_source_prefix(nodes, tmp_path):
     objects, backup = tmp_path / "objects", tmp_path / "backup"
     node = nodes.start("original", **settings_of(objects))

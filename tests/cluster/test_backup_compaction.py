@@ -32,6 +32,7 @@ def assert_restores_old_values(nodes, directory):
     assert read(node, "state") == [(0, "changed", "old"), (1, "kept", "old")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("when", ["list_objects", "read_object"])
 @pytest.mark.parametrize(
     "size", [pytest.param(1, marks=pytest.mark.medium), pytest.param(4, marks=pytest.mark.long)]

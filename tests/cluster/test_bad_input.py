@@ -35,6 +35,7 @@ def why_not_ready(node: NodeProcess) -> str:
     return response.text
 
 
+@pytest.mark.long
 def test_unreachable_seeds_are_logged_and_retried(nodes: Nodes) -> None:
     first = nodes.make("one")
     seeds = (f"{NOWHERE}:7946", f"127.0.0.1:{first.bind_port}")
@@ -209,6 +210,7 @@ def noise(rng: Random) -> bytes:
     return begin + rng.randbytes(rng.randrange(1, 1_300))
 
 
+@pytest.mark.long
 def test_garbage_on_the_cluster_ports_is_harmless(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.start("two", first)

@@ -40,6 +40,7 @@ def pods(nodes):
     return made
 
 
+@pytest.mark.long
 def test_the_first_publish_to_a_ready_node_is_replicated(pods):
     ready = until(lambda: next((pod for pod in pods if pod.is_ready()), None))
     response = retry_unavailable(lambda: publish(ready, "t", "first"))

@@ -92,7 +92,7 @@ def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size)
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(4, marks=pytest.mark.long)])
-@pytest.mark.medium
+@pytest.mark.long
 def test_retried_transactions_are_stored_once_after_a_restore(nodes, tmp_path, size):
     def pair(key):
         return [{"topic": "a", "partition": number, "payload": key} for number in (0, 1)]
@@ -179,6 +179,7 @@ def test_subscriptions_are_restored_and_do_not_count_the_offset_jump(nodes, tmp_
         assert ask(node, f"/v1/subscriptions/{name}")["lost"] == 0
 
 
+@pytest.mark.long
 def test_subscriptions_are_restored_after_a_shutdown_with_an_open_lease(nodes, tmp_path):
     objects = tmp_path / "objects"
     node = nodes.start("first", **settings_of(objects))
@@ -231,6 +232,7 @@ def test_an_uncommitted_upload_does_not_revert_later_changes(nodes, tmp_path):
     assert [message["payload"] for message in pulled] == ["uncommitted"]
 
 
+@pytest.mark.long
 def test_messages_removed_by_retention_stay_removed(nodes, tmp_path):
     objects = tmp_path / "objects"
     node = nodes.start("first", **settings_of(objects))

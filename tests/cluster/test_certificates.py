@@ -24,6 +24,7 @@ def have_reloaded(nodes: list[NodeProcess], count: int) -> bool:
     return all(log.count("cluster certificates reloaded") >= count for log in logs)
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) -> None:
     shown = tmp_path / "shown"
@@ -59,6 +60,7 @@ def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) ->
     assert len(ask(first, "/v1/cluster")["members"]) == 3
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_an_expired_certificate_is_reported_and_replaced(nodes: Nodes, tmp_path: Path) -> None:
     authority = Authority(tmp_path)

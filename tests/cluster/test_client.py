@@ -2,11 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from sprawl.client import Client
 from tests.support.api.calls import DEADLINE_S, loads, payloads
 from tests.support.nodes.cluster import Nodes
 
 
+@pytest.mark.long
 async def test_publishes_go_directly_to_the_leader_and_fail_over(
     nodes: Nodes,
 ) -> None:

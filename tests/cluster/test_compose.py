@@ -79,6 +79,7 @@ def containers(tmp_path: Path) -> Iterator[list[Container]]:
         node.close()
 
 
+@pytest.mark.long
 def test_compose_nodes_replicate_every_message(containers: list[Container]) -> None:
     for node in containers:
         node.spawn()

@@ -41,6 +41,7 @@ def page(cluster, request):
         yield client
 
 
+@pytest.mark.long
 def test_only_the_listed_origin_can_write_or_read_responses(page):
     lines = {"Content-Type": "application/x-ndjson"}
     for method, path, body, headers, status in [

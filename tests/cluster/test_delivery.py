@@ -96,6 +96,7 @@ def test_delivery_state_survives_a_coordinator_crash(nodes: Nodes) -> None:
     assert response.json()["messages"] == []
 
 
+@pytest.mark.long
 @pytest.mark.single_leader
 def test_retention_keeps_unsettled_messages_across_coordinator_failover(nodes: Nodes) -> None:
     made = start_three(nodes)

@@ -46,6 +46,7 @@ def labels_on(*cluster):
     return labels_in(*(node.directory for node in cluster))
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 @pytest.mark.parametrize("size", SIZES)
 def test_removed_messages_leave_every_data_directory(nodes, size):
@@ -134,7 +135,7 @@ def test_crash_before_any_write_loses_nothing(nodes):
     assert number > 5
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_recycled_files_and_the_journal_of_an_earlier_boot_are_erased(nodes):
     node = nodes.start("a", SPRAWL_STORAGE_DISK_MAX_SIZE=str(64 << 20))
     for _ in range(3):
@@ -154,6 +155,7 @@ def test_recycled_files_and_the_journal_of_an_earlier_boot_are_erased(nodes):
     assert len(payloads(node, "t")) == 1
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 @pytest.mark.parametrize("size", SIZES)
 def test_command_warns_of_values_that_stay_in_the_bucket(nodes, tmp_path, size):
@@ -167,7 +169,7 @@ def test_command_warns_of_values_that_stay_in_the_bucket(nodes, tmp_path, size):
     assert "topic state" not in warnings
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_command_reports_what_it_cannot_erase(nodes, tmp_path):
     node = nodes.start("a")
     call(node, "PUT", "topics/lagging", cleanup_policy="compact", min_compaction_lag_s=3600)
@@ -214,6 +216,7 @@ def test_compaction_waits_for_a_running_backup(nodes, tmp_path):
     assert payloads(restore_and_start(nodes.make("b"), tmp_path / "backup"), "t") == [payload]
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 @pytest.mark.parametrize("size", SIZES)
 def test_backup_omits_purged_messages(nodes, tmp_path, size):

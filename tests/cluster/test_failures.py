@@ -49,6 +49,7 @@ def publish_until_noticed(first: NodeProcess, *lost: str) -> list[str]:
     return sent
 
 
+@pytest.mark.long
 def test_killing_the_proxy_does_not_affect_availability(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert [m["voter"] for m in ask(first, "/v1/cluster")["members"]] == [True, False]
@@ -83,6 +84,7 @@ def test_the_proxy_rejoins_without_its_directory(nodes: Nodes, name: str) -> Non
     until(lambda: liveness(first)[node_id] == "alive")
 
 
+@pytest.mark.long
 def test_killing_the_storage_node_loses_nothing(nodes: Nodes) -> None:
     first, second = pair(nodes)
     for number in range(20):
@@ -105,6 +107,7 @@ def test_stopping_the_proxy_does_not_affect_availability(nodes: Nodes) -> None:
     assert payloads(second, "t") == ["0", "1", "2"]
 
 
+@pytest.mark.long
 def test_proxies_wait_for_a_stopped_storage_node(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert takes(second, "0")
@@ -117,6 +120,7 @@ def test_proxies_wait_for_a_stopped_storage_node(nodes: Nodes) -> None:
     assert payloads(second, "t") == ["0", "1"]
 
 
+@pytest.mark.long
 def test_the_storage_node_restarts_alone_after_a_full_shutdown(nodes: Nodes) -> None:
     first, second = pair(nodes)
     assert takes(second, "0")
@@ -128,6 +132,7 @@ def test_the_storage_node_restarts_alone_after_a_full_shutdown(nodes: Nodes) -> 
     assert payloads(second, "t") == ["0", "1"]
 
 
+@pytest.mark.long
 def test_a_paused_node_resumes(nodes: Nodes) -> None:
     first, second = pair(nodes)
     second.signal(signal.SIGSTOP)
@@ -151,6 +156,7 @@ def test_a_member_is_removed_permanently(nodes: Nodes) -> None:
     assert (last.status_code, last.json()["code"]) == (409, "last_replica")
 
 
+@pytest.mark.long
 def test_a_follower_without_quorum_still_reports_status(nodes: Nodes) -> None:
     first = nodes.start("one")
     others = [nodes.start(name, first) for name in ("two", "three")]

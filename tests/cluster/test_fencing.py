@@ -68,6 +68,7 @@ def stopped_original_and_copy(make, **settings):
     return live, make("copy", copy_of=live)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_generations", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_stale_copy_is_fenced_and_changes_nothing(make, objects, has_generations):
     live, copy = stopped_original_and_copy(make)

@@ -128,6 +128,7 @@ def test_crash_keeps_the_state_of_jobs(nodes, count):
     assert states(volatile, waiting[volatile]) == {"cancelled"}
 
 
+@pytest.mark.long
 def test_partition_serves_20_000_leases_after_the_upgrade(nodes):
     (node,) = start_sharded(nodes, 1, "unfinalized", SPRAWL_ENABLE_AI="false")
     earlier = Queue(node, "earlier")

@@ -37,6 +37,7 @@ def remove(node: NodeProcess, name: str) -> httpx.Response:
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:remove", timeout=60)
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_three_nodes_with_one_list_of_seeds_form_one_cluster(nodes: Nodes) -> None:
     names = ["n1", "n2", "n3"]
@@ -53,6 +54,7 @@ def test_three_nodes_with_one_list_of_seeds_form_one_cluster(nodes: Nodes) -> No
     assert len({ask(node, "/v1/cluster")["cluster_id"] for node in made}) == 1
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_nodes_that_list_only_each_other_as_seeds_form_one_cluster(nodes: Nodes) -> None:
     made = [nodes.make(name) for name in ("n1", "n2", "n3")]
@@ -63,6 +65,7 @@ def test_nodes_that_list_only_each_other_as_seeds_form_one_cluster(nodes: Nodes)
     until(lambda: {tuple(sorted(members(node))) for node in made} == {("n1", "n2", "n3")})
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_a_node_responds_while_waiting_for_its_seed(nodes: Nodes) -> None:
     first = nodes.make("one")
@@ -94,6 +97,7 @@ def test_an_interrupted_bootstrap_completes_on_restart(
         until(lambda: payloads(second, "t") == ["0"])
 
 
+@pytest.mark.long
 def test_an_empty_standalone_node_joins(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.start("two")
@@ -127,6 +131,7 @@ def test_a_node_with_messages_does_not_discard_them_to_join(nodes: Nodes) -> Non
     assert members(first) == ["one"]
 
 
+@pytest.mark.long
 def test_a_secret_mismatch_names_the_setting(nodes: Nodes) -> None:
     first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
     second = nodes.make("two", first, SPRAWL_CLUSTER_SECRET="wrong")
@@ -142,6 +147,7 @@ def test_a_secret_mismatch_names_the_setting(nodes: Nodes) -> None:
     assert members(first) == ["one", "two"]
 
 
+@pytest.mark.long
 def test_the_id_of_a_live_node_cannot_be_reused(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.start("two", first, **DISKLESS)
@@ -156,6 +162,7 @@ def test_the_id_of_a_live_node_cannot_be_reused(nodes: Nodes) -> None:
     assert members(first) == ["one", "two"]
 
 
+@pytest.mark.long
 def test_a_node_with_the_id_of_its_seed_does_not_bootstrap(nodes: Nodes) -> None:
     first = nodes.start("one")
     twin = nodes.make("twin", first, SPRAWL_NODE_ID="one")
@@ -170,6 +177,7 @@ def stops(node: NodeProcess) -> list[str]:
     return [line for line in node.log.read_text().splitlines() if " stopping: " in line]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("apart_ms", [0, 1])
 def test_only_one_of_two_concurrent_joins_with_the_same_id_survives(
     nodes: Nodes, apart_ms: int
@@ -326,6 +334,7 @@ def test_a_wiped_standalone_node_exits_when_its_cluster_connects(
         assert "cluster remove one" in output
 
 
+@pytest.mark.long
 def test_only_a_standalone_node_can_be_renamed(nodes: Nodes) -> None:
     first = nodes.start("one")
     store(first, "t", "kept")

@@ -26,6 +26,7 @@ __all__ = ["cloud", "minio_place"]  # fixture
 pytestmark = pytest.mark.needs("minio")
 
 
+@pytest.mark.long
 def test_segments_shrink_and_other_topics_keep_their_rows(nodes, cloud):
     node = nodes.start("a", **cloud.settings)
     log = Changelog(node, ttl_s=86_400)

@@ -132,6 +132,7 @@ def test_the_last_survivor_bootstraps_a_cluster_with_its_messages(
     assert payloads(three[0], "t") == ["before"]
 
 
+@pytest.mark.long
 def test_messages_from_before_a_join_stay_unreplicated_until_restart(
     nodes: Nodes,
 ) -> None:

@@ -59,7 +59,7 @@ def _removed(path):
     path.write_bytes(content)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("stop", ["kill", "stop"])
 @pytest.mark.parametrize("is_topic_sealed", [False, True])
 def test_a_start_without_a_file_changes_nothing(nodes, stop, is_topic_sealed):
@@ -104,7 +104,7 @@ def test_an_empty_file_accepts_the_loss_of_a_missing_one(nodes):
     assert payloads(node, "t") == _MESSAGES[1:]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_missing_sealed_file_is_reported_until_it_is_put_back(nodes):
     node = nodes.start("only")
     _publish_messages(node)
@@ -142,7 +142,7 @@ def test_uploads_wait_until_a_missing_file_is_replaced(nodes, tmp_path, is_put_b
     assert payloads(node, "t") == [*(_MESSAGES if is_put_back else ()), "later"]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["newest", "log/journal", "log/data.mdb"])
 def test_a_node_stops_if_an_open_file_is_deleted(nodes, name):
     node = nodes.start("only")

@@ -240,6 +240,7 @@ def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> 
         assert payloads(node, "t") == ["0", "1", "2"]
 
 
+@pytest.mark.long
 def test_the_survivor_can_be_forced_to_continue_if_the_leader_dies_during_removal(
     pair: Pair,
 ) -> None:
@@ -281,6 +282,7 @@ def test_a_wiped_node_rejoins_as_a_new_member(pair: Pair) -> None:
     assert payloads(lost, "t") == ["0"]
 
 
+@pytest.mark.long
 def test_a_node_that_released_its_assignments_does_not_continue_alone(pair: Pair) -> None:
     left, gone = pair
     assert left.stop() == 0
@@ -294,6 +296,7 @@ def test_a_node_that_released_its_assignments_does_not_continue_alone(pair: Pair
     assert payloads(left, "t") == ["0"]
 
 
+@pytest.mark.long
 def test_adding_a_third_node_tolerates_one_crash(pair: Pair, nodes: Nodes) -> None:
     store(pair[0], "t", "0")
     third = nodes.start("three", pair[0])
@@ -304,6 +307,7 @@ def test_adding_a_third_node_tolerates_one_crash(pair: Pair, nodes: Nodes) -> No
     assert payloads(pair[1], "t") == ["0", "1"]
 
 
+@pytest.mark.long
 def test_shutdown_is_bounded_when_the_peer_is_unresponsive(pair: Pair) -> None:
     stops, silent = pair
     silent.signal(signal.SIGSTOP)
@@ -340,6 +344,7 @@ def test_the_peer_of_a_node_with_a_corrupt_log_continues_alone(pair: Pair, damag
     assert payloads(node, "t") == ["here it is damaged", "1"]
 
 
+@pytest.mark.long
 def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
     node, sound = pair
     store(sound, "t", "here it is damaged")
@@ -357,6 +362,7 @@ def test_a_node_that_lost_its_log_does_not_continue_alone(pair: Pair) -> None:
     assert read_all(node, "t") == (["here it is damaged"], [])
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_a_tier_move_evicts_from_memory_on_both_nodes(pair: Pair) -> None:
     for number in range(5):

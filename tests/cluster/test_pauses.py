@@ -191,6 +191,7 @@ def test_a_multi_partition_binary_websocket_survives_leader_loss(
         client.join(DEADLINE_S)
 
 
+@pytest.mark.long
 def test_a_proxied_line_stream_survives_leader_shutdown(nodes: Nodes) -> None:
     made = start_three(nodes)
     leader, other, _ = leader_first(list(made.values()), "t")

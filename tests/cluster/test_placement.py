@@ -12,6 +12,7 @@ def decommission(node, name, query=""):
     return httpx.post(f"{node.url}/v1/cluster/members/{name}:decommission{query}", timeout=60)
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_three_nodes_spread_leaders_and_cannot_be_decommissioned(nodes):
     first, *_ = start_sharded(nodes, 3)
@@ -37,6 +38,7 @@ def test_replicas_and_voters_span_all_zones(nodes):
     assert max(m["replicas"] for m in members) <= 2_253
 
 
+@pytest.mark.long
 def test_decommissioning_moves_all_replicas_and_can_be_cancelled(nodes):
     first, *others = cluster = start_sharded(nodes, 4)
     topics = [f"t{at}" for at in range(12)]
@@ -54,6 +56,7 @@ def test_decommissioning_moves_all_replicas_and_can_be_cancelled(nodes):
     assert [payloads(first, topic) for topic in topics] == [["before", "after"]] * len(topics)
 
 
+@pytest.mark.long
 def test_a_decommissioned_node_confirms_its_own_removal(nodes):
     cluster = start_sharded(nodes, 4)
     raft_leader = ask(cluster[0], "/v1/cluster")["leader"]

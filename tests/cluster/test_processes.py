@@ -76,6 +76,7 @@ def assert_stored(host, *expected):
     assert [payloads(host, topic) for topic in TOPICS] == [list(expected)] * len(TOPICS)
 
 
+@pytest.mark.long
 def test_processes_divide_the_slots_and_a_killed_one_is_restarted(hosts):
     host = hosts[0]
     host.start(2)

@@ -54,7 +54,7 @@ def stored_pages(node):
     return [pages for records in own.values() for pages in progress_pages(records).values()]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("fair", [False, True])
 def test_one_node_keeps_its_pages_until_the_subscription_is_deleted(nodes, tmp_path, fair):
     node = nodes.start("n0")
@@ -90,7 +90,7 @@ def test_an_edit_keeps_the_pages_that_it_names(nodes):
     assert "are missing" not in node.log.read_text()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_pages_are_restored_from_the_bucket(nodes, tmp_path):
     objects = tmp_path / "objects"
     node = nodes.start("n0", **settings_of(objects))

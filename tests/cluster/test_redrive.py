@@ -42,6 +42,7 @@ def states(node, messages):
     return {one["subscriptions"][0]["state"] for one in found}
 
 
+@pytest.mark.long
 @pytest.mark.no_failover
 def test_every_node_serves_redrive_explain_and_purge(nodes):
     cluster, originals = start_queue(nodes, 6)

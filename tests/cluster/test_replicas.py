@@ -320,7 +320,7 @@ def test_restarted_nodes_replace_an_unresponsive_leader(three: list[NodeProcess]
         assert payloads(node, "t") == publisher.sent
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_follower_serves_reads_that_allow_it(three: list[NodeProcess]) -> None:
     first, second, _ = three
     store(second, "t", "late")

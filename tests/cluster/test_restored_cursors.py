@@ -100,6 +100,7 @@ def put_copy_back(directory):
     directory.with_suffix(".copy").rename(directory)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["copy", "backup"])
 def test_a_cursor_past_the_recovery_point_is_rejected(nodes, tmp_path, method):
     node = nodes.start("one")

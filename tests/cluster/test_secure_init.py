@@ -79,6 +79,7 @@ def cluster(tmp_path_factory):
     assert "Traceback" not in log.read_text() and cluster.token.strip() not in log.read_text()
 
 
+@pytest.mark.long
 def test_printed_commands_show_the_cluster_and_renew_its_certificates(cluster):
     assert cluster.run(cluster.show).count("active") == 3
     path = cluster.folder / "node2" / "tls.crt"
@@ -118,6 +119,7 @@ def test_command_uses_the_credentials(cluster, command):
     assert cluster.run(f"SPRAWL_TOKEN= SPRAWL_TOKEN_FILE={file} sprawlctl {command}")
 
 
+@pytest.mark.long
 async def test_printed_token_has_only_its_rights_on_every_node(cluster):
     token = cluster.run(cluster.create_token)
     for port in cluster.ports:

@@ -30,6 +30,7 @@ def progress(node):
     return load["snapshot_bytes"], load["snapshot_total_bytes"]
 
 
+@pytest.mark.long
 def test_throttled_transfer_resumes_after_a_kill(nodes):
     first = nodes.start("one")
     sent = [str(number) * 600_000 for number in range(10)]

@@ -67,6 +67,7 @@ def _messages(lines: Iterator[str]) -> Iterator[dict[str, Any]]:
     return (found for line in lines if "payload" in (found := json.loads(line)))
 
 
+@pytest.mark.long
 def test_leases_and_acks_fail_over_with_their_partition(nodes: Nodes) -> None:
     made = _begin(nodes, lease_s=600)
     head, lost, other = (made[name] for name in NAMES)

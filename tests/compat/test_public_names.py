@@ -50,11 +50,13 @@ def test_since_is_the_first_release_with_the_endpoint():
     }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("version", _releases_since("0.2.0"))
 def test_custom_resources_and_chart_values(version):
     _assert_present(version, "resource-names.txt", resource_names(_ROOT))
 
 
+@pytest.mark.medium
 @pytest.mark.needs("javascript-client")
 @pytest.mark.parametrize("version", _releases_since("0.3.0"))
 def test_javascript_exports_methods_arguments_and_options(version):

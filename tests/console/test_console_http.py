@@ -5,6 +5,8 @@ import time
 import tomllib
 from datetime import datetime
 
+import pytest
+
 from sprawl.console.assets import STATIC, load_assets
 from tests.console.page import wait_for
 
@@ -81,6 +83,7 @@ def test_subscriptions_can_be_listed_by_topic(api):
     assert api.ok("GET", "subscriptions?topic=é..")["subscriptions"] == []
 
 
+@pytest.mark.long
 def test_activity_has_rates_and_backlogs(api):
     api.ok("PUT", "subscriptions/sampled", topics=["sampled"])
     api.publish("sampled", ["x"] * 40)

@@ -197,6 +197,7 @@ def test_headers_of_a_record_are_bounded(http: httpx.Client, topic: str) -> None
     assert len(read(http, topic)) == 1
 
 
+@pytest.mark.medium
 def test_message_expires_after_ttl(http: httpx.Client, topic: str) -> None:
     publish(http, topic, b"short", Sprawl_TTL="5")
     publish(http, topic, b"long", Sprawl_TTL="3600")

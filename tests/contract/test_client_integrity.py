@@ -152,6 +152,7 @@ async def test_reader_follows_growth(client, admin, topic):
     assert {(await anext(reader)).id for _ in range(4)} == {r.id for r in receipts}
 
 
+@pytest.mark.medium
 async def test_producer_follows_growth(client, admin, topic):
     await admin.put(topic)
     async with client.producer() as producer, asyncio.timeout(20):

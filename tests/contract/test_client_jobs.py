@@ -267,6 +267,7 @@ async def test_requests_and_priorities_on_four_nodes_with_access_rules(tmp_path)
         assert sorted(stored) == list(range(600))
 
 
+@pytest.mark.medium
 def test_blocking_publishes_from_threads_survive_a_restart(start):
     node = start()
     with sync.Client(node.url, timeout_s=120, tries_max=100) as client:
@@ -285,6 +286,7 @@ def test_blocking_publishes_from_threads_survive_a_restart(start):
     assert not client._publisher._connections
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_blocking_publishes_use_tls_and_do_not_share_a_connection_after_a_fork(tmp_path):
     def publish(count):

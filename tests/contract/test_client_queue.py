@@ -15,6 +15,7 @@ KEYS = 10
 MANY = 300
 
 
+@pytest.mark.medium
 async def test_every_message_is_handled_across_a_crash(start: Start) -> None:
     node = await asyncio.to_thread(start)
     handled: defaultdict[str, list[int]] = defaultdict(list)
@@ -72,6 +73,7 @@ async def test_released_messages_are_redelivered_immediately(start: Start) -> No
             assert tried == [begun.offset], "unstarted messages must not use an attempt"
 
 
+@pytest.mark.medium
 async def test_shortened_lease_does_not_revoke_held_message(
     start: Start,
 ) -> None:

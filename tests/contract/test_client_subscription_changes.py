@@ -82,6 +82,7 @@ async def test_delete_discards_prefetched_messages(client, name):
             await anext(jobs)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("ack", ["explicit", "auto"])
 async def test_messages_name_their_topic_after_an_edit(client, name, ack):
     async with client.subscription(name, topics=[f"{name}.a"], ack=ack) as jobs:

@@ -82,6 +82,7 @@ async def test_a_worker_constructed_with_the_arguments_of_0_2_0_retries_and_acks
     assert (worker.name, attempts) == (name, [1, 2])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["async", "plain", "lambda", "object"])
 async def test_earlier_messages_are_acked_retried_or_dead_lettered(client, name, kind):
     await client.publish_batch(name, ["ok", "flaky", "broken", "invalid"])

@@ -45,6 +45,7 @@ async def create_queue(client, payload):
     return name
 
 
+@pytest.mark.medium
 async def test_one_slow_job_does_not_split_all_later_pulls(client, pull_sizes):
     async def handle(message):
         if message.offset == 0:
@@ -59,6 +60,7 @@ async def test_one_slow_job_does_not_split_all_later_pulls(client, pull_sizes):
     assert sum(pull_sizes[:10]) >= 400, pull_sizes
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("pull_sizes")
 async def test_capacity_that_is_freed_during_a_pull_goes_to_the_highest_priority(client):
     started = []
@@ -77,6 +79,7 @@ async def test_capacity_that_is_freed_during_a_pull_goes_to_the_highest_priority
     assert sum(backlogs) == 2_000 - len(started)
 
 
+@pytest.mark.medium
 async def test_acks_of_a_cancelled_pull_are_not_reported_as_expired(client, monkeypatch, caplog):
     request_page = Subscription._request_page
 

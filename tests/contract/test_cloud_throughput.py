@@ -40,6 +40,7 @@ def requested(proxy: S3Proxy, method: str, part: str) -> list[str]:
     return [path for one, path in proxy.requests if one == method and part in path]
 
 
+@pytest.mark.long
 def test_windows_in_flight_stay_local_until_the_oldest_is_verified(
     start: Start, proxy: S3Proxy, minio_place: StoreLocation
 ) -> None:
@@ -73,6 +74,7 @@ def test_windows_in_flight_stay_local_until_the_oldest_is_verified(
     assert verified.returncode == 0, verified.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("protocol", ["http", pytest.param("kafka", marks=pytest.mark.long)])
 def test_publisher_is_slowed_to_the_upload_rate_and_not_rejected(
     start: Start, minio_place: StoreLocation, protocol: str

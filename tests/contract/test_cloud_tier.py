@@ -115,6 +115,7 @@ def counts(node: NodeProcess) -> tuple[int, int, int]:
     return tuple(reported[tier]["messages"] for tier in ("memory", "disk", "cloud"))
 
 
+@pytest.mark.medium
 def test_partly_cleaned_window_uploads_remaining_messages(start: Start, tmp_path: Path) -> None:
     node = start()
     for _ in range(30):
@@ -174,6 +175,7 @@ def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str
     assert sum(end_offset - start_offset for start_offset, end_offset in ranges) == 2006
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("tier", ["disk", "cloud"])
 def test_requested_move_completes_during_publishing(
     start: Start, tmp_path: Path, tier: str
@@ -206,7 +208,7 @@ def test_window_with_corrupt_index_is_fully_uploaded(start: Start, tmp_path: Pat
     assert node.stop() == 0
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_age_thresholds_move_message_through_all_tiers(start: Start, tmp_path: Path) -> None:
     node = start(
         **settings_of(f"file://{tmp_path}/objects", "sprawl-ages"),
@@ -233,6 +235,7 @@ def test_age_thresholds_move_message_through_all_tiers(start: Start, tmp_path: P
     assert tiers(node)["cloud"]["segments"] == segments
 
 
+@pytest.mark.medium
 def test_full_disk_tier_uploads_oldest_messages_early(start: Start, tmp_path: Path) -> None:
     node = start(
         **settings_of(f"file://{tmp_path}/objects", "sprawl-size"),
@@ -251,6 +254,7 @@ def test_full_disk_tier_uploads_oldest_messages_early(start: Start, tmp_path: Pa
     assert sum(counts(node)) == 24 == len(everything(node, "a"))
 
 
+@pytest.mark.medium
 def test_streams_and_time_seeks_read_cloud_tier(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-times"))
     publish(node, "a", 100)
@@ -276,7 +280,7 @@ def test_streams_and_time_seeks_read_cloud_tier(start: Start, tmp_path: Path) ->
     assert ids == list(range(151))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_retention_and_ttl_apply_to_cloud_tier(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-retention"))
     for _ in range(4):
@@ -321,7 +325,7 @@ def test_cloud_message_is_found_by_publisher_id(start: Start, tmp_path: Path) ->
         node.start()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-oldest"))
     since = publish_separately(node, "a", [1, 1, 3600, 3600, 3600, 3600])
@@ -339,7 +343,7 @@ def test_oldest_cloud_timestamp_belongs_to_readable_message(start: Start, tmp_pa
     until(lambda: oldest() == since[4], "the timestamp is recovered")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_counts_with_per_message_ttl_survive_restart(
     start: Start, tmp_path: Path, is_orderly: bool
@@ -382,6 +386,7 @@ def test_crash_during_upload_loses_nothing(start: Start, cloud: dict[str, str]) 
     assert offsets(node, "a") == list(range(total))
 
 
+@pytest.mark.medium
 def test_killed_worker_is_replaced(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-worker"))
     publish(node, "a", 1000)
@@ -396,6 +401,7 @@ def test_killed_worker_is_replaced(start: Start, tmp_path: Path) -> None:
     assert len(offsets(node, "a")) == 1010
 
 
+@pytest.mark.medium
 def test_store_outage_degrades_tier_while_node_serves(start: Start) -> None:
     node = start(**settings_of("http://127.0.0.1:9", "sprawl-away", "access", "secret-of-the-test"))
     publish(node, "a", 10)
@@ -421,7 +427,7 @@ def silent() -> Iterator[str]:
         yield f"http://127.0.0.1:{listener.getsockname()[1]}"
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "long-cloud-timeouts") as node:
@@ -436,6 +442,7 @@ def test_node_serves_and_stops_with_unresponsive_store(silent: str, tmp_path: Pa
         assert offsets(node, "a") == list(range(10))
 
 
+@pytest.mark.medium
 def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
     settings = START | settings_of(silent, "sprawl-silent", "access", "secret")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "short-cloud-timeouts") as node:
@@ -445,7 +452,7 @@ def test_unresponsive_store_degrades_tier(silent: str, tmp_path: Path) -> None:
         require_rejected_move(node, "a")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.needs("minio")
 def test_messages_published_before_store_denies_access_are_kept(
     minio_place: StoreLocation, tmp_path: Path
@@ -515,6 +522,7 @@ def test_wrong_credentials_on_restart_leave_directory_unchanged(
     assert content(tmp_path / "data") == before
 
 
+@pytest.mark.medium
 @pytest.mark.needs("minio")
 def test_wrong_credentials_fail_startup_with_one_line(
     minio_place: StoreLocation, tmp_path: Path
@@ -535,6 +543,7 @@ def test_wrong_credentials_fail_startup_with_one_line(
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.medium
 def test_bucket_creation_failure_fails_startup_with_one_line(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     settings = settings_of(f"file://{tmp_path}/file/objects", "sprawl-never")
@@ -550,6 +559,7 @@ def test_bucket_creation_failure_fails_startup_with_one_line(tmp_path: Path) -> 
     assert (failed.value.status, (tmp_path / "data").exists()) == (1, False)
 
 
+@pytest.mark.medium
 def test_object_directory_can_be_inside_new_data_directory(tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/data/objects", "sprawl-inside")
     with NodeProcess(
@@ -563,6 +573,7 @@ def test_object_directory_can_be_inside_new_data_directory(tmp_path: Path) -> No
         assert offsets(node, "a") == [0, 1, 2]
 
 
+@pytest.mark.medium
 @pytest.mark.needs("minio")
 @pytest.mark.parametrize("why", ["log format", "Not a directory"])
 def test_no_bucket_is_created_if_data_directory_is_rejected(
@@ -636,7 +647,7 @@ def test_bucket_missing_uploaded_messages_is_rejected_without_changes(
     assert offsets(node, "a") == list(range(10))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("is_emptied", [False, True], ids=["gone", "emptied"])
 def test_missing_bucket_is_awaited_and_not_recreated(
     start: Start, tmp_path: Path, is_emptied: bool
@@ -695,6 +706,7 @@ def test_foreign_objects_found_after_startup_degrade_tier(
         assert node.stop() == 0
 
 
+@pytest.mark.medium
 def test_foreign_bucket_is_not_reported_as_corruption(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-other"))
     publish(node, "a", 10)
@@ -713,6 +725,7 @@ def test_foreign_bucket_is_not_reported_as_corruption(start: Start, tmp_path: Pa
     assert offsets(node, "a") == list(range(10))
 
 
+@pytest.mark.medium
 def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-corrupt"))
     publish(node, "a", 10)
@@ -744,7 +757,7 @@ def test_missing_or_modified_segment_is_reported_as_gap(start: Start, tmp_path: 
     assert "corrupt segment" in node.log.read_text()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_nonempty_cloud_tier_cannot_be_disabled(start: Start, tmp_path: Path) -> None:
     settings = settings_of(f"file://{tmp_path}/objects", "sprawl-off")
     node = start(**settings)
@@ -763,6 +776,7 @@ def test_nonempty_cloud_tier_cannot_be_disabled(start: Start, tmp_path: Path) ->
     assert content(tmp_path / "data") == before
 
 
+@pytest.mark.medium
 def test_cloud_read_of_one_partition_needs_few_requests(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-requests"))
     for topic in range(20):
@@ -806,6 +820,7 @@ def test_each_tier_reports_timestamps_with_many_topics(start: Start, tmp_path: P
     assert oldest and second <= oldest <= third == newest
 
 
+@pytest.mark.medium
 def test_binary_values_and_headers_round_trip(start: Start, tmp_path: Path) -> None:
     node = start(**settings_of(f"file://{tmp_path}/objects", "sprawl-bytes"))
     value = bytes(range(256)) * 40
@@ -819,7 +834,7 @@ def test_binary_values_and_headers_round_trip(start: Start, tmp_path: Path) -> N
     assert base64.b64decode(found["base64"]) == value
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
     settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-dead")
     with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "fast-janitor") as node:

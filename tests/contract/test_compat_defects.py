@@ -110,6 +110,7 @@ def test_single_node_is_leader(http: httpx.Client) -> None:
     assert status["leader"] == status["node_id"] == status["cluster_members"][0]
 
 
+@pytest.mark.long
 def test_node_id_survives_restart(start: StartNode) -> None:
     first = start("-diskStoragePath=data")
     node_id = first.get("/status")["node_id"]
@@ -176,6 +177,7 @@ def test_no_silent_fallback_to_memory(start: StartNode) -> None:
     }
 
 
+@pytest.mark.long
 def test_disk_acknowledged_messages_survive_crash(start: StartNode) -> None:
     first = start("-diskStoragePath=data")
     receipt = first.post("/publish", b'{"topic":"t","payload":"x"}')
@@ -226,6 +228,7 @@ def test_evicted_message_is_read_from_disk(start: StartNode) -> None:
     assert [message["id"] for message in first] == sent[:1]
 
 
+@pytest.mark.long
 def test_topics_and_store_are_accurate_after_restart(start: StartNode) -> None:
     first = start("-diskStoragePath=data", "-storageType=memory")
     first.post("/publish", b'{"topic":"t","payload":"x"}')

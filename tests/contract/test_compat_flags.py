@@ -319,6 +319,7 @@ def test_default_health_port_in_use_is_skipped(
         assert "running without a health port" in running.log
 
 
+@pytest.mark.long
 def test_nodes_sharing_a_path_get_separate_directories(
     tmp_path: Path, node: Callable[..., RunningNode]
 ) -> None:

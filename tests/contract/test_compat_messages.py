@@ -229,6 +229,7 @@ def test_invalid_ttl_is_rejected(http: httpx.Client, topic: str, ttl: object) ->
     assert http.get(f"/topics/{topic}").status_code == 404
 
 
+@pytest.mark.medium
 def test_a_ttl_is_honoured_with_and_without_an_id(http: httpx.Client, topic: str) -> None:
     urls = []
     for members in ({"id": topic}, {}):

@@ -51,6 +51,7 @@ def trust_flag(cert):
     return f"--ignore-certificate-errors-spki-list={base64.b64encode(digest.digest()).decode()}"
 
 
+@pytest.mark.long
 @pytest.mark.needs("chromium", "chromedriver", "selenium")
 def test_only_a_listed_origin_can_use_fetch_eventsource_and_websocket(tmp_path, page_port):
     listed, unlisted = f"http://localhost:{page_port}", f"http://127.0.0.1:{page_port}"

@@ -33,7 +33,7 @@ def receipt(response: httpx.Response) -> dict[str, Any]:
     return {name: response.json()[name] for name in ("id", "partition", "offset", "timestamp")}
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("is_moved", [False, True])
 def test_retry_after_crash_returns_first_receipt(start: Start, *, is_moved: bool) -> None:
     node = start()
@@ -81,6 +81,7 @@ def test_uploaded_messages_are_deduplicated_after_crash(start: Start, tmp_path: 
     assert receipt(numbered(node, "a", 7))["offset"] == 8
 
 
+@pytest.mark.medium
 def test_producer_continues_after_crash_loses_its_newest_batches(start: Start) -> None:
     node = start()
     put(node, "m", durability="memory")
@@ -92,6 +93,7 @@ def test_producer_continues_after_crash_loses_its_newest_batches(start: Start) -
     assert numbered(node, "m", 22).json()["code"] == "sequence_gap"
 
 
+@pytest.mark.medium
 def test_lookup_by_client_id_after_deduplication_window(start: Start) -> None:
     node = start()
     put(node, "a", dedup_window_s=0)

@@ -39,7 +39,7 @@ def test_manual_pytest_example_passes(shell):
     assert result.status == 0 and "2 passed" in result.stdout, result
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_job_queue(shell, url):
     program = f"{PYTHON} examples/job_queue.py"
     assert shell.run(f"{program} submit cat.jpg flaky.jpg notes.txt", SPRAWL_URL=url).status == 0

@@ -136,6 +136,7 @@ def test_errors(node, client, topic):
         client.explain(sent.id)
 
 
+@pytest.mark.medium
 def test_states_are_known_after_a_restart_without_a_pull(start):
     node = start()
     with Client(node.url) as client:

@@ -92,6 +92,7 @@ def test_retention_removes_only_settled_messages(tier: str, start: Start, tmp_pa
     assert ask(node, "/v1/subscriptions/work")["lost"] == 0
 
 
+@pytest.mark.medium
 def test_hold_survives_pause_and_is_released_by_delete_or_update(start: Start) -> None:
     node = start(**IN_MEMORY)
     put(node, "jobs", retention={"count": 2})
@@ -113,6 +114,7 @@ def test_hold_survives_pause_and_is_released_by_delete_or_update(start: Start) -
     until(lambda: offsets(node, "jobs") == every[-2:], "the hold is released")
 
 
+@pytest.mark.medium
 def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"age_s": 3600})
@@ -130,6 +132,7 @@ def test_hold_overrides_age_retention_but_not_ttl(start: Start) -> None:
     until(lambda: offsets(node, "jobs") == [0], "the message expires")
 
 
+@pytest.mark.medium
 def test_lagging_subscription_is_flagged_before_retention_removes_messages(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"count": 100})

@@ -11,6 +11,7 @@ OLD = [f"old-{number}" for number in range(60)]
 NEW = [f"new-{number}" for number in range(60)]
 
 
+@pytest.mark.medium
 def test_every_format_returns_the_receipts_of_indexed_keys(start: Start) -> None:
     node = start()
     first = {topic: publish(node, topic, OLD) for topic, publish in FORMATS.items()}

@@ -32,6 +32,7 @@ def broker(tmp_path_factory):
         assert "Traceback" not in node.log.read_text()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -51,6 +52,7 @@ def test_consumers_share_the_rate(broker):
     jobs.share_a_rate([broker], "rate", count=30)
 
 
+@pytest.mark.medium
 def test_schedule_publishes_each_occurrence(broker):
     jobs.publish_on_schedule([broker], "tick")
 
@@ -65,6 +67,7 @@ def test_explain_names_the_rate_limit(broker):
     assert len(queue.pull()) == 1
 
 
+@pytest.mark.medium
 def test_cancelling_the_first_message_counts_the_expired_one_behind_it(broker):
     queue = Queue(broker, "cancel-expired")
     first = jobs.publish(broker, queue.name, "job")

@@ -296,11 +296,13 @@ def _needs_running_node(command: str) -> bool:
     return "localhost:8080" in command or command.startswith("./scripts/")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if not _needs_running_node(c)))
 def test_command_in_empty_directory(workspace: Workspace, spelling: str, command: str) -> None:
     COMMANDS[command](workspace, spelled(command, spelling))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", with_needs(c for c in COMMANDS if _needs_running_node(c)))
 def test_command_against_running_node(served: Workspace, spelling: str, command: str) -> None:
     COMMANDS[command](served, spelled(command, spelling))
@@ -313,6 +315,7 @@ def test_setting(tmp_path: Path, line: str) -> None:
     assert [found.name for found in workspace.directory.iterdir()] == ["scripts"]
 
 
+@pytest.mark.long
 def test_subscriber_on_a_terminal_prints_what_the_publisher_sends(
     served: Workspace, spelling: str
 ) -> None:

@@ -134,6 +134,7 @@ def test_adding_topic_by_legacy_route_resets_circuit_breaker(start: Start) -> No
         assert sorted(receiver.texts) == ["1", "1", "2"]
 
 
+@pytest.mark.medium
 def test_shutdown_settles_in_flight_pushes(start: Start) -> None:
     node = start(**ALLOWED, SPRAWL_DRAIN_TIMEOUT_S=f"{WAIT_S}")
     with Receiver(lambda _: None) as receiver, ThreadPoolExecutor(1) as pool:
@@ -159,6 +160,7 @@ def test_failing_endpoint_produces_dead_letters_with_reason(start: Start) -> Non
         assert letter["headers"]["dead-letter-reason"] == why
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("url", "why"),
     [

@@ -22,6 +22,7 @@ def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         assert "Traceback" not in node.log.read_text()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("scenario", webhooks.SCENARIOS)
 def test_scenario(broker: NodeProcess, scenario: Callable[[NodeProcess, str], None]) -> None:
     scenario(broker, scenario.__name__)

@@ -58,6 +58,7 @@ def run_project(directory, selection):
     return result.stdout + result.stderr
 
 
+@pytest.mark.long
 def test_node_fixture_is_isolated_and_reports_its_log(tmp_path):
     output = run_project(tmp_path, "test_node_restart or test_node_is_empty")
     assert "1 failed, 1 passed" in output, output

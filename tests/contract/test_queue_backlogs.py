@@ -21,6 +21,7 @@ def broker(tmp_path):
         assert "Traceback" not in node.log.read_text()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", ["key", "none"])
 @pytest.mark.parametrize("scenario", backlogs.WITH_EITHER_ORDER)
 def test_fair_delivery_with_either_order(broker, scenario, order):

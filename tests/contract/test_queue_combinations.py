@@ -68,6 +68,7 @@ def test_a_missing_dead_letter_topic_is_created(broker):
     check_missing_dead_letter_topic(broker, "named", dead_letter="failures")
 
 
+@pytest.mark.medium
 def test_a_rejected_dead_letter_is_logged_once_and_stored_later(broker):
     put(broker, "large.dead", max_message_bytes=10)
     queue = Queue(broker, "large")
@@ -121,6 +122,7 @@ def test_a_republished_dead_letter_is_dead_lettered_again(broker):
         assert "dead-letter-path" not in headers
 
 
+@pytest.mark.medium
 def test_an_expired_message_does_not_block_its_key_for_the_retry_delay(broker):
     queue = Queue(broker, "ttl")
     queue.publish("first", ttl_s=2)

@@ -42,7 +42,7 @@ def test_private_topics_cannot_be_deleted_or_purged(node):
     assert keys_of(queue.pull(wait_s=5)) == list("abc")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_retries_beyond_one_progress_record_stop_nothing(node):
     queue = Queue(node, "retries")
     for _ in range(SUBSCRIPTION_OPEN_MAX // 1000):
@@ -55,6 +55,7 @@ def test_retries_beyond_one_progress_record_stop_nothing(node):
     assert [message["id"] for message in queue.pull()] == [last]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 def test_purge_discards_delayed_and_leased_messages(node, restarts):
     queue = Queue(node, f"purged-{restarts}", max_in_flight=2, hold_retention=True)

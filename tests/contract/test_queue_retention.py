@@ -15,6 +15,7 @@ def broker(tmp_path_factory):
         yield node
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("tier", ["memory", "disk"])
 def test_a_nacked_message_frees_its_key_when_retention_removes_it(broker, tier):
     queue = Queue(broker, tier)

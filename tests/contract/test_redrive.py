@@ -143,6 +143,7 @@ def test_slow_job_can_be_cancelled(node, client):
     assert letters.redrive().messages == 2
 
 
+@pytest.mark.medium
 def test_job_ignores_dead_letters_from_after_its_start(node, client):
     # With drop_oldest, the job waits for the consumer.
     queue, letters = failed_queue(node, "loop"), client.dead_letters("loop")
@@ -157,6 +158,7 @@ def test_job_ignores_dead_letters_from_after_its_start(node, client):
     assert (letters.status().messages, queue.pull(), len(list(letters.list()))) == (3, [], 3)
 
 
+@pytest.mark.medium
 def test_private_topics_are_protected_and_cleaned_up(node, client):
     queue = failed_queue(node, "private")
     client.dead_letters("private").redrive(limit=1)
@@ -190,6 +192,7 @@ def test_purge_keeps_the_letters_of_other_subscriptions(node, client):
     assert client.dead_letters("theirs").redrive().messages == 1
 
 
+@pytest.mark.medium
 def test_expired_and_missing_dead_letters_end_the_job(node, client):
     Queue(node, "none")
     assert client.dead_letters("none").purge().state == "done"
@@ -221,6 +224,7 @@ def test_seek_does_not_discard_a_rejected_dead_letter(node):
     assert keys_of(queue.dead_letters()) == ["a"]
 
 
+@pytest.mark.medium
 def test_job_resumes_after_a_crash(start):
     node, keys = start(), [f"{number:03}" for number in range(40)]
     queue = failed_queue(node, "crash", keys)

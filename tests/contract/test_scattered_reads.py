@@ -59,6 +59,7 @@ def assert_in_key_order(offsets):
     assert sorted(offsets, key=skewed_key) == sorted(range(COUNT), key=skewed_key)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_random_delays_read_the_log_a_few_times(start, restarts):
     queue = Queue(node := start(), "jobs")
@@ -74,6 +75,7 @@ def test_random_delays_read_the_log_a_few_times(start, restarts):
     assert bytes_read(node) - before < READ_BYTES_MAX
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fair", [False, True])
 def test_skewed_keys_read_the_log_a_few_times(start, fair):
     queue = Queue(node := start(), "jobs", fair=fair)
@@ -84,6 +86,7 @@ def test_skewed_keys_read_the_log_a_few_times(start, fair):
     assert bytes_read(node) - before < READ_BYTES_MAX
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tier", ["memory", "disk", "cloud"])
 async def test_compressed_and_uploaded_batches_are_read_for_many_jobs(start, tmp_path, tier):
     node = start(**settings_of(tmp_path / "objects"))
@@ -100,6 +103,7 @@ async def test_compressed_and_uploaded_batches_are_read_for_many_jobs(start, tmp
     assert bytes_read(node) - before < READ_BYTES_MAX
 
 
+@pytest.mark.long
 def test_indexed_jobs_are_found_after_their_upload(start, tmp_path):
     queue = Queue(node := start(**settings_of(tmp_path / "objects")), "jobs")
     publish(queue, lambda at: {"key": f"key-{at % 100}"})

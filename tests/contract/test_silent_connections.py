@@ -60,6 +60,7 @@ def test_the_health_port_serves_probes_at_its_limit(shared, stack, sent):
     assert returns_ok(shared.health_port, "/ready")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("path", ["/v1/topics/t/messages", "/publish", "/consumer-groups"])
 @pytest.mark.parametrize("is_chunked", [False, True])
 def test_an_oversize_body_gets_its_response(shared, path, is_chunked):

@@ -91,6 +91,7 @@ def test_a_following_subscriber_prints_what_is_published(url: str) -> None:
     assert caught.value.code == 404
 
 
+@pytest.mark.long
 def test_topic_lifecycle(url: str) -> None:
     assert ctl_at(url, "topic", "create", "p3", "--partitions", "3").returncode == 0
     reported = json.loads(ctl_at(url, "topic", "show", "p3", "-o", "json").stdout)
@@ -140,6 +141,7 @@ def test_node_health_and_doctor(url: str) -> None:
     assert ctl_at(url, "doctor").returncode == 0
 
 
+@pytest.mark.long
 def test_offline_node_does_not_hide_other_nodes(url: str) -> None:
     dead = f"http://127.0.0.1:{free_port()}"
     done = ctl_at(f"{dead},{url}", "node")
@@ -236,6 +238,7 @@ def test_dead_letters_are_shown_and_replayed_once(url: str) -> None:
     assert (back["key"], back["headers"], back["payload"]) == ("k", {"kind": "x"}, "poison")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["pub", "sub", "pubsub", "latency", "queue"])
 def test_bench_counts_and_loses_nothing(url: str, kind: str) -> None:
     done = ctl_at(

@@ -119,6 +119,7 @@ def test_sub_explains_a_missing_topic_and_an_empty_read(ctl, client, topic):
     assert ctl("sub", topic, "-e", "--show-cursor").err.startswith("cursor:")
 
 
+@pytest.mark.medium
 def test_sub_waits_for_the_first_message_on_a_terminal(node, client, topic):
     with sprawlctl_on_terminal("-n", node.url, "sub", topic, "--limit", "2") as terminal:
         terminal.read_until("does not exist yet")

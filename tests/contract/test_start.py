@@ -64,6 +64,7 @@ def test_node_with_readme_flags_serves_and_exits_0(launcher: Launcher) -> None:
     assert "Became leader for term 1" in err
 
 
+@pytest.mark.long
 def test_two_nodes_coexist_and_third_reports_port_owner(
     launcher: Launcher,
 ) -> None:
@@ -111,6 +112,7 @@ def test_failed_start_leaves_no_log_thread(tmp_path: Path) -> None:
     assert (status, out, err.splitlines()[-1]) == (0, "1 MainThread\n", "injected")
 
 
+@pytest.mark.long
 def test_node_id_survives_crash(launcher: Launcher) -> None:
     bind, http = free_ports(2)
     argv = (f"-bindPort={bind}", f"-httpPort={http}", "-healthPort=0", "-httpAddr=127.0.0.1")

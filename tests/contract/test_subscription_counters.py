@@ -48,6 +48,7 @@ def until_readable(node: NodeProcess, count: int) -> None:
     until(lambda: ask(node, "/v1/topics/jobs")["messages"] == count, f"{count} messages remain")
 
 
+@pytest.mark.medium
 def test_retention_is_counted_without_a_consumer_and_a_purge_is_not(start: Start) -> None:
     node = start()
     subscribe(node)
@@ -60,6 +61,7 @@ def test_retention_is_counted_without_a_consumer_and_a_purge_is_not(start: Start
     assert counts(node) == (0, 0, 2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_on_disk", [False, True], ids=["memory", "disk"])
 def test_unread_messages_that_expire_are_lost(start: Start, *, is_on_disk: bool) -> None:
     node = start()
@@ -73,6 +75,7 @@ def test_unread_messages_that_expire_are_lost(start: Start, *, is_on_disk: bool)
     until(lambda: counts(node) == (0, 0, 3), "they are counted")
 
 
+@pytest.mark.medium
 def test_backlog_is_an_estimate_until_a_pull_reaches_the_expired_messages(start: Start) -> None:
     node = start()
     publish(node, 2, ttl_s=1)
@@ -100,6 +103,7 @@ def test_held_messages_are_counted_after_a_restart(start: Start) -> None:
     assert (ask(node, PATH)["held"], pull(node)) == (3, [])
 
 
+@pytest.mark.medium
 def test_a_loss_is_not_counted_again_after_a_restart(start: Start) -> None:
     node = start()
     subscribe(node, lease_s=600)

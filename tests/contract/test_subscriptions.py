@@ -93,7 +93,7 @@ def test_same_key_is_delivered_serially_without_blocking_other_keys(start: Start
     assert _texts(_pull(node, "free")) == ["b2"]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_blocked_key_does_not_block_other_keys(start: Start) -> None:
     """This holds for any backlog size. Once unblocked, the key resumes in order, even from disk."""
     node = await asyncio.to_thread(start, **START)
@@ -137,6 +137,7 @@ def test_unacknowledged_message_is_redelivered_with_attempt_count(start: Start) 
     assert _stats(node, "work")["cursor"] == 1
 
 
+@pytest.mark.medium
 def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
     node = start()
     _subscribe(node, "work", order="none")
@@ -169,6 +170,7 @@ def test_releasing_unprocessed_message_costs_no_attempt(start: Start) -> None:
     assert _settle(node, "ack", "work", [second]) == ["ok"]
 
 
+@pytest.mark.medium
 def test_final_attempt_lease_survives_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", max_attempts=1, order="none")
@@ -228,6 +230,7 @@ def test_foreign_or_modified_ack_id_is_rejected(start: Start) -> None:
     assert _settle(node, "ack", "work", [message] * 10_000)[:2] == ["ok", "stale"]
 
 
+@pytest.mark.medium
 def test_acks_survive_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", order="none")
@@ -249,6 +252,7 @@ def test_acks_survive_crash(start: Start) -> None:
     assert _texts(_pull(node, "work")) == _texts(open_)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("accept", ["*/*", "application/json, text/plain"])
 def test_acks_in_pull_behave_like_ack_requests(start: Start, accept: str) -> None:
     """Cover both the fast path and the slow path."""
@@ -326,6 +330,7 @@ def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> No
     assert len(ask(node, "/v1/topics/work.dead/messages")["messages"]) == 2
 
 
+@pytest.mark.medium
 def test_dead_letter_is_stored_after_crash_without_pull(start: Start) -> None:
     node = start()
     _subscribe(node, "work")
@@ -421,6 +426,7 @@ def test_start_time_survives_restart(start: Start) -> None:
     assert _texts(_pull(node, "work")) == ["new"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("accept", ["application/json", "application/x-ndjson"])
 def test_disconnected_long_poll_leases_nothing(start: Start, accept: str) -> None:
     node = start()
@@ -440,6 +446,7 @@ def test_disconnected_long_poll_leases_nothing(start: Start, accept: str) -> Non
     assert _texts(_pull(node, "work")) == ["a1"]
 
 
+@pytest.mark.medium
 def test_subscription_and_its_deletion_survive_window_removal(start: Start) -> None:
     node = start()
     put(node, "jobs", retention={"age_s": 1})
@@ -511,6 +518,7 @@ def test_a_stream_ends_with_its_subscription(start: Start, accept: str) -> None:
         assert len(response.read().splitlines()) <= 2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
 def test_stream_limits_unsettled_messages(start: Start, accept: str) -> None:
     node = start()
@@ -616,6 +624,7 @@ def test_head_request_on_stream_leases_nothing(start: Start, accept: str) -> Non
     assert _texts(_pull(node, "work")) == ["one"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("accept", ["text/event-stream", "application/x-ndjson"])
 def test_stalled_stream_receives_close_reason(start: Start, accept: str) -> None:
     node = start()
@@ -630,6 +639,7 @@ def test_stalled_stream_receives_close_reason(start: Start, accept: str) -> None
     assert metric(node, "sprawl_subscription_disconnects_total") == 1
 
 
+@pytest.mark.medium
 def test_unread_stream_is_disconnected(start: Start) -> None:
     node = start()
     _subscribe(node, "work", on_full="disconnect", max_in_flight=8, lease_s=0.5, order="none")
@@ -720,6 +730,7 @@ def test_retention_drops_are_counted_and_reported(start: Start) -> None:
     assert ask(node, "/v1/subscriptions/work")["lost"] == 3
 
 
+@pytest.mark.medium
 def test_settled_messages_use_no_capacity_after_crash(start: Start) -> None:
     node = start()
     _subscribe(node, "work", on_full="drop_oldest", max_in_flight=2)
@@ -776,6 +787,7 @@ def test_node_acknowledges_automatically_without_explicit_acks(start: Start) -> 
     assert _pull(node, "none") == [], "messages settled before sending must not be redelivered"
 
 
+@pytest.mark.medium
 def test_pause_seek_and_update(start: Start) -> None:
     node = start()
     _subscribe(node, "work", order="none")
@@ -842,6 +854,7 @@ def test_seek_to_read_cursor_moves_only_its_partitions(start: Start) -> None:
     assert _call(node, "GET", "no").status_code == 404
 
 
+@pytest.mark.medium
 def test_legacy_subscription_can_be_pulled_and_survives_crash(start: Start) -> None:
     node = start()
     made = httpx.post(f"{node.url}/subscribe", json={"topic": "jobs", "id": "mine"}, timeout=WAIT_S)
@@ -880,6 +893,7 @@ def test_legacy_routes_preserve_work_queue_config(start: Start) -> None:
     until(lambda: line in node.log.read_bytes(), "the delivery is logged")
 
 
+@pytest.mark.medium
 def test_subscription_reports_stats(start: Start) -> None:
     node = start()
     _subscribe(node, "work", topics=["jobs", "more.*"])

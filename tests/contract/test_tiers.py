@@ -147,6 +147,7 @@ def test_disabled_disk_tier_is_reported_and_rejects_dependent_requests(start: St
     assert list(rejected.json())[:2] == ["success", "error"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("retention", "left"),
     [({"count": 7}, list(range(13, 20))), ({"bytes": 1}, list(range(15, 20)))],
@@ -205,6 +206,7 @@ def test_age_retention_deletes_all_windows(start: Start) -> None:
     assert partition(node, "a")["high_offset"] == 52
 
 
+@pytest.mark.long
 def test_a_disk_tier_without_windows_has_no_bytes(start: Start) -> None:
     node = start()
     publish(node, "a", 50)
@@ -220,6 +222,7 @@ def test_a_disk_tier_without_windows_has_no_bytes(start: Start) -> None:
         node.start()
 
 
+@pytest.mark.long
 def test_windows_of_expired_messages_are_deleted(start: Start) -> None:
     node = start()
     put(node, "a", ttl_s=5)
@@ -355,6 +358,7 @@ def test_topic_ttl_at_publish_time_survives_crash(start: Start) -> None:
     assert offsets(node, "a") == [0, 2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tier", ["memory", "disk"])
 def test_expired_messages_do_not_count_toward_retention(start: Start, tier: str) -> None:
     node = start()

@@ -64,6 +64,7 @@ async def test_publish_reaches_sse_and_websocket_readers(server):
         assert http.get("/v1/cluster").json()["members"][0]["url"] == server.url
 
 
+@pytest.mark.medium
 def test_large_messages_survive_record_boundaries_and_backpressure(server):
     payloads = [os.urandom(size) for size in (1, 16_383, 16_384, 16_385, *[900_000] * 12)]
     with (
@@ -132,6 +133,7 @@ async def test_certificate_failure_fails_over_but_is_not_retried(server, attempt
     assert attempts == [server.url, wrong_name, server.url]
 
 
+@pytest.mark.medium
 def test_renewal_keeps_connections_and_the_last_good_pair(server):
     def served_name():
         with server.connect() as connection:
@@ -168,6 +170,7 @@ def test_client_certificate_is_required_without_an_auth_file(tmp_path, attempts)
         assert len(attempts) == 4
 
 
+@pytest.mark.medium
 def test_certificate_or_token_selects_the_rights(tmp_path):
     (rules := tmp_path / "auth.conf").write_text("certificate app publish=a\n")
     token = create_token(rules, Principal(name="other", publish=("b",)))

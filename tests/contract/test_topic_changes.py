@@ -44,6 +44,7 @@ def test_the_widest_topic_is_read_in_pages(http, wide, accept):
         assert read_pages(http, target, accept=accept)[0] == sent
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("form", STREAMS)
 def test_a_stream_of_the_widest_topic_resumes(http, wide, form):
     name, sent = wide
@@ -71,7 +72,7 @@ def test_a_legacy_subscription_covers_a_wide_topic(http, topic):
     assert sorted(message["payload"] for message in pulled["messages"]) == sent
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_long_cursor_stays_out_of_the_headers_of_a_json_page(own_http):
     for number in range(READ_TOPICS_MAX):
         resize(own_http, f"t.{number}", 1)

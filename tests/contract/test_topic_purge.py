@@ -14,6 +14,7 @@ def topic():
     return f"t{uuid4().hex}"
 
 
+@pytest.mark.medium
 def test_purge_is_durable_and_keeps_settings_offsets_and_subscriptions(start):
     node = start()
     put(node, "jobs", ttl_s=3600, retention={"count": 50})

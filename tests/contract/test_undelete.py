@@ -107,6 +107,7 @@ def test_a_name_without_room_for_the_suffix_is_recovered_by_id(http, topic):
     assert read_pages(http, topic)[0] == old
 
 
+@pytest.mark.medium
 def test_exchanged_topics_survive_a_restart(start):
     """Recovery applies topic records in the order of their random ids, hence the many topics."""
     node = start()

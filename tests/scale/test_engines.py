@@ -57,6 +57,7 @@ def variables(minio: StoreLocation) -> dict[str, str]:
     }
 
 
+@pytest.mark.long
 @pytest.mark.needs("minio")
 def test_a_bucket_is_verified_and_restored_as_a_folder_is(
     minio: StoreLocation, folder: FolderBucket, tmp_path_factory: pytest.TempPathFactory

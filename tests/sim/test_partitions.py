@@ -122,6 +122,7 @@ def test_slots_with_a_quorum_stay_available_under_partial_partitions(
     _run_seeds(shape, has_stuck)
 
 
+@pytest.mark.long
 def test_stalled_node_leads_if_it_alone_connects_the_other_two() -> None:
     _run_seeds("pair", True, "abc")
 
@@ -150,6 +151,7 @@ def _run_learner_partition(seed: int) -> None:
     run_scenario(seed, scenario)
 
 
+@pytest.mark.long
 def test_raft_leadership_moves_to_a_node_that_reaches_the_learner() -> None:
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(1, context, initializer=begin) as pool:

@@ -39,6 +39,7 @@ def run(monkeypatch):
         yield lambda *arguments, **options: pool.submit(_run, *arguments, **options).result()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scenario", NODES)
 def test_scenario_passes(run, scenario):
     run(scenario, NODES[scenario])

@@ -25,6 +25,7 @@ def _count_snapshots(seed: int) -> int:
     return run_scenario(seed, scenario)
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 80), marks=pytest.mark.long)])
 def test_guarantees_hold_during_snapshots(seeds: range) -> None:

@@ -56,6 +56,7 @@ def test_kafka_config_reads_the_token_file(secure, tmp_path, monkeypatch):
     assert config["sasl.password"] == secure.tokens["job"].strip()
 
 
+@pytest.mark.long
 @pytest.mark.needs("quixstreams")
 def test_documented_job_runs_with_tls_and_a_restricted_token(secure, tmp_path):
     source = blocks_of((ROOT / "docs/reference/streams.md").read_text(), "python")[0]
@@ -84,6 +85,7 @@ def test_documented_job_runs_with_tls_and_a_restricted_token(secure, tmp_path):
             assert secure.tokens["job"].strip() not in job.log
 
 
+@pytest.mark.long
 async def test_discovery_skips_an_unreachable_node_and_works_inside_an_event_loop(secure):
     urls = f"https://127.0.0.1:{free_port()}, {secure.url}/"
     config = streams.kafka_config(urls, token=secure.tokens["job"], ca_file=secure.ca.file)

@@ -82,6 +82,7 @@ def commit_http(node, key):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 def test_backup_under_load_is_a_consistent_cut(nodes, tmp_path, size):
     cluster, stopped = start(nodes, size), threading.Event()
@@ -146,6 +147,7 @@ def test_stalled_backup_lets_a_commit_continue_and_starts_over(nodes, tmp_path, 
     assert Transactor([kafka_port(node)]).offset(producer.name, "orders") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 def test_transaction_cannot_continue_after_a_bucket_restore(nodes, tmp_path, size):
     cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
@@ -182,6 +184,7 @@ def assert_only_whole(node):
     assert payloads(node, "payments") == ["whole", "whole"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", SIZES)
 def test_partly_uploaded_transaction_is_hidden(nodes, tmp_path, size):
     cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
@@ -205,7 +208,7 @@ def test_partly_uploaded_transaction_is_hidden(nodes, tmp_path, size):
     assert ctl_tier(settings_of(objects), "verify").returncode == 0
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_partly_uploaded_transaction_is_restored_on_request(nodes, tmp_path):
     cluster = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
     upload_between_two_writes(cluster, objects)
@@ -232,7 +235,7 @@ def test_hidden_transaction_stays_hidden_on_new_nodes_and_after_another_restore(
     assert [payloads(node, f"later{n}") for n in range(6)] == [["whole"]] * 6
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_topic_change_is_restored_if_slots_without_messages_have_no_watermark(nodes, tmp_path):
     (first,) = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
     commit_http(first, "key")

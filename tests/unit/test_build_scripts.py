@@ -130,6 +130,7 @@ def test_stamp_follows_contents_and_names_but_not_times_or_build_output(tmp_path
     assert _stamp(tmp_path) not in {first, second}
 
 
+@pytest.mark.medium
 def test_reference_pages_are_up_to_date() -> None:
     command = [sys.executable, "scripts/reference.py", "--check"]
     result = subprocess.run(command, check=False, capture_output=True, text=True, cwd=ROOT)

@@ -196,6 +196,7 @@ def test_every_declared_job_is_used():
     assert [name for name in JOBS if f'"{name}"' not in text] == []
 
 
+@pytest.mark.medium
 def test_no_endless_loop_bypasses_the_supervisor():
     endless = [
         f"{path}:{function.name}"

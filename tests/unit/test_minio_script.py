@@ -56,6 +56,7 @@ def test_path_takes_precedence_over_the_cached_binary(tmp_path: Path) -> None:
     assert _run("find", **bare).stdout == f"{folder}/minio\n"
 
 
+@pytest.mark.long
 @pytest.mark.needs("minio")
 def test_a_server_is_started_once_and_stopped(tmp_path: Path) -> None:
     folder = str(tmp_path / "a folder")

@@ -35,6 +35,7 @@ def _run(
     return subprocess.run(command, check=False, capture_output=True, text=True, env=env, cwd=folder)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options", [(), ("-p", "xdist.plugin", "-n", "1")], ids=["serial", "xdist"]
 )

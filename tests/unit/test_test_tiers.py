@@ -16,6 +16,7 @@ def test_every_pattern_matches_a_file():
     assert [one for one in patterns if not any(tiers.matches(path, [one]) for path in FILES)] == []
 
 
+@pytest.mark.medium
 def test_every_file_is_in_one_shard_or_has_its_own_make_target():
     sharded = [path for name in SHARDS for path in files_of(name)]
     others = [path for path in FILES if tiers.matches(path, ["kubernetes/*", "containers/*"])]

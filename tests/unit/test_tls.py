@@ -221,6 +221,7 @@ def issue_for_tomorrow(files):
     Path(files.key).write_text(pair.key_pem)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("renew", "message"),
     [

@@ -5,6 +5,7 @@ import re
 import time
 
 import httpx
+import pytest
 
 from tests.support.polling import until
 from tests.support.programs.in_process_ctl import sprawlctl
@@ -13,6 +14,7 @@ from tests.support.security.tls import Authority, TlsNode
 __all__ = ["sprawlctl"]  # fixtures
 
 
+@pytest.mark.long
 def test_expiry_is_reported_until_the_certificate_is_renewed(tmp_path, sprawlctl):
     (folder := tmp_path / "peer").mkdir()
     peer_ca = Authority(folder)

@@ -31,11 +31,13 @@ def doctor(capsys):
     return problems
 
 
+@pytest.mark.long
 def test_healthy_cluster_passes(cluster, doctor):
     until(lambda: not doctor(cluster[-1]))
     assert values(cluster, "cluster_members") == [len(cluster)] * len(cluster)
 
 
+@pytest.mark.long
 def test_dead_node_fails_with_advice_and_health_stays_200(nodes, capsys):
     first, _, last = start_cluster(nodes, {}, {}, {})
     last.kill()

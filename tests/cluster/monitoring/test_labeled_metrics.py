@@ -57,6 +57,7 @@ def test_latency_is_observed_once_per_publish(cluster, durability):
     assert total(cluster, "publish_seconds_count") - before == 2 * len(cluster)
 
 
+@pytest.mark.long
 def test_redeliveries_and_dead_letters(cluster):
     node = cluster[-1]
     subscribe(node, "work")
@@ -75,6 +76,7 @@ def test_redeliveries_and_dead_letters(cluster):
     until(lambda: not values(cluster, BACKLOG, subscription="work"))
 
 
+@pytest.mark.long
 def test_delayed_messages_have_no_age_until_they_are_due(cluster):
     node = cluster[0]
     subscribe(node, "later")

@@ -20,6 +20,7 @@ FOLDER = Path(__file__).parents[3] / "deploy/monitoring"
 RULES = FOLDER / "alerts.yml"
 
 
+@pytest.mark.long
 @pytest.mark.needs("promtool")
 def test_every_alert_passes_its_rule_test():
     tests = FOLDER / "alerts_test.yml"

@@ -45,6 +45,7 @@ def check_output(output):
     assert len({json.loads(result)["id"] for result in results}) == LINES_COUNT
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [
@@ -61,6 +62,7 @@ def test_client_publishes_reads_and_streams(command, base_url, path, tmp_path):
     check_output(subprocess.check_output(arguments, cwd=CLIENTS, text=True, timeout=240))
 
 
+@pytest.mark.long
 @needs_browser
 def test_browser_publishes_reads_and_streams(browser, base_url, path):
     browser.get(f"{base_url}/health")

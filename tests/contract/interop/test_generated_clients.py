@@ -30,6 +30,7 @@ def run(folder, *command):
     return done.stdout
 
 
+@pytest.mark.long
 @pytest.mark.needs("openapi-python-client")
 def test_python(node_urls, topic, tmp_path, monkeypatch):
     options = [f"--url={node_urls[-1]}/openapi.json", "--meta=none", "--output-path=generated"]
@@ -63,6 +64,7 @@ def test_python(node_urls, topic, tmp_path, monkeypatch):
         assert call("get_subscription").backlog == 0
 
 
+@pytest.mark.long
 @pytest.mark.needs("openapi-typescript")
 def test_typescript(http, node_urls, topic, tmp_path):
     shutil.copytree(Path(__file__).with_name("typescript"), tmp_path, dirs_exist_ok=True)

@@ -48,6 +48,7 @@ def test_initial_event_id_resumes_before_the_first_message(http, topic, path, po
         assert first_payload(stream) == "missed"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1_000, 110_000])
 def test_client_that_reads_only_after_sending_can_upload_to_a_new_topic(base_url, topic, count):
     url = f"{base_url}/v1/topics/{topic}.new/messages"

@@ -152,6 +152,7 @@ def test_event_source_reads_a_topic_from_its_beginning(
     assert len({last_id for last_id, _ in seen}) == 500
 
 
+@pytest.mark.long
 def test_event_source_resumes_after_disconnect(browser: "Chrome", node: RunningNode) -> None:
     """The browser reconnects with Last-Event-ID and misses no message."""
     node.fill("again", 20)
@@ -175,6 +176,7 @@ def seen_by(browser: "Chrome") -> list[str]:
     return seen
 
 
+@pytest.mark.long
 def test_web_socket_publishes_and_reads_with_credit(browser: "Chrome", node: RunningNode) -> None:
     node.fill("socket", 99)
     on_page(browser, node)
@@ -197,6 +199,7 @@ def test_cross_origin_page_cannot_read_or_write(browser: "Chrome", node: Running
     assert len(node.get("/v1/topics/own/messages")["messages"]) == 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("page", "count"),
     [

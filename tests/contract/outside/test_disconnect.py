@@ -39,6 +39,7 @@ def connections(node: RunningNode) -> int:
     return int(float(line.rsplit(" ", 1)[1]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reset", [False, True], ids=["closed", "reset"])
 def test_disconnect_at_any_byte_leaks_no_connection(node: RunningNode, reset: bool) -> None:
     """Clients close or reset: half before the response, and half during it."""
@@ -104,6 +105,7 @@ def open_everything(node: RunningNode, stack: contextlib.ExitStack) -> dict[str,
     return wires
 
 
+@pytest.mark.long
 def test_shutdown_completes_pending_and_partial_requests_within_drain_timeout(
     start_node: StartNode,
 ) -> None:
@@ -190,6 +192,7 @@ def test_publish_outcomes_are_definite_during_shutdown(start_node: StartNode) ->
     assert node.process.returncode == 0
 
 
+@pytest.mark.long
 def test_sigkill_loses_messages_published_with_memory_durability(start_node: StartNode) -> None:
     """The receipt states the durability level, and the next startup reports the loss."""
     node = start_node("-storageType=memory")

@@ -32,6 +32,7 @@ def is_closed(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == errno.ECONNREFUSED
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("target", "body"), [("/publish", ALIAS_BODY), ("/v1/topics/t/messages", b"payload")]
 )

@@ -212,6 +212,7 @@ def test_unread_ndjson_errors_use_bounded_memory(node: RunningNode) -> None:
         check_growth(node, before, 5 * STALLED_BYTES_MAX)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["length", "chunked", "lines"])
 def test_incomplete_bodies_share_one_budget(node: RunningNode, kind: str) -> None:
     """Start 12 bodies of 10 MiB. Those that exceed 64 MiB in flight are rejected."""

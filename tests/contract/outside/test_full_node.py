@@ -43,6 +43,7 @@ def full(request: pytest.FixtureRequest, start_node: StartNode) -> Iterator[Full
     assert " ERROR " not in node.log, node.log
 
 
+@pytest.mark.long
 def test_probe_gets_only_the_status(full: Full) -> None:
     node, admitted = full
     with Wire(node.port) as probe:
@@ -52,6 +53,7 @@ def test_probe_gets_only_the_status(full: Full) -> None:
     assert response_to(admitted, READ).status == 404
 
 
+@pytest.mark.long
 def test_other_requests_are_rejected(full: Full) -> None:
     node, _ = full
     endless = PROBE[:-4].ljust(HEAD_BYTES_MAX, b"x")
@@ -61,6 +63,7 @@ def test_other_requests_are_rejected(full: Full) -> None:
             assert wire.rest() == BUSY_RESPONSE
 
 
+@pytest.mark.long
 def test_idle_connections_do_not_block_probes(full: Full) -> None:
     node, _ = full
     with ExitStack() as stack:
@@ -75,6 +78,7 @@ def test_idle_connections_do_not_block_probes(full: Full) -> None:
         assert silent[-1].rest() == BUSY_RESPONSE
 
 
+@pytest.mark.long
 def test_reconnecting_clients_do_not_evict_probes_from_other_addresses(full: Full) -> None:
     node, _ = full
     with ExitStack() as stack:

@@ -103,6 +103,7 @@ def test_deleting_a_config_restores_the_default(configured):
     assert (limits(configured, topic), described(configured, topic)) == ((AGE_S, BYTES), INHERITED)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("api", [ALTER_CONFIGS, INCREMENTAL_ALTER_CONFIGS])
 def test_configs_read_back_as_written_after_every_policy_change(configured, api):
     resource = {"resource_type": 2, "resource_name": (topic := configured.topic())}
@@ -148,6 +149,7 @@ def test_the_replication_factor_reads_back_as_written(configured):
             assert configured.get(f"/v1/topics/{topic}")["config"]["replicas"] == copies
 
 
+@pytest.mark.long
 def test_existing_topics_do_not_change(tmp_path):
     with deploy(tmp_path, 1) as sprawl:
         (node,) = sprawl.nodes

@@ -89,6 +89,7 @@ def test_read_committed_omits_aborted_and_open_transactions(node, wire, name):
     assert not producer.abort()
 
 
+@pytest.mark.long
 def test_a_corrupt_batch_stops_only_its_partition(tmp_path):
     with kafka_node(tmp_path) as node:
         fill(node, "t")

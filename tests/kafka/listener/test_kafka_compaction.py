@@ -38,6 +38,7 @@ def assert_resumes(node, cursor):
     assert not [gap for gap in page.get("gaps", ()) if gap["from"] < 3]
 
 
+@pytest.mark.long
 def test_a_position_in_a_compacted_head_survives_a_restart(nodes):
     node = nodes.start("a", SPRAWL_KAFKA_PORT=str(free_port()))
     cursor = compact_head(node, lambda node: to_disk(node, "state"))

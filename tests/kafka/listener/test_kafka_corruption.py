@@ -3,6 +3,7 @@
 from contextlib import closing
 
 import confluent_kafka
+import pytest
 
 from sprawl.kafka.errors import ErrorCode
 from tests.support.kafka.nodes import address, connect, http, kafka_node
@@ -11,6 +12,7 @@ from tests.support.polling import until
 from tests.support.storage.payloads import flip_text
 
 
+@pytest.mark.long
 def test_fetch_stops_at_a_corrupt_batch(tmp_path):
     with kafka_node(tmp_path) as node:
         with connect(node) as wire:

@@ -76,6 +76,7 @@ def test_an_unusable_advertised_address_is_rejected(tmp_path, value):
         node.start()
 
 
+@pytest.mark.long
 def test_broker_id_and_producer_state_survive_a_crash(tmp_path):
     first, second = (batch(b"x", producer=(7, 0, sequence)) for sequence in (0, 1))
     with kafka_node(tmp_path) as node:

@@ -152,7 +152,7 @@ async def test_step_without_a_session_is_rejected(source) -> None:
             await server.advance(BackupRequest("entries", "session", node=node))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_chain_of_incremental_backups_matches_the_source(tmp_path, monkeypatch, seed):
     monkeypatch.setattr("sprawl.backup.merged_log.MIB", 50_000)

@@ -135,6 +135,7 @@ async def test_a_delete_by_id_spares_a_recreated_topic(pair: Pair, router: Opera
     assert await router.run(DeleteTopic(REMOTE, new.topic_id)) == new.topic_id
 
 
+@pytest.mark.medium
 async def test_records_are_published_once_read_and_purged(pair: Pair, router: OperationRouter):
     now_ns = pair.a.view.now_ns()
     for name in ("first", "second", "second", "third"):
@@ -176,6 +177,7 @@ async def test_lists_come_from_the_coordinator(pair: Pair, is_upgrading: bool):
     assert pair.b.broker.operations.rpc.calls == (0 if is_upgrading else 2)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_local", [True, False], ids=["local", "rpc"])
 async def test_lists_are_not_silently_incomplete_while_a_leader_loads_a_slot(pair, is_local):
     for node in (pair.a, pair.b):
@@ -194,6 +196,7 @@ async def test_lists_are_not_silently_incomplete_while_a_leader_loads_a_slot(pai
     assert await broker.transactions.list_open() == ([], [])
 
 
+@pytest.mark.medium
 async def test_lists_follow_a_slot_that_moves_during_the_request(pair):
     for node in (pair.a, pair.b):
         use_table(node, table_led_by(0, 9))

@@ -126,6 +126,7 @@ def test_restore_rejects_corruption_without_skip_damaged(tmp_path: Path) -> None
     assert json.loads(done.stdout)["records"] < 36
 
 
+@pytest.mark.long
 @pytest.mark.needs("duckdb")
 def test_query_shows_rows_in_every_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # Expired messages are omitted, so these are appended in the future.

@@ -75,6 +75,7 @@ async def test_unknown_error_code_is_preserved(node: FlakyServer, client: Client
     assert caught.value.problem["code"] == "newer_than_this_client"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("status", "code"), [(503, "busy"), (429, "too_many_requests")])
 async def test_retry_after_is_honoured(
     node: FlakyServer, client: Client, status: int, code: str

@@ -79,6 +79,7 @@ def test_threads_share_the_message_limit_and_never_repeat_a_nonce(monkeypatch):
     assert set(map(keys.decrypt, envelopes)) == {b"x"}
 
 
+@pytest.mark.medium
 def test_a_forked_child_uses_its_own_data_key_and_nonces():
     script = f"""
 import os, sys

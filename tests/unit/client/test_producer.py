@@ -22,6 +22,7 @@ async def test_messages_are_batched_in_order(node: FlakyServer, client: Client) 
     assert len(node.asked) <= 3
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(6))
 async def test_messages_are_stored_once_and_in_order_under_faults(
     node: FlakyServer, client: Client, seed: int

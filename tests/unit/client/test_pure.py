@@ -100,7 +100,7 @@ def test_corrupt_batches_have_the_same_outcome():
         assert outcome(record_batch.decode_batches, data) == outcome(_native.decode_batches, data)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["gzip", "lz4", "zstd"])
 def test_decompression_is_bounded(name):
     batch, codec = _native.encode_batch([(None, b"", None, 1)]), CODECS[name]

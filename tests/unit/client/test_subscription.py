@@ -235,6 +235,7 @@ async def test_close_releases_started_messages(
     assert queue.settlements == [("nack", [1], {"untried": True}), begun]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "failure", ["drop", "hang", problem(503, "draining"), Response(body=b'{"messages":[]}')],
     ids=["drop", "hang", "503", "idle"],

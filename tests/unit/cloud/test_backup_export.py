@@ -37,6 +37,7 @@ def offsets(storage: Storage, topic: str) -> tuple[int, int]:
     return partition["low_offset"], partition["high_offset"]
 
 
+@pytest.mark.medium
 async def test_uploaded_window_that_is_still_on_disk_is_replaced_by_its_segment(
     worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
 ) -> None:
@@ -55,6 +56,7 @@ async def test_uploaded_window_that_is_still_on_disk_is_replaced_by_its_segment(
     await twin.tier.stop()
 
 
+@pytest.mark.medium
 async def test_messages_uploaded_during_a_backup_are_in_its_log(
     worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
 ) -> None:
@@ -96,6 +98,7 @@ def with_peers(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("with_peers")
 async def test_cluster_skips_a_deleted_window_that_its_watermarks_cover(
     worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
@@ -111,6 +114,7 @@ async def test_cluster_skips_a_deleted_window_that_its_watermarks_cover(
     await twin.tier.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("with_peers")
 async def test_cluster_starts_over_if_an_unread_window_is_uploaded_and_deleted(
     worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
@@ -122,6 +126,7 @@ async def test_cluster_starts_over_if_an_unread_window_is_uploaded_and_deleted(
             await restored(source, tmp_path / "backup", hook)
 
 
+@pytest.mark.medium
 async def test_single_node_replaces_a_deleted_window_by_its_segment(
     worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
 ) -> None:
@@ -138,6 +143,7 @@ async def test_single_node_replaces_a_deleted_window_by_its_segment(
     await twin.tier.stop()
 
 
+@pytest.mark.medium
 async def test_segments_are_not_compacted_while_the_log_is_copied(
     worker: Worker, place: StoreLocation, source: Storage
 ) -> None:

@@ -147,6 +147,7 @@ async def test_binding_rejects_a_prefix_with_foreign_objects(
     assert len(await remote.page("", limit=2)) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_cloud", [True, False])
 async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
     replica: Replica, has_cloud: bool
@@ -217,6 +218,7 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
     assert indexes.find_fully_deleted_slots({slot: lasts[2]}) == ({}, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("state", [b"", CORRUPTION_STATE, DELETED_CORRUPT_STATE])
 async def test_leader_with_corruption_does_not_skip_missing_data(
     replica: Replica, state: bytes, monkeypatch: pytest.MonkeyPatch

@@ -40,6 +40,7 @@ def as_cursor_of_0_4(cursor, slot, key):
     return msgpack.encode([*fields, (slot, b"\0" + key), trim_count])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("event", ["receiver restart", "source upgrade"])
 async def test_an_interrupted_transfer_copies_each_range_once(tiered_nodes, event):
     source, receiver = tiered_nodes

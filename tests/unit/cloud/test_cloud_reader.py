@@ -140,6 +140,7 @@ async def test_a_page_requests_its_segments_concurrently():
     assert offsets_of(await bucket.page(0, records=100)) == list(range(16))
 
 
+@pytest.mark.medium
 async def test_a_quiet_topic_takes_one_request_per_segment_and_is_prefetched():
     bucket = Bucket(windows(365))
     assert await bucket.replay() == list(range(365))
@@ -154,7 +155,7 @@ async def test_one_partition_downloads_only_its_own_rows():
     assert len(bucket.downloads) == 3 and sum(bucket.downloads) < 1.1 * 120 * KIB
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("lists_reads", [False, True])
 async def test_many_partitions_are_downloaded_once_through_a_small_cache(lists_reads):
     bucket = Bucket(windows(10, [1] * 30, 250 * KIB), cache_bytes=18 * MIB)

@@ -50,6 +50,7 @@ def verified(place):
     return verify(bucket, lambda *fault: faults.append(fault)), faults
 
 
+@pytest.mark.medium
 async def test_released_segment_stays_for_the_grace_period(storage, cloud, place, top):
     storage.now_ns += 120 * SECOND
     storage.engine.sweep(storage.now_ns)
@@ -62,6 +63,7 @@ async def test_released_segment_stays_for_the_grace_period(storage, cloud, place
     assert cloud.recorder.ownership.disposable == {}
 
 
+@pytest.mark.medium
 async def test_a_clock_jump_ends_no_grace_period(storage, cloud, place, top):
     aborted = f"data/day=2020-01-01/{'a' * 32}-0000.parquet"
     await cloud.recorder.begin_upload([aborted])
@@ -80,6 +82,7 @@ async def test_a_clock_jump_ends_no_grace_period(storage, cloud, place, top):
         assert (len(segments(place)), trashed.exists()) == expected
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("fails", [False, True])
 async def test_segments_are_deleted_concurrently(storage, cloud, place, monkeypatch, fails):
     monkeypatch.setattr(janitor, "JANITOR_DELETES_MAX", 3)
@@ -108,6 +111,7 @@ async def test_segments_are_deleted_concurrently(storage, cloud, place, monkeypa
     assert (max(counts), running_keys, len(segments(place))) == (3, set(), 3 if fails else 0)
 
 
+@pytest.mark.medium
 async def test_only_announced_uploads_are_discarded(storage, cloud, top):
     recorder = cloud.recorder
     aborted, foreign = (f"data/day=2020-01-01/{c * 32}-0000.parquet" for c in "ab")
@@ -128,6 +132,7 @@ async def test_only_announced_uploads_are_discarded(storage, cloud, top):
     assert (top / foreign).exists()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("folders", "message", "missing"),
     [
@@ -144,6 +149,7 @@ async def test_verify_reports_lost_objects(place, top, folders, message, missing
     assert message in why
 
 
+@pytest.mark.medium
 async def test_corrupt_generation_does_not_fence_its_writer(storage, cloud, top):
     max(top.glob("_sprawl/owner/0*")).write_bytes(b"corrupt")
     await storage.publish("a", 1)

@@ -128,6 +128,7 @@ async def test_each_day_is_merged_once_after_its_uploads(storage, cloud, place, 
     assert (contents(cloud, place), list(top.glob("_sprawl/topics/*/*"))) == ((0, 0), [])
 
 
+@pytest.mark.long
 async def test_a_full_merge_does_not_wait_for_the_day(storage, cloud, place, monkeypatch):
     monkeypatch.setattr(selection, "MERGE_BUILDS_MAX", 3)
     monkeypatch.setattr(candidates, "_SEGMENTS_PER_REQUEST", 2)
@@ -195,6 +196,7 @@ async def test_a_late_record_does_not_undo_an_erasure(storage, cloud, place, top
     assert (contents(cloud, place), record.exists()) == ((3, 8), False)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["stage", "record"])
 async def test_rows_erased_during_a_merge_stay_erased(storage, cloud, place, step):
     async def purge():
@@ -280,6 +282,7 @@ async def readable_rows(cloud, topic):
     return count
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("topics", "step"), [("a", ""), ("a", "record"), ("ab", "copy topics"), ("ab", "first slot")]
 )
@@ -305,6 +308,7 @@ async def request_repair(cloud, part):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_intact", [True, False])
 async def test_a_read_repairs_a_missed_merge_unless_its_output_is_corrupt(
     storage, cloud, place, top, is_intact
@@ -355,6 +359,7 @@ async def test_an_output_is_kept_for_a_slot_that_missed_its_merge(storage, cloud
     assert await readable_rows(cloud, "a") == 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("copied_at", ["before the merge", "first slot", "before the last upload"])
 async def test_an_old_copy_of_the_log_loses_no_merged_rows(
     storage, cloud, worker, place, top, monkeypatch, copied_at

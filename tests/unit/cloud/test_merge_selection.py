@@ -46,6 +46,7 @@ def test_a_light_day_becomes_one_build_when_it_ends():
     assert list(map(len, select_merges(builds, is_final=True))) == [144]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("leaders", [1, 3])
 @pytest.mark.parametrize(("shared_bytes", "ranges_per_gib"), [(0, 60), (4 * MIB, 250)])
 def test_heavy_traffic_leaves_few_ranges(leaders, shared_bytes, ranges_per_gib):

@@ -46,6 +46,7 @@ def test_put_overwrites(store: Store) -> None:
     assert store.head(KEY, soon()).etag == second.etag != first.etag
 
 
+@pytest.mark.medium
 def test_create_only_does_not_overwrite(store: Store) -> None:
     store.put(KEY, b"one", soon(), create_only=True)
     with pytest.raises(ObjectExists):

@@ -50,6 +50,7 @@ async def test_waiting_callers_share_a_check(recorder, monkeypatch):
     assert set((await read_latest(recorder.prefix, ())).disposable) == set("abcde")
 
 
+@pytest.mark.medium
 async def test_a_later_call_detects_a_writer_that_the_running_check_missed(recorder, monkeypatch):
     read_latest, later_calls = generations.read_latest, []
 
@@ -95,6 +96,7 @@ async def test_the_newest_generation_is_found_from_any_hint(worker, place):
             assert (await generations.read_latest(prefix, hints)).number == 13
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_subscriptions", [False, True])
 async def test_a_higher_level_is_recorded_before_the_next_write(
     recorder, monkeypatch, is_subscriptions
@@ -111,6 +113,7 @@ async def test_a_higher_level_is_recorded_before_the_next_write(
     assert await read_marker(remote, path) == (history, level)
 
 
+@pytest.mark.medium
 async def test_the_marker_of_another_log_is_not_overwritten(recorder):
     remote, path = recorder.prefix.remote, recorder.prefix.path
     await put_history(remote, cluster_id_of(path), "e" * 32, create_only=False)

@@ -329,6 +329,7 @@ def test_request_pressure_or_an_old_backlog_ends_pacing_until_uploads_catch_up()
         assert [*states, planner.paced_cpu_percent] == [25, None, 25], event
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("needed_percent", [40, 90])
 @pytest.mark.parametrize(("age_s", "bytes_max"), [(AGE_S, 10**9), (10**6, 1_000)])
 def test_pacing_settles_at_the_share_that_sustained_writes_need(needed_percent, age_s, bytes_max):

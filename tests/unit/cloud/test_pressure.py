@@ -73,6 +73,7 @@ async def test_response_escalates_and_ends() -> None:
     assert (node.is_expedited, node.engine.is_throttling) == (False, False)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("upload_bytes_per_s", [3 * MIB, 30 * MIB, 300 * MIB])
 async def test_publisher_settles_at_the_upload_rate(upload_bytes_per_s: int) -> None:
     node = Node()

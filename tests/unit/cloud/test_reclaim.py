@@ -100,6 +100,7 @@ async def test_a_corrupt_segment_is_reported_and_blocks_no_other(storage, cloud,
     assert corrupt.name in progress.error
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["put", "delete"])
 async def test_an_interrupted_batch_is_finished(storage, cloud, place, monkeypatch, method):
     for _ in range(3):

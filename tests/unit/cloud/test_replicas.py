@@ -197,6 +197,7 @@ async def test_log_becomes_replicated_only_after_a_standalone_commit_ends(
     await storage.tier.stop()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["folder"])
 @pytest.mark.parametrize("dies", ["set_open_build", "commit_records", "half", "drop"])
 async def test_next_leader_finishes_an_interrupted_upload(

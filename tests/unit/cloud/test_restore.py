@@ -128,6 +128,7 @@ def covers_of(found: dict[bytes, bytes]) -> set[int]:
     return {number(b"cover:", cover) for cover in named(found, b"cover:").values()}
 
 
+@pytest.mark.medium
 def test_batch_size_does_not_change_the_restored_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -59,6 +59,7 @@ def connect(minio_place, bucket, server, clock, monkeypatch):
         yield open_store
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("platform", ["session", "aws-variables", "oidc", "ec2", "ecs", "pod"])
 def test_every_operation_works_under_the_minimal_policy(connect, server, platform, caplog):
     caplog.set_level(logging.DEBUG)

@@ -11,6 +11,7 @@ from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import running, until
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["folder"])
 @pytest.mark.parametrize(
     ("operation", "scan", "is_locked"),

@@ -46,6 +46,7 @@ def run_query(
         yield [tuple(row) for row in found.rows()]
 
 
+@pytest.mark.medium
 @needs_duckdb
 def test_a_query_sees_every_message_once(tmp_path: Path) -> None:
     store = CountingStore(filled(tmp_path))
@@ -80,6 +81,7 @@ def test_deleted_topics_and_incomplete_uploads_are_omitted(tmp_path: Path) -> No
         assert rows == [("orders.eu", 9)]
 
 
+@pytest.mark.medium
 @needs_duckdb
 def test_query_downloads_only_the_needed_ranges(tmp_path: Path) -> None:
     made = FolderBucket(tmp_path)

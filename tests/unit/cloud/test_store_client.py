@@ -39,7 +39,7 @@ async def test_every_call_reaches_the_store(worker: Worker, place: StoreLocation
     await store.abort(Upload("a/b", "0123456789abcdef", 0))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 async def test_store_is_reopened_after_a_worker_restart(
     worker: Worker, place: StoreLocation
@@ -58,6 +58,7 @@ async def test_store_is_reopened_after_a_worker_restart(
     assert worker.start_count == 2
 
 
+@pytest.mark.medium
 @pytest.mark.needs("minio")
 async def test_wrong_credentials_are_reported_without_leaking_them(
     worker: Worker, minio_place: StoreLocation, caplog: pytest.LogCaptureFixture

@@ -87,6 +87,7 @@ class RecordingEngine:
         self._turn += 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["folder"])
 async def test_expiry_yields_to_the_event_loop_between_ranges(
     worker: Worker, place: StoreLocation, tmp_path: Path
@@ -153,6 +154,7 @@ async def test_window_of_internal_records_is_dropped_without_new_records(
     await storage.tier.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["folder"])
 async def test_ahead_bytes_uploads_as_many_windows_as_needed(
     worker: Worker, place: StoreLocation, tmp_path: Path
@@ -211,6 +213,7 @@ async def test_failures_during_shutdown_are_not_logged(
     await storage.tier.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["folder"])
 @pytest.mark.parametrize("is_rewritten", [False, True])
 async def test_worker_reads_the_log_files_unless_they_change_meanwhile(

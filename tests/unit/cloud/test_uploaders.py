@@ -111,6 +111,7 @@ def is_there_once(place: StoreLocation) -> bool:
     return sorted(in_bucket(place).values()) == [1] * len(TOPICS) * EACH
 
 
+@pytest.mark.long
 async def test_request_on_one_node_makes_every_leader_upload(
     pair: Pair, place: StoreLocation
 ) -> None:
@@ -130,6 +131,7 @@ async def test_request_on_one_node_makes_every_leader_upload(
     assert not one.cloud.stats().is_degraded and not other.cloud.stats().is_degraded
 
 
+@pytest.mark.long
 async def test_non_coordinator_frees_disk_space(pair: Pair) -> None:
     _, other = pair
     await other.storage.tier.evict_memory()
@@ -145,6 +147,7 @@ async def test_non_coordinator_frees_disk_space(pair: Pair) -> None:
     assert has_uploaded(other)()
 
 
+@pytest.mark.long
 async def test_cleanup_keeps_objects_that_a_peer_is_uploading(
     pair: Pair, place: StoreLocation
 ) -> None:
@@ -162,6 +165,7 @@ async def test_cleanup_keeps_objects_that_a_peer_is_uploading(
     assert is_there_once(place)
 
 
+@pytest.mark.long
 async def test_stale_leader_cannot_commit(pair: Pair, place: StoreLocation) -> None:
     one, other = pair
     has_put, resume = halt_after_puts(other)
@@ -189,6 +193,7 @@ async def test_stale_leader_cannot_commit(pair: Pair, place: StoreLocation) -> N
     assert is_there_once(place)
 
 
+@pytest.mark.long
 async def test_warning_names_the_leader_that_cannot_upload(
     pair: Pair, place: StoreLocation, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -244,6 +249,7 @@ async def test_disconnected_coordinator_ignores_upload_errors_of_peers(
     await until_healthy_peers(requester, [peer.node.node_id])
 
 
+@pytest.mark.long
 async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -265,6 +271,7 @@ async def test_failed_commit_for_a_peer_reveals_the_coordinators_outage(
     await cancel_tasks(seeking)
 
 
+@pytest.mark.long
 async def test_one_permit_commits_several_windows(pair: Pair, place: StoreLocation) -> None:
     one, other = pair
     topic, rounds = THEIRS[0], 4

@@ -65,6 +65,7 @@ RENAMED = f"_sprawl/manifest/day=2023-11-14/{'0' * 32}-0000"
 Corruption = Callable[[FolderBucket, Path, Path], None]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("damage", "message"),
     [

@@ -13,6 +13,7 @@ from sprawl.limits import GOSSIP_REPORT_BYTES_MAX, LOAD_SLOTS_MAX, PREDICTOR_SLO
 WORK = st.floats(0.1, 1e8)
 
 
+@pytest.mark.medium
 @given(st.integers(0, SLOTS_COUNT - 1), WORK, WORK | st.just(0.0))
 def test_slot_work_round_trips_within_tolerance(slot: int, work: float, peak: float) -> None:
     rates = Rates(12.5, 1_000.5, 128_064.0, 3.0, (SlotLoad(slot, work, peak),), 70)

@@ -60,7 +60,7 @@ def test_index_and_view_match_the_table():
         assert view.reassignment() == (pending, under_replicated, incoming, outgoing)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_assignments_and_roles_do_not_depend_on_earlier_tables():
     rng, context, placed, incoming = Random(2), Context("a", is_rejoining=False), (), {}
     roles = SlotRoles(context, Mock(), int)

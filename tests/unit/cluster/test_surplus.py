@@ -22,6 +22,7 @@ __all__ = ["holders", "logs"]  # fixtures
 TOPIC = PRUNED[0]
 
 
+@pytest.mark.medium
 async def test_five_copies_become_three(holders):
     await asyncio.gather(*(holders[name].migrate() for name in NAMES))
     assert holders.copies() == {3}
@@ -63,6 +64,7 @@ async def test_nothing_is_dropped_before_a_placement_is_committed(holders):
     assert holders.copies() == {5}
 
 
+@pytest.mark.medium
 async def test_pruned_replica_refills_before_its_source_drops(holders):
     holders.prune()
     holders.agree("abc")

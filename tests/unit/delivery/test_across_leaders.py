@@ -84,6 +84,7 @@ async def test_order_survives_a_failover(log, failed):
     assert sorted(second) == [f"{key}/2" for key in KEYS]
 
 
+@pytest.mark.medium
 async def test_a_backlog_over_several_resizes_is_ordered_also_after_a_seek(log):
     for count in range(1, 5):
         await resize(log, count)

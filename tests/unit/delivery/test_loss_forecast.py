@@ -109,6 +109,7 @@ def test_warning_comes_ten_minutes_before_loss() -> None:
     assert sum(one.early > 0 for one in stalls) <= 1, "who keeps up is left alone"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("cause", ["age", "count", "bytes"])
 def test_retention_hold_prevents_loss_and_warnings(cause: str) -> None:
     assert stall(3, cause, holds=True) == Stall(None, None, 0)

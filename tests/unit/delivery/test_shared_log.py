@@ -494,6 +494,7 @@ async def test_ack_fails_if_it_cannot_be_written() -> None:
         await acking
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_held", [False, True])
 async def test_truncation_never_leaves_a_subscription_without_progress(*, is_held: bool) -> None:
     log = SharedLog({})

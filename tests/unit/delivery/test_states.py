@@ -131,6 +131,7 @@ class Scenario:
         await self.drain()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fair", [False, True])
 @pytest.mark.parametrize("order", ["key", "none"])
 @given(seed=st.integers(0, 2**32))

@@ -97,7 +97,7 @@ async def is_done(future):
     return future.done()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["consumer", "classic", "static"])
 async def test_the_work_of_a_restart_is_linear(kind):
     calls = []

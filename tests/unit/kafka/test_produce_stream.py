@@ -39,7 +39,7 @@ def respond(*chunks):
     return response
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("version", [3, 9, 13])
 def test_streaming_does_not_change_the_response(version):
     rng = random.Random(version)

@@ -22,6 +22,7 @@ async def test_reads_below_the_floor_are_detected(replicas, monkeypatch):
         await test_slot_drop.test_slot_leaves_and_returns(replicas, restarts=False)
 
 
+@pytest.mark.medium
 async def test_recovery_that_ignores_the_floor_is_detected(replicas, monkeypatch):
     monkeypatch.setattr(scan, "finish_drop", lambda _store, windows, *_: windows)
     with pytest.raises(AssertionError):

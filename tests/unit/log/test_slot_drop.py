@@ -50,6 +50,7 @@ async def assert_level(leader, follower):
     assert await follower.messages("gone", "kept") == await leader.messages("gone", "kept")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_slot_leaves_and_returns(pair, restarts):
     leader, follower = pair
@@ -72,7 +73,7 @@ async def test_slot_leaves_and_returns(pair, restarts):
         assert bool(follower.held("gone")["records"]) == has_records
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_drop_is_atomic_at_every_crash_point(pair, monkeypatch):
     leader, follower = pair
     crashes = copy_after_each_transaction(follower.tier.store, monkeypatch)
@@ -124,6 +125,7 @@ async def test_recovery_finishes_removing_keys_from_checkpoints(pair, monkeypatc
     assert not (await put(follower, "gone", "key-0"))["duplicate"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_reclaimed", [False, True])
 async def test_rebuilt_indexes_honour_the_floor(pair, is_reclaimed):
     leader, follower = pair

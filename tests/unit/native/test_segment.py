@@ -9,8 +9,14 @@ from typing import Any
 
 import pytest
 
-from sprawl._native import SegmentMerge, build_segments
-from sprawl._native import Page, SegmentManifest, build_segments, encode_batch, encode_envelope
+from sprawl._native import (
+    Page,
+    SegmentManifest,
+    SegmentMerge,
+    build_segments,
+    encode_batch,
+    encode_envelope,
+)
 from sprawl.errors import LogDamaged
 from sprawl.native_types import ReadRequest
 from tests.models import envelope, ids, segment
@@ -56,6 +62,7 @@ def read(manifest: SegmentManifest, data: bytes, topic_id: int) -> bytes:
     return out
 
 
+@pytest.mark.medium
 def test_records_round_trip() -> None:
     log = segment.window(copies=700)
     covers, [(described, data)] = build([log[:1000], log[1000:]], segment.topics())
@@ -259,7 +266,7 @@ def test_slot_filter_detects_a_corrupt_slot_number() -> None:
 @pytest.mark.parametrize(
     ("alphabet", "codec"), [(bytes(range(256)), "UNCOMPRESSED"), (bytes(range(65, 91)), "ZSTD")]
 )
-@pytest.mark.medium
+@pytest.mark.long
 def test_values_are_compressed_only_if_that_saves_space(
     tmp_path: Path, alphabet: bytes, codec: str
 ) -> None:

@@ -92,7 +92,7 @@ def describe(segments, topic_id):
     return records, offsets, log_bytes
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @given(
     st.lists(st.lists(BATCH, min_size=1, max_size=4), min_size=1, max_size=5),
     st.integers(0, 8),

@@ -59,6 +59,7 @@ def test_equal_slots_are_grouped_in_order_of_first_occurrence(reference: model.S
     ]
 
 
+@pytest.mark.medium
 @settings(max_examples=25, deadline=None)
 @given(tables(), st.data())
 def test_corrupt_bytes_are_rejected(reference: model.SlotTable, data: st.DataObject) -> None:

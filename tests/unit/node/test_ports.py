@@ -96,6 +96,7 @@ def test_the_system_may_choose_the_http_port() -> None:
     ports.close()
 
 
+@pytest.mark.medium
 def test_the_cluster_port_is_taken_on_udp_and_tcp() -> None:
     bind, http, other = free_ports(3)
     ports = bound_ports(bind, http, 0)
@@ -108,6 +109,7 @@ def test_the_cluster_port_is_taken_on_udp_and_tcp() -> None:
     ports.close()
 
 
+@pytest.mark.medium
 def test_bind_failure_releases_the_other_ports() -> None:
     bind, http, health = free_ports(3)
     with socket.create_server(("127.0.0.1", health)):
@@ -128,6 +130,7 @@ def test_a_port_held_by_a_node_names_it(role: str) -> None:
     )
 
 
+@pytest.mark.medium
 def test_cluster_port_is_identified_in_any_probe_order() -> None:
     bind, http, health = free_ports(3)
     short: dict[str, object] = {"node_id": "ab12cd34-and-more"}
@@ -154,6 +157,7 @@ def test_response_of_the_port_owner_is_escaped() -> None:
     assert "\n" not in line
 
 
+@pytest.mark.medium
 def test_a_port_held_by_something_else_names_the_process() -> None:
     bind, _, port = free_ports(3)
     with socket.create_server(("127.0.0.1", port)):

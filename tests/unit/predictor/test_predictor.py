@@ -111,6 +111,7 @@ async def test_forecast_requires_three_samples(new: New, clock: ManualClock) -> 
     }  # fmt: skip
 
 
+@pytest.mark.long
 async def test_periodic_load_is_forecast_and_the_model_survives_a_restart(
     new: New, clock: ManualClock
 ) -> None:
@@ -153,6 +154,7 @@ async def test_worker_exit_fails_at_most_one_request(new: New, clock: ManualCloc
     assert after.model_info == before.model_info
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", [b"", b"nonsense", None])
 async def test_corrupt_model_is_retrained(
     new: New, clock: ManualClock, tmp_path: Path, damage: bytes | None
@@ -247,7 +249,7 @@ async def test_only_stale_models_are_retrained(new: New, clock: ManualClock) -> 
     assert (await predictor.forecast("cpu")).model_info.points > first.points
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_models_of_a_long_history_are_retrained_less_often(
     new: New, clock: ManualClock
 ) -> None:
@@ -272,6 +274,7 @@ async def test_training_failure_during_shutdown_is_not_logged(
     assert "the worker was stopped" not in caplog.text
 
 
+@pytest.mark.long
 async def test_growth_is_predicted_before_a_peak_only_with_enough_confidence(
     new: New, clock: ManualClock
 ) -> None:

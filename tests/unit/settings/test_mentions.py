@@ -71,6 +71,7 @@ def test_every_mentioned_flag_exists(texts):
     assert [(name, word) for name, word in found if word not in flags] == []
 
 
+@pytest.mark.long
 def test_every_mentioned_variable_exists(texts):
     variables = {one for row in TABLE.values() for one in row.variables} | FOREIGN | set(IGNORED)
     found = _find(texts, r"\bSPRAWL_\w*[A-Z0-9]\b")

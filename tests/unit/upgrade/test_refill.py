@@ -80,6 +80,7 @@ async def test_refill_restores_the_same_bytes(
         await holders[name].assert_intact()
 
 
+@pytest.mark.long
 async def test_crash_at_any_transaction_allows_the_refill_to_finish(
     holders: StorageCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,7 @@ def test_single_leader_transfers_two_thirds_of_its_load_in_steps() -> None:
     assert world.moved_count == before
 
 
+@pytest.mark.medium
 def test_light_load_is_rebalanced_only_on_request() -> None:
     work = _even(CAPACITY * 0.45)
     world = World(lambda _: work)
@@ -86,6 +87,7 @@ def test_no_slots_move_for_the_light_load_after_a_burst() -> None:
     assert world.moved_count == moved_count > 0
 
 
+@pytest.mark.medium
 def test_rebalance_finishes_after_the_load_falls_below_the_threshold() -> None:
     # The topics' rates fluctuate out of phase.
     def work(time_s: float) -> dict[int, float]:
@@ -99,6 +101,7 @@ def test_rebalance_finishes_after_the_load_falls_below_the_threshold() -> None:
     assert world.moved_count == before
 
 
+@pytest.mark.medium
 def test_a_short_burst_moves_nothing() -> None:
     calm, burst = _even(1_000), _even(100_000)
     world = World(lambda time_s: burst if time_s % 60 < 15 else calm)
@@ -145,7 +148,7 @@ def test_node_without_a_load_report_is_excluded() -> None:
     )
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(("seed", "nodes"), [(0, "abc"), (1, "abc"), (2, "abcd"), (3, "abcde")])
 def test_noisy_skewed_load_stays_balanced_within_15_percent(seed: int, nodes: str) -> None:
     rng = random.Random(seed)

@@ -161,6 +161,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
     return hashlib.sha256(repr(cluster.trace).encode()).hexdigest()
 
 
+@pytest.mark.medium
 def test_skipping_idle_ticks_does_not_change_the_trace(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -172,6 +173,7 @@ def test_skipping_idle_ticks_does_not_change_the_trace(
     assert traces[0] == traces[1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(12))
 def test_nodes_converge_without_losing_committed_commands(tmp_path: Path, seed: int) -> None:
     _run(tmp_path, seed)
@@ -192,6 +194,7 @@ def test_crashes_during_disk_operations_lose_nothing(
     assert kills >= 8
 
 
+@pytest.mark.medium
 def test_same_seed_produces_the_same_trace(tmp_path: Path) -> None:
     runs = []
     for name in ("one", "two"):

@@ -111,6 +111,7 @@ async def test_leader_transfers_leadership(hosts: Hosts) -> None:
     assert hosts.nodes[str(state.leader_id)] is not leader
 
 
+@pytest.mark.medium
 async def test_proposal_times_out_without_a_quorum(hosts: Hosts) -> None:
     await hosts.form("a", "b")
     leader = next(node for node in hosts.nodes.values() if node.is_leader)

@@ -82,6 +82,7 @@ def test_a_leader_without_a_live_majority_steps_down_and_tells_the_learners(idle
     assert idle.until(lambda: leaders(idle) == {None}) < 1.1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", "abd")
 def test_a_one_sided_suspicion_only_resumes_regular_heartbeats(idle, name):
     states = dict(idle.states)

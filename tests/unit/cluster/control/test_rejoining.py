@@ -49,6 +49,7 @@ def rejoined(cluster):
     return cluster
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 def test_an_old_snapshot_does_not_let_the_node_elect_itself(rejoined, restarts):
     term = rejoined.states["b"].term

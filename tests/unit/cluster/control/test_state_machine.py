@@ -3,6 +3,7 @@
 from hashlib import sha256
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -130,6 +131,7 @@ def test_invalid_utf8_is_rejected() -> None:
     assert ChangeCodec.loads(change) == ("none", "")
 
 
+@pytest.mark.medium
 def test_command_semantics_at_feature_level_1_are_stable() -> None:
     """Existing journals must replay identically. A change needs a new level or a new command."""
     lines = "\n".join(line for seed in range(40) for line in transcript(seed, 60))

@@ -143,6 +143,7 @@ async def test_a_first_node_may_name_itself_as_its_seed(nodes: Nodes) -> None:
     assert own.members() == (own.me,)
 
 
+@pytest.mark.medium
 async def test_lone_node_warns_about_the_dead_seed_but_not_itself(
     nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -178,6 +179,7 @@ async def test_graceful_leave_reaches_peers(nodes: Nodes) -> None:
     await until(lambda: [member.state for member in first.members()] == ["alive", "left"])
 
 
+@pytest.mark.medium
 async def test_suspect_affects_only_unknown_members(nodes: Nodes) -> None:
     first = nodes.start("n0")
     other = nodes.start("n1", seed(first))
@@ -212,6 +214,7 @@ async def test_metadata_arrives_and_is_bounded(nodes: Nodes) -> None:
         first.set_meta(b"x" * 513)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("first", "second", "here", "there"),
     [

@@ -74,7 +74,7 @@ def test_no_false_positives_at_5_percent_loss_with_one_slow_member(
     assert network.nodes["n2"].swim.counts["stalls"] > 100
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("loss", [0.05, 0.3])
 def test_no_false_positives_with_delay_and_reordering(loss: float) -> None:
     network = Network(1, loss=loss, duplicates=0.1, delay_ms=(100, 300))

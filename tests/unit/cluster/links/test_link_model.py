@@ -81,6 +81,7 @@ def step(rng, one, other):
             one.requests += [frame.id for frame in frames if frame.kind == Kind.REQUEST]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(8))
 def test_random_operations_give_the_same_bytes_and_frames(seed):
     rng, ends = Random(seed), [Twins(KEYS), Twins(PEER_KEYS)]

@@ -334,6 +334,7 @@ async def test_stopped_node_is_reported_as_not_listening_until_it_returns(make: 
     assert one.events == [("up", "two"), ("down", "two"), ("vacant", "two")] * 2
 
 
+@pytest.mark.medium
 async def test_link_to_a_silent_peer_is_closed(make: Make) -> None:
     one = await make("one")
     two = await make("two")
@@ -346,6 +347,7 @@ async def test_link_to_a_silent_peer_is_closed(make: Make) -> None:
         await until(lambda: one.links.node_ids and two.links.node_ids)
 
 
+@pytest.mark.medium
 async def test_peer_stays_unresponsive_until_it_has_a_new_link(make: Make) -> None:
     reported: list[frozenset[str]] = []
     one: Node = await make("one", on_unresponsive=lambda: reported.append(one.links.unresponsive))
@@ -594,7 +596,7 @@ def traced() -> Iterator[None]:
     tracemalloc.stop()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.usefixtures("traced")
 async def test_garbage_on_the_port_does_not_affect_links(
     pair: tuple[Node, Node], caplog: pytest.LogCaptureFixture
@@ -639,6 +641,7 @@ async def test_idle_unauthenticated_connections_do_not_block_peers(pair: tuple[N
             held.close()
 
 
+@pytest.mark.medium
 async def test_a_peer_that_does_not_read_costs_bounded_memory(make: Make) -> None:
     one, two = await make("one"), await make("two")
     one.connect(two)
@@ -691,6 +694,7 @@ async def test_stop_fails_pending_calls(pair: tuple[Node, Node]) -> None:
     await until(lambda: two.events == [("up", "one"), ("down", "one")])
 
 
+@pytest.mark.medium
 async def test_request_that_times_out_while_connecting_leaks_nothing(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:

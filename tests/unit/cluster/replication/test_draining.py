@@ -16,6 +16,7 @@ def _pump(world: World, slow: tuple[str, ...] = ()) -> None:
         world.turn(slow=slow)
 
 
+@pytest.mark.long
 def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
     world = World(1)
     coordinator = world.heal()
@@ -37,6 +38,7 @@ def test_draining_election_winner_transfers_leadership_after_catch_up() -> None:
     world.check_kept(other)
 
 
+@pytest.mark.long
 def test_leader_without_bucket_access_transfers_all_slots() -> None:
     world = World(1)
     coordinator = world.heal()
@@ -49,6 +51,7 @@ def test_leader_without_bucket_access_transfers_all_slots() -> None:
     world.check_kept(able)
 
 
+@pytest.mark.long
 def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
     world = World(1)
     coordinator = world.heal()
@@ -67,6 +70,7 @@ def test_leadership_does_not_bounce_between_two_draining_nodes() -> None:
     assert world.nodes[leader].table.table_epoch == epoch
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_taken", [True, False])
 def test_subscriptions_are_paused_during_a_leadership_transfer(is_taken: bool) -> None:
     world = World(1)

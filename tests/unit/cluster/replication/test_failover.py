@@ -19,7 +19,7 @@ def _run(seed: int, failover: Failover, *, is_imposed: bool = False) -> int:
     return len(cluster.acked)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_every_leader_has_all_acknowledged_entries() -> None:
     acked = [_run(seed, Failover()) for seed in range(200)]
     assert sum(acked) > 5 * len(acked)

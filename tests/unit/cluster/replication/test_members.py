@@ -115,6 +115,7 @@ def wide_world(monkeypatch: pytest.MonkeyPatch) -> Changing:
     return world
 
 
+@pytest.mark.long
 def test_removed_replica_is_replaced_only_after_catch_up(
     world: Changing,
 ) -> None:
@@ -164,6 +165,7 @@ def test_leader_can_become_the_only_replica(world: Changing) -> None:
     world.check_kept("a")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_removed", [True, False])
 def test_lost_learner_is_replaced_by_another_node(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch, *, is_removed: bool
@@ -186,6 +188,7 @@ def grow(world: Changing) -> None:
     world.pump("abcd", 40)
 
 
+@pytest.mark.long
 def test_fourth_node_gains_replicas_and_a_dead_node_loses_them(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -216,6 +219,7 @@ def test_only_replicas_store_a_message(wide_world: Changing) -> None:
     assert [name for name in "abcde" if PAYLOAD.encode() in world.nodes[name].disk] == list("ade")
 
 
+@pytest.mark.long
 def test_leadership_moves_only_within_the_replica_set(wide_world: Changing) -> None:
     world, topic = wide_world, wide_world.topic_on("ade")
     (coordinator,) = world.serving()
@@ -225,6 +229,7 @@ def test_leadership_moves_only_within_the_replica_set(wide_world: Changing) -> N
         assert world.nodes[leader].leads(topic)
 
 
+@pytest.mark.long
 def test_slots_return_to_preferred_leaders_unless_balancing_moved_them(world: Changing) -> None:
     for node in world.nodes.values():
         node.replicator.preferred.is_enabled = True
@@ -239,6 +244,7 @@ def test_slots_return_to_preferred_leaders_unless_balancing_moved_them(world: Ch
     assert world.led_by() == {"a": 1, "c": SLOTS_COUNT - 1}
 
 
+@pytest.mark.long
 def test_learner_is_promoted_only_by_leaders_that_it_follows(world: Changing) -> None:
     world.nodes["a"].replicator.leadership.move(range(1, 2_000), "b")
     world.pump("abc", 20)
@@ -268,6 +274,7 @@ def test_removal_during_a_reassignment_loses_no_acked_message(
         world.check_kept(successor)
 
 
+@pytest.mark.long
 def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     world = new_world
     world.pump("abc", 40)
@@ -278,6 +285,7 @@ def test_a_slot_never_has_more_than_three_replicas(new_world: Changing) -> None:
     assert world.copies()["d"] > 0
 
 
+@pytest.mark.long
 def test_node_with_a_full_disk_keeps_its_replicas(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -289,6 +297,7 @@ def test_node_with_a_full_disk_keeps_its_replicas(
     assert world.copies() == before
 
 
+@pytest.mark.long
 def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -338,6 +347,7 @@ def test_failed_reassignments_back_off(
     assert world.copies()["d"] == SLOTS_COUNT
 
 
+@pytest.mark.long
 def test_incoming_replica_joins_the_quorum_before_it_is_assigned(
     world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -382,6 +392,7 @@ def test_slots_without_a_quorum_do_not_block_a_second_failover(
     assert not {None, *lost}.intersection(leader for leader, *_ in led)
 
 
+@pytest.mark.long
 def test_leader_that_loses_both_followers_gets_new_ones_at_once(wide_world: Changing) -> None:
     world, topic = wide_world, wide_world.topic_on("abc")
     world.end("b")
@@ -393,6 +404,7 @@ def test_leader_that_loses_both_followers_gets_new_ones_at_once(wide_world: Chan
     assert (topic, "X") in world.acked
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_connected", [True, False])
 def test_led_slot_without_a_quorum_does_not_block_the_others(
     wide_world: Changing, monkeypatch: pytest.MonkeyPatch, is_connected: bool
@@ -417,6 +429,7 @@ def test_led_slot_without_a_quorum_does_not_block_the_others(
     assert leader.read_all(blocked) == {"X": 0}
 
 
+@pytest.mark.long
 def test_leader_with_a_stalled_disk_is_deposed(world: Changing) -> None:
     led = {"a": SLOTS_COUNT}
     # With most disks stalled, no other leader would do better.
@@ -519,6 +532,7 @@ def test_node_is_added_while_some_slots_have_no_quorum(
     assert world.copies()["f"] > 0
 
 
+@pytest.mark.long
 def test_a_busy_slot_gets_replicas_with_slow_disks(
     new_world: Changing, monkeypatch: pytest.MonkeyPatch
 ) -> None:

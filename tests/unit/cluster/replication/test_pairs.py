@@ -54,6 +54,7 @@ def test_publish_is_acked_only_when_both_nodes_have_it(pair: World) -> None:
     assert ("one", "X") in pair.acked
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("stops", "stays"), ["ab", "ba"])
 def test_withdrawing_node_leaves_all_slots_to_the_other(
     pair: World, stops: str, stays: str
@@ -72,7 +73,7 @@ def test_withdrawing_node_leaves_all_slots_to_the_other(
     pair.check_kept(stays)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_leader_without_bucket_access_keeps_all_slots_if_slot_0_cannot_move(pair: World) -> None:
     topic = next(name for name in map(str, count()) if slot_of(name, 0) == 0)
     for _ in range(REPLICA_STEP_TICKS):
@@ -115,6 +116,7 @@ def test_restarted_node_becomes_a_replica_again(pair: World) -> None:
     pair.check_kept("a")
 
 
+@pytest.mark.medium
 def test_withdrawal_waits_for_the_other_node_to_catch_up(pair: World) -> None:
     pair.nodes["a"].publish("one", "X")
     pair.draining.add("a")
@@ -126,7 +128,7 @@ def test_withdrawal_waits_for_the_other_node_to_catch_up(pair: World) -> None:
     pair.check_kept("b")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_withdrawal_under_random_faults_loses_no_acked_message(
     seed: int, monkeypatch: pytest.MonkeyPatch

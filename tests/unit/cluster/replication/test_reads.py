@@ -67,6 +67,7 @@ class Reading(World):
             self.nodes["a"].replicator.streams.read_completed(node_id, wanted, (found, end))
 
 
+@pytest.mark.medium
 def test_disk_reads_are_deduplicated_and_limited_by_credit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -22,7 +22,7 @@ def check_replicas(world: World) -> None:
             assert acked <= world.nodes[name].read_all(topic).items(), f"{topic} on {name}"
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(24))
 def test_acked_messages_survive_the_loss_of_the_leader(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -49,7 +49,7 @@ def test_acked_messages_survive_the_loss_of_the_leader(
     check_replicas(world)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_blocked_election_is_retried_once_a_second() -> None:
     world = World(1)
     coordinator = world.heal()
@@ -65,6 +65,7 @@ def test_a_blocked_election_is_retried_once_a_second() -> None:
     assert world.heal() != coordinator
 
 
+@pytest.mark.medium
 def test_a_backlog_of_equal_position_reports_is_recorded_once() -> None:
     world = World(1)
     world.heal()
@@ -74,6 +75,7 @@ def test_a_backlog_of_equal_position_reports_is_recorded_once() -> None:
     assert [call.args[1][0].end for call in record.call_args_list] == [5, 6]
 
 
+@pytest.mark.medium
 def test_replica_knows_whether_its_log_is_redundant() -> None:
     world = World(1)
     one = world.nodes["a"].replicator

@@ -368,6 +368,7 @@ async def test_concurrency_is_limited_by_default() -> None:
             assert len(set(receiver.texts)) == PUSH_CONCURRENCY_DEFAULT
 
 
+@pytest.mark.medium
 async def test_stalled_webhook_leaves_connections_for_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -22,6 +22,7 @@ def _use_connections(share: PoolShare, count: int) -> list[Any]:
         return [stack.enter_context(share.borrow_connection()) for _ in range(count)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("count", [2, 3, 10, 50, 200])
 async def test_busy_subscriptions_each_get_a_fair_share(count: int) -> None:
     pool = ConnectionPool(PUSH_SHARED_CONNECTIONS_MAX)

@@ -89,6 +89,7 @@ in_each_stage = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.medium
 @in_each_stage
 async def test_dedup_period_survives_a_crash(directory: Path, age: Age) -> None:
     storage = opened(directory, 1)

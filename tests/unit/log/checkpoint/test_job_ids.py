@@ -72,6 +72,7 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sealed_on_day", [0, 10, None])
 async def test_an_id_survives_a_month_and_crashes(
     directory: Path, sealed_on_day: int | None
@@ -97,6 +98,7 @@ async def test_an_id_survives_a_month_and_crashes(
     assert await storage.tier.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("settled_below", [2, None])
 @pytest.mark.parametrize("is_sealed", [False, True])
 async def test_settled_ids_are_forgotten(

@@ -64,6 +64,7 @@ def _key(number: int) -> bytes:
     return b"g" + number.to_bytes(8, "big")
 
 
+@pytest.mark.medium
 async def test_crash_after_any_transaction_recovers_the_latest_record_of_each_key(
     directory: Path,
 ) -> None:
@@ -222,6 +223,7 @@ def _spread(ack_ids: Sequence[str], count: int) -> Iterator[Sequence[str]]:
     return (ack_ids[at::count] for at in (*range(0, count, 2), *range(1, count, 2)))
 
 
+@pytest.mark.medium
 async def test_ack_records_are_reclaimed_after_sealing(directory: Path, tmp_path: Path) -> None:
     storage = Storage(directory, 1)
     storage.open()

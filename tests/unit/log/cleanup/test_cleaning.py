@@ -105,7 +105,7 @@ async def test_live_message_does_not_pin_the_space_of_its_window(directory: Path
     assert await storage.tier.stop()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_a_crash_after_any_transaction_loses_nothing(
     directory: Path, steps: list[Path]
 ) -> None:
@@ -321,7 +321,7 @@ async def test_uploaded_window_is_deleted_after_an_index_rebuild(
     assert await storage.tier.stop()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("discard", ["old", "new"])
 async def test_cleaning_runs_before_dropping_or_rejecting_messages(
     directory: Path, monkeypatch: pytest.MonkeyPatch, discard: str

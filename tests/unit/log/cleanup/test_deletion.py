@@ -28,6 +28,7 @@ async def _with_obsolete_windows(directory: Path, count: int) -> Storage:
     return storage
 
 
+@pytest.mark.medium
 async def test_a_crash_while_deleting_several_windows_loses_nothing(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

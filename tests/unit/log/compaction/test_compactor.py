@@ -2,6 +2,8 @@
 
 import struct
 
+import pytest
+
 from sprawl._native import (
     SegmentManifest,
     build_segments,
@@ -86,6 +88,7 @@ async def test_compaction_resumes_after_a_crash_at_any_transaction(directory, st
         await storage.tier.stop()
 
 
+@pytest.mark.medium
 def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory):
     batch = encode_batch([(b"%d" % n, b"v", None, n) for n in range(10_000)])
     entries = [

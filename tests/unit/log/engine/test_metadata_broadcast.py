@@ -187,6 +187,7 @@ async def test_resync_carries_deletions(pair):
         assert node.state() == (None, {})
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seals", [False, True])
 async def test_learner_never_goes_back_to_older_entries(pair, seals):
     leader, node = pair

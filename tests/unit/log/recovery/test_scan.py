@@ -57,6 +57,7 @@ def rebuilt(caplog: pytest.LogCaptureFixture) -> Iterator[str]:
     return (line for line in caplog.messages if "is being rebuilt from the log" in line)
 
 
+@pytest.mark.medium
 @each_corruption
 @in_section
 async def test_recovery_rebuilds_a_corrupt_index(

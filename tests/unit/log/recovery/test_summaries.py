@@ -93,7 +93,7 @@ async def assert_recovers_as_without_summaries(node, topics):
     await plain.tier.stop()
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 async def test_log_with_ttls_retention_and_crashes(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(summarizer, "SUMMARY_WINDOWS_COUNT", 2 + seed % 2)
@@ -249,6 +249,7 @@ async def test_unreadable_summary_is_built_again(node, fault):
     assert groups_count(node) == 4
 
 
+@pytest.mark.medium
 @each_corruption
 @pytest.mark.parametrize("section", [Section.HEADER, Section.PARTITIONS, Section.KEYS])
 async def test_corrupt_index_under_a_summary_is_rebuilt(node, section, corrupt):

@@ -80,6 +80,7 @@ async def test_receiver_follows_and_can_lead(nodes):
     assert (await put(receiver, "t", "new"))["offset"] == 8
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("one_window_per_page")
 async def test_retention_overtakes_the_transfer(nodes):
     source, receiver = nodes

@@ -308,6 +308,7 @@ async def test_slot_moves_away_and_back(nodes):
     history.assert_matches(replica)
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("one_window_per_page")
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_snapshot_with_a_checkpoint_ahead_of_its_entries(nodes, restarts):
@@ -372,6 +373,7 @@ async def test_restore_aborts_what_the_backup_left_open(node, tmp_path):
     await twin.tier.stop()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("step", ["seal", "entries"])
 @pytest.mark.parametrize("commits_during_backup", [False, True])
 async def test_backup_starts_over_if_it_misses_a_marker(tmp_path, step, commits_during_backup):
