@@ -1,4 +1,4 @@
-"""What the engine needs from the broker to deduplicate publishes.
+"""Serve the lookups that the engine needs to deduplicate publishes.
 
 ``key_checks`` finds keys at a partition's leader and tells whether their jobs still wait.
 ``settled_offsets`` tells the engine which job ids it may forget.

@@ -82,7 +82,7 @@ fn content_hash(record: &NewRecord<'_>, ignores_tracing: bool) -> u64 {
     batch::content_hash(record.key, record.content_type, Some(record.value), headers, ignores_tracing)
 }
 
-/// What an idempotency key means for its record.
+/// The effect of an idempotency key on its record.
 enum KeyUse {
     Duplicate(Original),
     /// The record's hashes, and whether they replace those of an earlier record.

@@ -43,7 +43,7 @@ impl SettledOffsets {
     }
 }
 
-/// What a restart needs to load the job ids again.
+/// The checkpoint from which a restart loads the job ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobIdsCheckpoint {
     /// No key that was appended earlier is needed.

@@ -69,7 +69,7 @@ impl<'a> KeyQuery<'a> {
     }
 }
 
-/// What a search for an original has found.
+/// The result of a search for an original.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Search {
     pub original: Option<Original>,
