@@ -35,7 +35,7 @@ def test_options_are_rejected_until_the_last_member_is_upgraded(nodes):
         for name in (option, "existing"):
             problem = _put(new, name, **fields).json()
             assert problem["code"] == "not_available"
-            assert option in problem["detail"] and problem["detail"].endswith("upgrade old")
+            assert option in problem["detail"] and problem["detail"].endswith("to upgrade: old")
 
     assert old.stop() == 0
     old.program = "sprawl"
