@@ -72,6 +72,12 @@ class Waits:
                 yield turn, "credit that it has"
         if not head._waiters:
             return
+        if any(
+            live and live._is_reading_disk and max(at.host.disk_ns) >= STALL_NS_MAX
+            for at, live in parts
+        ):
+            # A single read from this disk takes longer than the limit.
+            return
         topics = [
             one.topic
             for live in lives
