@@ -88,6 +88,11 @@ class Feature(IntEnum):
     # Version 0.6.0. From here on, a node announces a level only once the upgrade is finalized.
     JOB_IDS = 12  # Idempotency keys outlive their window, and are found after partitions are added.
     JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.
+    CLAIMS = 12  # Partition leaders ask who needs a message, including consumer groups.
+    PREVIEWS = 12  # The operations that compute the effects of a change.
+    SETTLED_RANGES = 12  # Records that make offsets above the log start offset obsolete.
+    SUBSCRIPTION_OPERATIONS = 12  # Requests to subscriptions are forwarded as operations.
+    TAGGED_SETTINGS = 12  # The tagged section of a topic's record.
 
 
 class FeatureSupport(Protocol):
