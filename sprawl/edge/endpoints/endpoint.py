@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 from sprawl.edge.access.permissions import Permission
 from sprawl.edge.request.call import Handler
 from sprawl.edge.request.problems import ErrorFormat
+from sprawl.edge.schemas.effects import Preview
 from sprawl.limits import (
     COLD_BODY_BYTES_MAX,
     PARTITIONS_MAX,
@@ -22,6 +23,12 @@ class Parameter(Struct, frozen=True):
     type: Any
     description: str
     where: Literal["query", "header"] = "query"
+
+
+_DRY_RUN: Final = Parameter("dry_run", bool, "Only return the `effects`, and change nothing.")
+_PREFER: Final = Parameter(
+    "Prefer", str, "`return=representation` returns the `effects` instead of 204.", "header"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +46,8 @@ class Endpoint:
         permission: What the caller needs if authentication is on. None denies everyone.
         guard: With authentication off, ``local`` allows only clients on the node's own host.
         ports: ``both`` also serves the endpoint on the health port.
+        has_preview: The endpoint destroys or stops something, and its handler follows
+            ``sprawl.edge.request.previews``. This adds ``dry_run`` to ``parameters``.
     """
 
     method: str
@@ -59,6 +68,13 @@ class Endpoint:
     permission: Permission | None = None
     guard: Literal["none", "local"] = "none"
     ports: Literal["main", "both"] = "main"
+    has_preview: bool = False
+
+    def __post_init__(self) -> None:
+        if self.has_preview and _DRY_RUN not in self.parameters:
+            added = (_DRY_RUN, _PREFER) if 204 in self.responses else (_DRY_RUN,)
+            object.__setattr__(self, "parameters", (*self.parameters, *added))
+            object.__setattr__(self, "responses", {200: Preview} | self.responses)
 
     @property
     def is_legacy(self) -> bool:

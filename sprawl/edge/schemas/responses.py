@@ -5,6 +5,7 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
 from msgspec import Meta
 
 from sprawl.edge.schemas.diagnosis import Diagnosis
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, HealthProblem, JsonObject, Seconds, SlotHealth, Time
 from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from sprawl.errors import REGISTRY
@@ -54,7 +55,7 @@ class Partition(TypedDict):
     newest: NotRequired[Time | None]
 
 
-class Topic(TypedDict):
+class Topic(WithEffects):
     """A topic with its configuration and partitions. An update that loses jobs has `warnings`."""
 
     name: str
@@ -191,7 +192,7 @@ class StateCounts(TypedDict):
     exact: bool
 
 
-class Subscription(TypedDict):
+class Subscription(WithEffects):
     """The configuration, backlog and delivery counters of a subscription."""
 
     name: str

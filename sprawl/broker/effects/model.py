@@ -1,0 +1,91 @@
+"""The effects of a change, and the time limit for computing them."""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import asynccontextmanager
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from sprawl.errors import SprawlError
+
+EffectKind = Literal["delete", "skip", "redeliver", "stop", "unknown"]
+Resource = Literal[
+    "topic", "subscription", "webhook", "consumer_group", "schedule", "transaction", "cluster"
+]
+
+TIMEOUT_S: Final = 3.0
+"""The longest time by which a preview delays its change."""
+EFFECTS_LISTED_MAX: Final = 100
+
+_log: Final = logging.getLogger(__name__)
+
+
+class Effect(Struct, frozen=True):
+    """One consequence of a change.
+
+    Attributes:
+        text: A sentence for people. It has no comma, because ``Sprawl-Warning`` is a
+            comma-separated list.
+        name: The name of the resource, or None if the caller may not see it.
+        messages: The number of affected messages, or None if it is unknown or does not apply.
+    """
+
+    kind: EffectKind
+    resource: Resource
+    text: str
+    name: str | None = None
+    messages: int | None = None
+
+
+class Effects:
+    """The effects of one change. It is empty only if the change is known to have none."""
+
+    def __init__(self, effects: Iterable[Effect] = ()) -> None:
+        self._effects: Final = list(effects)
+        self._deadline: float | None = None
+
+    def __iter__(self) -> Iterator[Effect]:
+        """Yield the first ``EFFECTS_LISTED_MAX`` effects, and one that counts the others."""
+        yield from self._effects[:EFFECTS_LISTED_MAX]
+        if omitted := self._effects[EFFECTS_LISTED_MAX:]:
+            yield Effect("unknown", omitted[0].resource, f"effects not listed: {len(omitted)}")
+
+    def __bool__(self) -> bool:
+        return bool(self._effects)
+
+    @property
+    def texts(self) -> list[str]:
+        """The text of each effect."""
+        return [one.text for one in self]
+
+    def add(self, *effects: Effect) -> None:
+        """Append effects."""
+        self._effects.extend(effects)
+
+    def add_unknown(self, resource: Resource, subject: str, name: str | None = None) -> None:
+        """Report once that the effect on ``subject``, a noun phrase, could not be computed."""
+        effect = Effect("unknown", resource, f"the effect on {subject} is unknown", name)
+        if effect not in self._effects:
+            self._effects.append(effect)
+
+    @asynccontextmanager
+    async def computing(
+        self, resource: Resource, subject: str, name: str | None = None
+    ) -> AsyncIterator[None]:
+        """Run a block that adds effects, and call ``add_unknown`` if it fails or times out.
+
+        All blocks share one deadline. No failure propagates, because the change may be the way out
+        of a full disk or a leaked credential.
+        """
+        if self._deadline is None:
+            self._deadline = asyncio.get_running_loop().time() + TIMEOUT_S
+        try:
+            async with asyncio.timeout_at(self._deadline):
+                yield
+        except (SprawlError, TimeoutError):
+            self.add_unknown(resource, subject, name)
+        except Exception:  # noqa: BLE001 - a bug in a preview must not block the change
+            _log.exception("computing the effect on %s failed", subject)
+            self.add_unknown(resource, subject, name)

@@ -1,0 +1,44 @@
+"""Build the responses of the endpoints that have a preview.
+
+The handler of such an endpoint authorizes and validates the request, computes its ``Effects``, and
+applies the change unless ``is_dry_run``. Every release rejects an unknown parameter of a ``/v1``
+route, so an older node never applies a dry run.
+"""
+
+from collections.abc import Mapping
+
+from msgspec import to_builtins
+from starlette.responses import Response
+
+from sprawl.broker.effects.model import Effects
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.formats import json_response
+from sprawl.edge.request.query import flag
+
+
+def is_dry_run(call: Call) -> bool:
+    """Return True if the request must change nothing. Raises InvalidRequest."""
+    return flag(call.query, "dry_run")
+
+
+def effects_response(
+    call: Call, effects: Effects, document: Mapping[str, object] | None = None, status: int = 200
+) -> Response:
+    """Return ``document`` with the effects, which also go into ``Sprawl-Warning``.
+
+    A dry run always gets 200. A 204 gets a body only with ``Prefer: return=representation``.
+    """
+    # A consumer group's name may contain any character.
+    call.warnings.extend(
+        text.encode("unicode_escape").decode().replace(",", r"\x2c") for text in effects.texts
+    )
+    is_dry = is_dry_run(call)
+    if status == 204 and not (is_dry or _prefers_representation(call)):
+        return Response(status_code=204)
+    fields = {**(document or {}), "dry_run": is_dry, "effects": to_builtins(list(effects))}
+    return json_response(fields, 200 if is_dry or status == 204 else status)
+
+
+def _prefers_representation(call: Call) -> bool:
+    preferences = ",".join(call.headers.getlist("prefer")).lower().replace(" ", "")
+    return "return=representation" in preferences.split(",")

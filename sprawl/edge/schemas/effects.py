@@ -1,0 +1,30 @@
+"""The response fields that describe what a change destroys or stops."""
+
+from typing import NotRequired, TypedDict
+
+from sprawl.broker.effects.model import EffectKind, Resource
+from sprawl.edge.schemas.fields import Count
+
+
+class Effect(TypedDict):
+    """One consequence of a change. `name` is null if the caller may not see the resource."""
+
+    kind: EffectKind
+    resource: Resource
+    text: str
+    name: str | None
+    messages: Count | None
+
+
+class Preview(TypedDict):
+    """The effects of a change. With `dry_run`, the change was not applied."""
+
+    dry_run: bool
+    effects: list[Effect]
+
+
+class WithEffects(TypedDict):
+    """The fields of `Preview`, in a resource that a destructive request has returned."""
+
+    dry_run: NotRequired[bool]
+    effects: NotRequired[list[Effect]]
