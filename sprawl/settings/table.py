@@ -345,6 +345,13 @@ class Settings:
         low=0,
         high=2**53 - 1,
     )
+    any_subscription_releases: bool = _option(
+        False,
+        "boolean",
+        "let subscriptions with a pattern, and those of read-only credentials, cause acknowledged "
+        "retention to remove messages, as before version 0.6.0",
+        "SPRAWL_ANY_SUBSCRIPTION_RELEASES",
+    )
     push_allow: tuple[str, ...] = _option(
         (),
         "hosts",
