@@ -236,7 +236,7 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "push_endpoints": ("push subscriptions", ""),
     "push_endpoints_throttled": ("push subscriptions at a limit on connections or bytes", ""),
     "push_requests_in_flight": ("webhook requests waiting for a response", ""),
-    "push_circuits_open": ("push endpoint hosts with an open circuit breaker", ""),
+    "push_circuits_open": ("push subscriptions with an open circuit breaker", ""),
     "clock_suspect": ("1 if node time does not follow the wall clock; doctor says why", ""),
 }
 """Gauges of the engine and the ports: name → (help, unit)."""

@@ -348,8 +348,7 @@ class Settings:
     any_subscription_releases: bool = _option(
         False,
         "boolean",
-        "let subscriptions with a pattern, and those of read-only credentials, cause acknowledged "
-        "retention to remove messages, as before version 0.6.0",
+        "let pattern and read-only subscriptions trigger acknowledged retention",
         "SPRAWL_ANY_SUBSCRIPTION_RELEASES",
     )
     push_allow: tuple[str, ...] = _option(

@@ -5,9 +5,9 @@ redirects. A response body is read, up to a size limit, only so that the connect
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from ssl import SSLContext
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, SupportsIndex
 
 import httptools
 
@@ -16,66 +16,105 @@ from sprawl.errors import BadAnswer, ConnectionFailed
 from sprawl.limits import PUSH_RESPONSE_BYTES_MAX
 
 _READ_BYTES: Final = 16 * 1024
+# The status decides the result, so a slow body only costs the connection.
+_BODY_TIMEOUT_S: Final = 1.0
 
 
 class Response(NamedTuple):
-    """A response's status and raw ``Retry-After`` header, which is empty if absent."""
+    """A response's status and raw ``Retry-After`` and ``Date`` headers, which are empty if absent."""
 
     status: int
     retry_after: str
+    date: str
+
+
+class _Reader(asyncio.StreamReader):
+    """A stream that counts the bytes that it has received."""
+
+    received_bytes = 0
+
+    def feed_data(self, data: Iterable[SupportsIndex]) -> None:
+        data = bytes(data)
+        self.received_bytes += len(data)
+        super().feed_data(data)
 
 
 class Connection:
     """An open connection that carries one request at a time."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, reader: _Reader, writer: asyncio.StreamWriter) -> None:
         self.opened_s: Final = asyncio.get_running_loop().time()
         self._reader = reader
         self._writer = writer
         self._is_keep_alive = True
+        self._parsed_bytes = 0
 
     @property
     def is_usable(self) -> bool:
         """Whether another request may be sent."""
-        return self._is_keep_alive and not self._reader.at_eof() and not self._writer.is_closing()
+        return (
+            self._is_keep_alive
+            and not self._reader.at_eof()
+            and not self._writer.is_closing()
+            # Unsolicited bytes would be taken for the next response.
+            and self._reader.received_bytes == self._parsed_bytes
+            # The endpoint may have responded without reading the whole request.
+            and not self._writer.transport.get_write_buffer_size()
+        )
 
     def close(self) -> None:
         """Abort the connection immediately."""
         self._writer.transport.abort()
 
-    async def post(self, request: bytes) -> Response:
+    async def post(self, request: bytes, deadline_s: float) -> Response:
         """Send an encoded request and return the response.
 
-        Raises ConnectionFailed if the connection closes first, and BadAnswer for invalid HTTP.
+        Raises TimeoutError if there is no status at the event loop's time ``deadline_s``,
+        ConnectionFailed if the connection closes first, and BadAnswer for invalid HTTP.
         """
         self._writer.write(request)
         head, received = _ResponseParser(), 0
-        while not head.is_complete:
-            try:
-                chunk = await self._reader.read(_READ_BYTES)
-            except OSError as error:
-                chunk, head.error_suffix = b"", f": {error}"
-            received += len(chunk)
-            if not chunk or received > PUSH_RESPONSE_BYTES_MAX:
-                self._is_keep_alive = False
-                break
-            head.feed(chunk)
-        self._is_keep_alive = self._is_keep_alive and head.is_keep_alive
+        try:
+            async with asyncio.timeout_at(deadline_s) as timeout:
+                while not head.is_complete:
+                    chunk = await self._read_chunk(head)
+                    received += len(chunk)
+                    if not chunk or received > PUSH_RESPONSE_BYTES_MAX:
+                        break
+                    head.feed(chunk)
+                    if head.status and not head.is_complete:
+                        now_s = asyncio.get_running_loop().time()
+                        deadline_s = min(deadline_s, now_s + _BODY_TIMEOUT_S)
+                        timeout.reschedule(deadline_s)
+        except TimeoutError:
+            if not head.status:
+                raise
+        self._parsed_bytes += received
+        self._is_keep_alive = head.is_complete and head.is_keep_alive
         if head.status:
-            return Response(head.status, head.retry_after)
+            return Response(head.status, head.retry_after, head.date)
         if not received:
             raise ConnectionFailed(
                 f"connection closed before a response{head.error_suffix}", code="connection_lost"
             )
         raise BadAnswer(f"incomplete or invalid HTTP response{head.error_suffix}")
 
+    async def _read_chunk(self, head: "_ResponseParser") -> bytes:
+        """Return the next bytes, or none if the connection has closed or failed."""
+        try:
+            return await self._reader.read(_READ_BYTES)
+        except OSError as error:
+            head.error_suffix = f": {error}"
+            return b""
+
 
 class _ResponseParser:
-    """Collects the status and ``Retry-After`` header from parser callbacks."""
+    """Collects the status, ``Retry-After`` and ``Date`` from parser callbacks."""
 
     def __init__(self) -> None:
         self.status = 0
         self.retry_after = ""
+        self.date = ""
         self.is_complete = False
         self.is_keep_alive = False
         self.error_suffix = ""
@@ -85,19 +124,28 @@ class _ResponseParser:
         """Parse received bytes."""
         try:
             self._parser.feed_data(chunk)
-        except httptools.HttpParserError as error:
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             # An error after the status only affects the body, which is not needed.
             self.error_suffix, self.is_complete, self.is_keep_alive = f": {error}", True, False
 
+    def on_message_begin(self) -> None:
+        """Give up the connection if a second response follows the final one."""
+        self.is_keep_alive = False
+
     def on_header(self, name: bytes, value: bytes) -> None:
-        if name.lower() == b"retry-after" and not self.status:
-            self.retry_after = value.decode("latin-1")
+        if self.status:
+            return
+        match name.lower():
+            case b"retry-after":
+                self.retry_after = value.decode("latin-1")
+            case b"date":
+                self.date = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         """Record the final status, ignoring interim 1xx responses."""
         status = self._parser.get_status_code()
         if status < 200:
-            self.retry_after = ""
+            self.retry_after = self.date = ""
         elif not self.status:
             self.status = status
             self.is_keep_alive = self._parser.should_keep_alive()
@@ -115,16 +163,21 @@ async def connect(
         async with asyncio.timeout(timeout_s):
             for address in addresses:
                 try:
-                    reader, writer = await asyncio.open_connection(
-                        address,
-                        target.port,
-                        ssl=tls,
-                        server_hostname=target.host if tls is not None else None,
-                    )
+                    return await _open(target, address, tls)
                 except OSError as error:
                     failures[str(error)] = None
-                else:
-                    return Connection(reader, writer)
     except TimeoutError:
         failures[f"timed out after {timeout_s:g} s"] = None
     raise ConnectionFailed(f"no connection to {target.authority}: {'; '.join(failures)}")
+
+
+async def _open(target: Target, address: str, tls: SSLContext | None) -> Connection:
+    loop, reader = asyncio.get_running_loop(), _Reader()
+    transport, protocol = await loop.create_connection(
+        lambda: asyncio.StreamReaderProtocol(reader),
+        address,
+        target.port,
+        ssl=tls,
+        server_hostname=target.host if tls is not None else None,
+    )
+    return Connection(reader, asyncio.StreamWriter(transport, protocol, reader, loop))

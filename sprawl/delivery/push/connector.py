@@ -96,25 +96,26 @@ class ReusableConnection:
 
         Raises SprawlError, whose ``outcome`` says whether the endpoint may have received it.
         """
+        deadline_s = asyncio.get_running_loop().time() + timeout_s
         is_sent = False
         try:
-            async with asyncio.timeout(timeout_s):
-                while True:
-                    connection = self._reusable_connection()
-                    is_new = connection is None
-                    if connection is None:
+            while True:
+                connection = self._reusable_connection()
+                is_new = connection is None
+                if connection is None:
+                    async with asyncio.timeout_at(deadline_s):
                         connection = self._connection = await self._connector.connect(self._target)
-                    is_sent = True
-                    try:
-                        response = await connection.post(request)
-                    except ConnectionFailed:
-                        if is_new:
-                            raise
-                    else:
-                        if is_new or response.status != _REQUEST_TIMEOUT:
-                            return response
-                    # The server has just closed the idle connection.
-                    self.close()
+                is_sent = True
+                try:
+                    response = await connection.post(request, deadline_s)
+                except ConnectionFailed:
+                    if is_new:
+                        raise
+                else:
+                    if is_new or response.status != _REQUEST_TIMEOUT:
+                        return response
+                # The server has just closed the idle connection.
+                self.close()
         except TimeoutError as error:
             self.close()
             if is_sent:

@@ -2,7 +2,7 @@
 
 One loop leases as many messages as it may send, and starts a task for each request. Pulls and acks
 are batched, because each costs a round trip if another node leads the partition. Nothing is sent
-while the origin's circuit is open, and only one message at a time while it is half-open. A
+while the circuit is open, and only one message at a time while it is half-open. A
 message's lease outlasts its request timeout.
 
 If a pull waits for a slow partition leader, a new loop takes over with the remaining connections.
@@ -11,7 +11,7 @@ If a pull waits for a slow partition leader, a new loop takes over with the rema
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -20,11 +20,11 @@ from typing import Any, Final
 import orjson
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.push.circuit import add_jitter
+from sprawl.delivery.push.circuit import Circuit, add_jitter
 from sprawl.delivery.push.connector import Connector, ReusableConnection
-from sprawl.delivery.push.origin import Origin
+from sprawl.delivery.push.deferrals import Deferrals
 from sprawl.delivery.push.pool import ConnectionPool, PoolShare
-from sprawl.delivery.push.request import encode_request
+from sprawl.delivery.push.request import REDUCED_HEAD_BYTES_MAX, encode_request, head_bytes
 from sprawl.delivery.push.response import PushResult, classify_response
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.rpc.messages import Verb
@@ -32,7 +32,13 @@ from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
-from sprawl.limits import MIB, PUSH_IDLE_S, PUSH_IN_FLIGHT_BYTES_MAX, PUSH_LEASE_GRACE_S
+from sprawl.limits import (
+    MIB,
+    PUSH_IDLE_S,
+    PUSH_IN_FLIGHT_BYTES_MAX,
+    PUSH_LEASE_GRACE_S,
+    PUSH_PAUSE_S_MIN,
+)
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -41,6 +47,10 @@ _PULL_BYTES_MAX: Final = 1 * MIB
 _BATCH_WAIT_S: Final = 0.05
 # Interval at which a throttled endpoint looks for connections that others have released.
 _POOL_POLL_S: Final = 1.0
+# Number of messages that take turns as the probe of a half-open circuit.
+_PROBE_CANDIDATES_MAX: Final = 32
+# nginx, Apache and Tomcat reject a large request head with 400 instead of 431.
+_HEAD_TOO_LARGE_STATUSES: Final = frozenset({400, 431})
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 
@@ -53,7 +63,6 @@ class Endpoint:
         live: LiveSubscription,
         subscriptions: Subscriptions,
         connector: Connector,
-        origin: Origin,
         *,
         spawn: Spawn,
         pool: ConnectionPool,
@@ -63,12 +72,15 @@ class Endpoint:
     ) -> None:
         """Prepare to push the messages of ``live``; ``run`` starts sending.
 
-        ``origin`` has the circuit breaker shared by webhooks on the same server. ``count`` is
-        called with ``ack``, ``nack`` or ``defer`` for each attempt.
+        ``count`` is called with ``ack``, ``nack`` or ``defer`` for each attempt.
         """
         assert live.config.push is not None, "not a push subscription"
         self.live: Final = live
-        self.origin: Final = origin
+        self.circuit: Final = Circuit(rng)
+        self._deferrals = Deferrals()
+        self._is_probe_in_flight = False
+        # Ids of the messages that were sent as probes since the circuit opened.
+        self._probed_ids: set[str] = set()
         self._push_config = live.config.push
         self._target = read_target(self._push_config.url)
         self._subscriptions = subscriptions
@@ -125,6 +137,13 @@ class Endpoint:
         return min(concurrency - self._share.reserved, self._share.available)
 
     @property
+    def _may_send(self) -> bool:
+        """Whether the circuit is closed, or is half-open and has no probe in flight."""
+        return self.circuit.is_closed or not (
+            self._is_probe_in_flight or self.circuit.wait_s(self._now_ns())
+        )
+
+    @property
     def _should_stop(self) -> bool:
         subscriptions = self._subscriptions
         name = self.live.name
@@ -165,14 +184,12 @@ class Endpoint:
 
     async def _wait_for_circuit(self) -> bool:
         """Wait until the circuit allows a request. Returns False if the endpoint should stop."""
-        try:
-            while not self._should_stop:
-                wait_s = self.origin.wait_s(self._wakeup)
-                if wait_s == 0:
-                    return True
-                await self._wait_for_wakeup(wait_s)
-        finally:
-            self.origin.leave(self._wakeup)
+        while not self._should_stop:
+            if self._may_send:
+                return True
+            await self._wait_for_wakeup(
+                None if self._is_probe_in_flight else self.circuit.wait_s(self._now_ns())
+            )
         return False
 
     async def _wait_for_wakeup(self, timeout_s: float | None) -> None:
@@ -186,21 +203,31 @@ class Endpoint:
         capacity = self._capacity
         # Leave half of the connections for the next pull, in case this one stalls.
         half = (capacity + self._share.reserved - self._reserved_by_pulls + 1) // 2
-        count = min(self._batch_size if self.origin.circuit.is_closed else 1, capacity, half)
+        is_closed = self.circuit.is_closed
+        count = min(self._batch_size if is_closed else 1, capacity, half)
         if not count:
             return 0
         self._share.reserve(count)
         self._reserved_by_pulls += count
-        batch = await self._lease_messages(count, on_slow_leader)
+        # One more than were probed includes a new message, if there is one.
+        lease_count = count if is_closed else len(self._probed_ids) + 1
+        batch = await self._lease_messages(lease_count, on_slow_leader)
         self._reserved_by_pulls -= count
         if batch is None:
+            self._probed_ids.clear()
             self._share.release(count)
             return 0
         messages = orjson.loads(b"[%b]" % batch.data)
-        self._share.release(count - len(messages))
-        for message in messages:
-            self._start_request(message, len(batch.data) // len(messages))
-        return len(messages)
+        if not self.circuit.is_closed:
+            messages.sort(key=lambda message: message["id"] in self._probed_ids)
+        started_count = 0
+        while started_count < min(count, len(messages)) and self._may_send:
+            self._start_request(messages[started_count], len(batch.data) // len(messages))
+            started_count += 1
+        self._share.release(count - started_count)
+        if unsent := [message["ack_id"] for message in messages[started_count:]]:
+            self._start_task("delivery.push-request", self._commit("defer", unsent, 0))
+        return started_count
 
     async def _lease_messages(
         self, count: int, on_slow_leader: Callable[[], None]
@@ -226,15 +253,15 @@ class Endpoint:
         return batch
 
     def _start_request(self, message: dict[str, Any], size_bytes: int) -> None:
-        # Claim a half-open circuit's probe now. Another endpoint may run before the task starts.
-        permit = ExitStack()
-        if permit.enter_context(self.origin.reserve_request()):
-            self._in_flight_bytes += size_bytes
-            work = self._push(message, size_bytes, permit)
-        else:
-            permit.close()
-            # The circuit opened during the pull, so this is not an attempt.
-            work = self._acknowledge("defer", [message["ack_id"]], 0)
+        is_probe = not self.circuit.is_closed
+        if is_probe:
+            self._is_probe_in_flight = True
+            # Messages take turns, or one that the endpoint always rejects would keep it open.
+            if message["id"] in self._probed_ids or len(self._probed_ids) == _PROBE_CANDIDATES_MAX:
+                self._probed_ids.clear()
+            self._probed_ids.add(message["id"])
+        self._in_flight_bytes += size_bytes
+        work = self._push(message, size_bytes, is_probe=is_probe)
         self._start_task("delivery.push-request", work)
 
     def _start_task(self, name: str, work: Coroutine[Any, Any, None]) -> None:
@@ -242,11 +269,14 @@ class Endpoint:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _push(self, message: dict[str, Any], size_bytes: int, permit: ExitStack) -> None:
+    async def _push(self, message: dict[str, Any], size_bytes: int, *, is_probe: bool) -> None:
         """Send a message and update the circuit, then ack the message or schedule its retry."""
-        with permit, self._share.borrow_connection() as connection:
+        with self._share.borrow_connection() as connection:
             result = await self._send_request(connection, message)
-            self.origin.record(result)
+        if is_probe:
+            self._is_probe_in_flight = False
+        self._update_circuit(result)
+        result = self._limit_deferrals(message["id"], result)
         self._in_flight_bytes -= size_bytes
         self._count_result(result.verb)
         if result.verb == "ack":
@@ -254,11 +284,38 @@ class Endpoint:
         else:
             await self._handle_failure(message, result)
 
+    def _update_circuit(self, result: PushResult) -> None:
+        was_closed = self.circuit.is_closed
+        if result.verb == "ack":
+            self.circuit.succeed(self._now_ns())
+        else:
+            self.circuit.fail(result.cause, self._now_ns(), result.retry_after_s)
+        if was_closed and not self.circuit.is_closed:
+            _log.warning("push of subscription %s is suspended: %s", self.live.name, result.cause)
+        elif self.circuit.is_closed and not was_closed:
+            _log.info("push of subscription %s resumed", self.live.name)
+            self._probed_ids.clear()
+
+    def _limit_deferrals(self, message_id: str, result: PushResult) -> PushResult:
+        """Return ``result``, as a failed attempt if the message has been deferred for too long."""
+        if result.verb == "ack":
+            self._deferrals.record_success(message_id, self._now_ns())
+        elif result.is_retry_later:
+            self._deferrals.record_deferral(message_id, self._now_ns())
+            if self._deferrals.is_over_limit(message_id):
+                cause = f"{result.cause}, and the time limit for such retries has passed"
+                return PushResult("nack", cause, result.retry_after_s)
+        return result
+
     async def _send_request(
         self, connection: ReusableConnection, message: dict[str, Any]
     ) -> PushResult:
+        clock = asyncio.get_running_loop().time
+        timeout_s = self.live.config.lease_s
+        deadline_s = clock() + timeout_s
         try:
-            request = encode_request(
+            encode = partial(
+                encode_request,
                 self._target,
                 self._push_config,
                 message,
@@ -267,14 +324,21 @@ class Endpoint:
                 secrets=self._connector.secrets(self._push_config),
                 now_s=self._now_ns() // SECOND_NS,
             )
-            response = await connection.post(request, self.live.config.lease_s)
+            request = encode()
+            response = await connection.post(request, timeout_s)
+            if response.status in _HEAD_TOO_LARGE_STATUSES and not response.retry_after:
+                reduced = encode(head_bytes_max=REDUCED_HEAD_BYTES_MAX)
+                if head_bytes(request) > max(head_bytes(reduced), REDUCED_HEAD_BYTES_MAX):
+                    connection.close()
+                    response = await connection.post(reduced, deadline_s - clock())
         except SprawlError as error:
             # A request that certainly did not reach the endpoint is not an attempt.
             return PushResult("defer" if error.outcome == "none" else "nack", error.detail)
         except Exception:  # noqa: BLE001 - the same message would stop the node after every restart
             _log.exception("push of subscription %s failed", self.live.name)
             return PushResult("nack", "internal error; see the node's log for details")
-        return classify_response(response.status, response.retry_after, self._now_ns() / SECOND_NS)
+        now_s = self._now_ns() / SECOND_NS
+        return classify_response(response.status, response.retry_after, now_s, response.date)
 
     async def _ack_in_batch(self, ack_id: str) -> None:
         """Add an ack to the current batch. The first caller applies the whole batch."""
@@ -291,14 +355,16 @@ class Endpoint:
             _log.warning("subscription %s is paused: its endpoint %s", name, result.cause)
             with suppress(Unavailable, Timeout):
                 self._subscriptions.pause(name, is_paused=True)
-        if result.retry_after_s is not None:
-            # The circuit enforces the delay, so it does not carry over to a new URL.
-            delay_s = 0.0
-        else:
-            step = min(message["attempt"], len(config.retry)) - 1
-            delay_s = add_jitter(config.retry[step] if step >= 0 else 0, self._rng)
-        is_last = result.verb == "nack" and message["attempt"] == config.max_attempts
-        reason = result.cause if is_last else ""
+        step = min(message["attempt"], len(config.retry)) - 1
+        delay_s = add_jitter(config.retry[step] if step >= 0 else 0, self._rng)
+        if result.verb == "defer":
+            # The circuit enforces a Retry-After, so that it does not carry over to a new URL.
+            has_retry_after = result.retry_after_s is not None
+            delay_s = 0 if has_retry_after else max(delay_s, PUSH_PAUSE_S_MIN)
+        reason = ""
+        if result.verb == "nack" and message["attempt"] == config.max_attempts:
+            reason = result.cause
+            self._deferrals.forget(message["id"])
         await self._acknowledge(result.verb, [message["ack_id"]], delay_s, reason)
 
     async def _acknowledge(
@@ -306,6 +372,11 @@ class Endpoint:
     ) -> None:
         """End the leases of messages, and release their connections before the commit."""
         self._share.release(len(ack_ids))
+        await self._commit(verb, ack_ids, delay_s, reason)
+
+    async def _commit(
+        self, verb: Verb, ack_ids: list[str], delay_s: float | None, reason: str = ""
+    ) -> None:
         self._uncommitted_count += len(ack_ids)
         self.wake()
         # The subscription may be deleted, or have moved to a node that will redeliver the messages.

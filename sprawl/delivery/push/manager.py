@@ -12,9 +12,7 @@ from typing import Final
 
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.endpoint import Endpoint, Spawn
-from sprawl.delivery.push.origin import Origin
 from sprawl.delivery.push.pool import ConnectionPool
-from sprawl.delivery.push.target import read_target
 from sprawl.delivery.state.config import PushConfig
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import RateLimited
@@ -47,7 +45,6 @@ class PushManager:
         self._rng = rng
         self._pool = ConnectionPool(shared_connections_max)
         self._endpoints: dict[str, Endpoint] = {}
-        self._origins: dict[str, Origin] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._result_counts: Counter[str] = Counter()
 
@@ -87,16 +84,16 @@ class PushManager:
             task.add_done_callback(self._tasks.discard)
 
     def consecutive_failures(self, name: str) -> int:
-        """Return the failures of a subscription's webhook origin since its last success."""
+        """Return the failures of a subscription's webhook since its last success."""
         endpoint = self._endpoints.get(name)
-        return 0 if endpoint is None else endpoint.origin.circuit.failures
+        return 0 if endpoint is None else endpoint.circuit.failures
 
     def circuit_status(self, name: str) -> dict[str, object] | None:
         """Return a subscription's circuit breaker status, or None if it is not pushed."""
         endpoint = self._endpoints.get(name)
         if endpoint is None:
             return None
-        circuit, now_ns = endpoint.origin.circuit, self._now_ns()
+        circuit, now_ns = endpoint.circuit, self._now_ns()
         return {
             "circuit": circuit.state(now_ns),
             "failures": circuit.failures,
@@ -110,7 +107,7 @@ class PushManager:
 
     def gauges(self) -> dict[str, int]:
         """Return the current numbers of endpoints, requests and open circuits."""
-        circuits = [origin.circuit for origin in self._origins.values()]
+        circuits = [endpoint.circuit for endpoint in self._endpoints.values()]
         return {
             "push_endpoints": len(self._endpoints),
             "push_endpoints_throttled": sum(one.is_throttled for one in self._endpoints.values()),
@@ -122,10 +119,7 @@ class PushManager:
         try:
             while endpoint is not None:
                 self._endpoints[name] = endpoint
-                try:
-                    await endpoint.run()
-                finally:
-                    self._release_origin(endpoint.origin)
+                await endpoint.run()
                 endpoint = self._create_endpoint(name)
         finally:
             del self._endpoints[name]
@@ -144,25 +138,9 @@ class PushManager:
             subscriptions.table.get(name),
             subscriptions,
             self._connector,
-            self._acquire_origin(push),
             spawn=self._spawn,
             pool=self._pool,
             count=lambda verb: self._result_counts.update((verb,)),
             now_ns=self._now_ns,
             rng=self._rng,
         )
-
-    def _acquire_origin(self, push: PushConfig) -> Origin:
-        """Acquire a reference to the shared state of the URL's origin."""
-        name = read_target(push.url).origin
-        origin = self._origins.get(name)
-        if origin is None:
-            origin = self._origins[name] = Origin(name, now_ns=self._now_ns, rng=self._rng)
-        origin.users_count += 1
-        return origin
-
-    def _release_origin(self, origin: Origin) -> None:
-        """Release a reference. The last release discards the origin and its failure history."""
-        origin.users_count -= 1
-        if not origin.users_count:
-            del self._origins[origin.name]

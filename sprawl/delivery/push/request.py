@@ -7,23 +7,34 @@ Webhooks and W3C Trace Context.
 
 import re
 from base64 import b64decode
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
-from urllib.parse import quote
 
+from sprawl.delivery.push.message_headers import (
+    HEADER_NAME_PATTERN,
+    encode_message_headers,
+    line_bytes,
+)
 from sprawl.delivery.push.secret import sign
 from sprawl.delivery.push.target import Target
 from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import InvalidRequest
-from sprawl.limits import KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX
+from sprawl.limits import KIB
 
-_HEADER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", re.ASCII)
+HEAD_BYTES_MAX: Final = 15 * KIB
+"""The size of a request's head. Node.js accepts 16 KiB, including what proxies add."""
+REDUCED_HEAD_BYTES_MAX: Final = 7 * KIB
+"""The size for an endpoint that rejects a larger head. Many servers have a limit of 8 KiB."""
+
+# Apache and Python's http.server accept 100 header lines.
+_HEADERS_COUNT_MAX: Final = 96
+# The headers that ``encode_message_headers`` adds beyond its limits.
+_GENERATED_HEADERS_BYTES: Final = 1_400
+_GENERATED_HEADERS_COUNT: Final = 8
+# A long URL and custom headers do not reduce the space for a message's headers below this.
+_MESSAGE_HEADERS_BYTES_MIN: Final = 2 * KIB
+
 _HEADER_VALUE_PATTERN: Final = re.compile(r"[ -~]*", re.ASCII)
-_PRINTABLE_ASCII: Final = "".join(map(chr, range(0x20, 0x7F)))
-# Characters that the CloudEvents HTTP binding does not percent-encode.
-_CLOUDEVENTS_SAFE_CHARS: Final = "".join(c for c in _PRINTABLE_ASCII if c not in ' "%')
-_BROKER_PREFIXES: Final = ("dead-letter-", "redrive-")
-_TRACE_HEADERS: Final = frozenset({"traceparent", "tracestate"})
 _RESERVED_HEADER_PATTERN: Final = re.compile(
     r"host|connection|content-.*|transfer-encoding|te|trailer|upgrade|expect|keep-alive|proxy-.*"
     r"|user-agent|traceparent|tracestate|webhook-.*|ce-.*|sprawl-.*",
@@ -35,7 +46,7 @@ def check_headers(headers: Iterable[tuple[str, str]]) -> None:
     """Raise InvalidRequest for a custom header that is malformed or reserved."""
     for name, value in headers:
         if (
-            _HEADER_NAME_PATTERN.fullmatch(name) is None
+            HEADER_NAME_PATTERN.fullmatch(name) is None
             or _HEADER_VALUE_PATTERN.fullmatch(value) is None
         ):
             why = "is not a name and a value in printable ASCII"
@@ -57,6 +68,7 @@ def encode_request(
     subscription: str,
     secrets: Sequence[bytes],
     now_s: int,
+    head_bytes_max: int = HEAD_BYTES_MAX,
 ) -> bytes:
     """Build the signed POST request for a message. ``now_s`` is the time of this attempt."""
     text = message.get("payload")
@@ -66,7 +78,6 @@ def encode_request(
         "user-agent": "sprawl",
         "content-length": f"{len(body)}",
         **{name.lower(): value for name, value in push.headers},
-        **_cloud_event_headers(message, topic),
         "sprawl-subscription": subscription,
         "sprawl-attempt": f"{message['attempt']}",
         "webhook-id": message["id"],
@@ -74,53 +85,21 @@ def encode_request(
     }
     if message.get("tombstone"):
         headers["sprawl-tombstone"] = "true"
-    if "content_type" in message:
-        headers["content-type"] = quote(message["content_type"], safe=_PRINTABLE_ASCII)
-    # The publisher's CloudEvents attributes override the generated ones.
-    headers |= _message_headers_to_http(message.get("headers", {}))
     if secrets:
         headers["webhook-signature"] = sign(secrets, message["id"], now_s, body)
-    lines = [f"POST {target.path} HTTP/1.1", *(f"{n}: {v}" for n, v in headers.items()), "", ""]
+    request_line = f"POST {target.path} HTTP/1.1"
+    used_bytes = len(request_line) + sum(line_bytes(*header) for header in headers.items())
+    free_bytes = head_bytes_max - used_bytes - _GENERATED_HEADERS_BYTES
+    headers |= encode_message_headers(
+        message,
+        topic,
+        bytes_max=max(free_bytes, _MESSAGE_HEADERS_BYTES_MIN),
+        count_max=_HEADERS_COUNT_MAX - len(headers) - _GENERATED_HEADERS_COUNT,
+    )
+    lines = [request_line, *(f"{name}: {value}" for name, value in headers.items()), "", ""]
     return "\r\n".join(lines).encode("ascii") + body
 
 
-def _cloud_event_headers(message: Mapping[str, Any], topic: str) -> dict[str, str]:
-    """Describe the message as a binary-mode CloudEvent, unless its body already is an event."""
-    # Structured and batched events carry their attributes in the body.
-    if message.get("content_type", "").lower().startswith("application/cloudevents"):
-        return {}
-    headers = {
-        "ce-specversion": "1.0",
-        "ce-id": message["id"],
-        "ce-source": f"/v1/topics/{topic}",
-        "ce-type": "sprawl.message",
-        "ce-time": message["timestamp"],
-    }
-    if "key" in message and len(message["key"]) <= KEY_BYTES_MAX:
-        headers["ce-partitionkey"] = quote(message["key"], safe=_CLOUDEVENTS_SAFE_CHARS)
-    return headers
-
-
-def _message_headers_to_http(headers: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Convert message headers to HTTP headers, omitting names that HTTP does not allow.
-
-    Kafka producers can store more headers than HTTP servers accept, so those beyond the limits of
-    an HTTP publish are omitted and counted. The broker's own headers have limits of their own.
-    """
-    used, omitted = {False: (0, 0), True: (0, 0)}, 0
-    for name, value in headers.items():
-        if _HEADER_NAME_PATTERN.fullmatch(name) is None:
-            continue
-        raw = value.encode() if isinstance(value, str) else b64decode(value["base64"])
-        is_from_broker = name.startswith(_BROKER_PREFIXES)
-        count, size = used[is_from_broker]
-        size += len(name) + len(raw)
-        if count == RECORD_HEADERS_COUNT_MAX or size > RECORD_HEADERS_BYTES_MAX:
-            omitted += 1
-            continue
-        used[is_from_broker] = count + 1, size
-        lower = name.lower()
-        is_known = lower in _TRACE_HEADERS or lower.startswith("ce-")
-        yield lower if is_known else f"sprawl-header-{lower}", quote(raw, safe=_PRINTABLE_ASCII)
-    if omitted:
-        yield "sprawl-omitted-headers", f"{omitted}"
+def head_bytes(request: bytes) -> int:
+    """Return the size of an encoded request without its body."""
+    return request.index(b"\r\n\r\n")

@@ -1,5 +1,6 @@
 """Map a webhook's HTTP response to an ack action, following Standard Webhooks and RFC 9110."""
 
+from datetime import UTC
 from email.utils import parsedate_to_datetime
 from typing import Final, Literal
 
@@ -15,17 +16,18 @@ class PushResult(Struct, frozen=True):
     """The result of a push: ``ack``, ``nack``, or ``defer`` if the attempt does not count.
 
     ``retry_after_s`` is the pause that the endpoint requested. ``is_endpoint_gone`` means that it wants
-    no further messages.
+    no further messages, and ``is_retry_later`` that it responded with 429 or 503.
     """
 
     verb: Literal["ack", "nack", "defer"]
     cause: str = ""
     retry_after_s: float | None = None
     is_endpoint_gone: bool = False
+    is_retry_later: bool = False
 
 
-def classify_response(status: int, retry_after: str, now_s: float) -> PushResult:
-    """Classify a final HTTP status and its ``Retry-After`` header. ``now_s`` is Unix time."""
+def classify_response(status: int, retry_after: str, now_s: float, date: str = "") -> PushResult:
+    """Classify a final HTTP status with its ``Retry-After`` and ``Date``. ``now_s`` is Unix time."""
     if 200 <= status < 300:
         return PushResult("ack")
     if status == _HTTP_GONE:
@@ -33,16 +35,28 @@ def classify_response(status: int, retry_after: str, now_s: float) -> PushResult
     cause = f"answered {status}"
     if 300 <= status < 400:
         cause += ", and redirects are not followed"
-    verb: Final = "defer" if status in _RETRY_LATER_STATUSES else "nack"
-    return PushResult(verb, cause, _parse_retry_after(retry_after.strip(), now_s))
+    retry_after_s = _parse_retry_after(retry_after.strip(), date, now_s)
+    if status in _RETRY_LATER_STATUSES:
+        return PushResult("defer", cause, retry_after_s, is_retry_later=True)
+    return PushResult("nack", cause, retry_after_s)
 
 
-def _parse_retry_after(retry_after: str, now_s: float) -> float | None:
+def _parse_retry_after(retry_after: str, date: str, now_s: float) -> float | None:
     """Parse ``Retry-After`` into a capped delay. Returns None if it is missing or invalid."""
     if retry_after.isascii() and retry_after.isdigit():
-        return min(float(retry_after[:10]), PUSH_RETRY_AFTER_S_MAX)
+        return min(float(retry_after), PUSH_RETRY_AFTER_S_MAX)
+    until_s = _parse_http_date(retry_after)
+    if until_s is None:
+        return None
+    # The endpoint's clock may differ from this node's.
+    sent_s = _parse_http_date(date) or now_s
+    return min(max(until_s - sent_s, 0.0), PUSH_RETRY_AFTER_S_MAX)
+
+
+def _parse_http_date(text: str) -> float | None:
+    """Parse an HTTP date into Unix time. The asctime format has no zone, and is in UTC."""
     try:
-        seconds = parsedate_to_datetime(retry_after).timestamp() - now_s
+        parsed = parsedate_to_datetime(text)
+        return parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp()
     except (ValueError, OverflowError):
         return None
-    return min(max(seconds, 0.0), PUSH_RETRY_AFTER_S_MAX)

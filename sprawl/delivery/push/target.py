@@ -59,11 +59,6 @@ class Target(Struct, frozen=True):
     authority: str
     path: str
 
-    @property
-    def origin(self) -> str:
-        """The normalized scheme, host and port."""
-        return f"{'https' if self.is_tls else 'http'}://{self.host}:{self.port}"
-
 
 def read_target(url: str) -> Target:
     """Parse a URL. Raises InvalidRequest unless it is a plain http or https URL."""

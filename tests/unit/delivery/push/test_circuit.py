@@ -15,7 +15,7 @@ def test_opens_after_consecutive_failures() -> None:
         for _ in range(PUSH_FAILURES_MAX - 1):
             circuit.fail("answered 500", 0)
         assert circuit.state(0) == "closed" and circuit.wait_s(0) == 0
-        circuit.succeed()
+        circuit.succeed(0)
     for _ in range(PUSH_FAILURES_MAX):
         circuit.fail("answered 500", 0)
     assert circuit.state(0) == "open" and circuit.cause == "answered 500"
@@ -37,7 +37,7 @@ def test_failed_probe_doubles_the_pause_up_to_the_limit(seed: int) -> None:
         least = min(PUSH_PAUSE_S_MIN * 2**number, PUSH_PAUSE_S_MAX)
         assert least <= pause <= least * 1.25
     assert len(set(pauses)) > 90, "no two endpoints come back together"
-    circuit.succeed()
+    circuit.succeed(now_ns)
     assert circuit.is_closed and not circuit.failures and not circuit.cause
 
 
@@ -46,3 +46,21 @@ def test_retry_after_opens_the_circuit() -> None:
     circuit.fail("answered 429", 0, retry_after_s=30)
     circuit.fail("answered 429", 0, retry_after_s=10)
     assert circuit.wait_s(0) == 30 and circuit.state(31 * SECOND_NS) == "half-open"
+
+
+def test_retry_after_of_zero_still_backs_off() -> None:
+    circuit, now_ns = Circuit(Random(1)), 0
+    for _ in range(20):
+        circuit.fail("answered 429", now_ns, retry_after_s=0)
+        pause_s = circuit.wait_s(now_ns)
+        assert pause_s >= PUSH_PAUSE_S_MIN
+        now_ns += int(pause_s * SECOND_NS) + 1
+    assert pause_s >= PUSH_PAUSE_S_MAX
+
+
+def test_concurrent_responses_do_not_lengthen_the_backoff() -> None:
+    circuit = Circuit(Random(1))
+    for _ in range(32):
+        circuit.fail("answered 429", 0, retry_after_s=2)
+    circuit.fail("answered 500", 3 * SECOND_NS)
+    assert PUSH_PAUSE_S_MIN <= circuit.wait_s(3 * SECOND_NS) <= 3 * PUSH_PAUSE_S_MIN

@@ -12,7 +12,6 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.push import circuit, connector, endpoint, manager, pool, target
 from sprawl.delivery.push.connector import Connector, Resolve, resolve
 from sprawl.delivery.push.manager import PushManager
@@ -116,6 +115,7 @@ async def _harness(*allowed: str, resolve: Resolve = resolve) -> AsyncIterator[P
 def _times(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten backoff, and keep connections alive even on a slow machine."""
     monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MIN", 0.01)
+    monkeypatch.setattr(endpoint, "PUSH_PAUSE_S_MIN", 0.01)
     monkeypatch.setattr(endpoint, "PUSH_IDLE_S", 10 * WAIT_S)
     monkeypatch.setattr(pool, "PUSH_IDLE_S", 10 * WAIT_S)
     monkeypatch.setattr(connector, "PUSH_CONNECTION_S", 10 * WAIT_S)
@@ -245,46 +245,93 @@ async def test_retry_after_is_honoured() -> None:
             await harness.until(lambda: not harness.backlog)
 
 
-async def test_retry_after_applies_to_the_whole_origin() -> None:
-    came_ns: list[int] = []
+@pytest.mark.parametrize("reply", [answer(429, Retry_After="600"), answer(500)])
+async def test_failures_delay_only_their_own_subscription(
+    reply: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MIN", 600)
+    monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MAX", 600)
+    with Receiver(lambda request: OK if request.text == "healthy" else reply) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            await harness.push(f"{receiver.url()}&y=2", name="other", topics=("more",))
+            harness.publish("jobs", {"payload": "limited"})
+            await harness.until(lambda: harness.circuit_status("circuit") == "open")
+            assert harness.pushing.consecutive_failures("other") == 0
+            harness.publish("more", {"payload": "healthy"})
+            await harness.until(lambda: "healthy" in receiver.texts)
+            assert harness.circuit_status("circuit") == "open"
+            assert harness.pushing.gauges()["push_circuits_open"] == 1
 
+
+async def test_success_in_flight_does_not_end_retry_after() -> None:
+    limited = answer(429, Retry_After="600")
+    with Receiver(lambda request: None if request.text == "slow" else limited) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none")
+            harness.publish("jobs", {"payload": "slow"}, {"payload": "limited"})
+            await harness.until(lambda: harness.circuit_status("circuit") == "open")
+            receiver.release(OK)
+            await harness.until(lambda: harness.pushing.counters()["push_delivered"])
+            assert harness.circuit_status("circuit") == "open" and len(receiver.requests) == 2
+
+
+async def test_retry_after_does_not_shorten_the_retry_schedule() -> None:
+    failed = answer(500, Retry_After="0")
+    with Receiver(lambda request: OK if request.text == "good" else failed) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none", retry=(600,))
+            harness.publish("jobs", {"payload": "bad"})
+            await harness.until(lambda: harness.failures_count)
+            harness.publish("jobs", {"payload": "good"})
+            await harness.until(lambda: harness.pushing.counters()["push_delivered"])
+            assert receiver.texts == ["bad", "good"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("concurrency", [1, 16])
+async def test_rejected_messages_do_not_take_every_probe(
+    concurrency: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MAX", 0.02)
+    with Receiver(lambda request: OK if request.text == "good" else answer(503)) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), order="none", concurrency=concurrency)
+            harness.publish("jobs", *[{"payload": "bad"}] * 3)
+            await harness.until(lambda: harness.circuit_status("circuit") != "closed")
+            harness.publish("jobs", {"payload": "good"})
+            await harness.until(lambda: "good" in receiver.texts)
+            assert not harness.dead
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("status", [429, 503])
+async def test_message_that_is_always_deferred_becomes_a_dead_letter(
+    status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sprawl.delivery.push.deferrals.OUTAGE_DEFERRAL_S_MAX", 0.05)
+    with Receiver(lambda _: answer(status)) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=2)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.dead)
+            attempts = [request.headers["sprawl-attempt"] for request in receiver.requests]
+            assert attempts[:2] == ["1", "1"] and attempts[-1] == "2"
+
+
+@pytest.mark.parametrize("status", [400, 431])
+async def test_rejected_large_head_is_resent_with_fewer_headers(status: int) -> None:
     def respond(request: Received) -> bytes:
-        came_ns.append(time.time_ns())
-        return answer(429, Retry_After="1") if len(came_ns) == 1 else OK
+        return answer(status) if "sprawl-header-large" in request.headers else OK
 
     with Receiver(respond) as receiver:
         async with _harness() as harness:
-            await harness.push(receiver.url())
-            # This subscription is idle when the circuit opens.
-            await harness.push(f"{receiver.url()}&y=2", name="other", topics=("more",))
-            harness.publish("jobs", {"payload": "1"})
-            await harness.until(lambda: harness.circuit_status("circuit") == "open")
-            harness.publish("more", {"payload": "2"})
-            await harness.until(lambda: len(came_ns) == 3)
-            assert min(came_ns[1:]) - came_ns[0] >= SECOND_NS
-            await harness.until(lambda: not harness.backlog)
-            assert sorted(receiver.texts) == ["1", "1", "2"]
-
-
-@pytest.mark.long
-async def test_subscriptions_share_one_probe() -> None:
-    with Receiver(lambda _: answer(500)) as receiver:
-        async with _harness() as harness:
-            names = [f"s{number}" for number in range(5)]
-            for name in ("work", *names):
-                await harness.push(receiver.url(), name=name, max_attempts=1_000)
-            harness.publish("jobs", {"payload": "1"})
-            await harness.until(lambda: harness.failures_count >= PUSH_FAILURES_MAX + 10)
-            # Every request after the circuit opened counts as a failure.
-            assert len(receiver.requests) <= harness.failures_count + len(names) + 1
-            gauges = harness.pushing.gauges()
-            assert (gauges["push_endpoints"], gauges["push_circuits_open"]) == (6, 1)
-            tried = {request.headers["sprawl-subscription"] for request in receiver.requests}
-            assert tried == {"work", *names}
-            for name in ("work", *names):
-                harness.delete(name)
-            await harness.until(lambda: not harness.pushing.gauges()["push_endpoints"])
-            assert not harness.pushing.gauges()["push_circuits_open"], "the origin was released"
+            await harness.push(receiver.url(), max_attempts=1)
+            harness.publish("jobs", {"payload": "1", "headers": {"large": "x" * 9_000, "a": "b"}})
+            await harness.until(lambda: harness.dead or not harness.backlog)
+            _, resent = (request.headers for request in receiver.requests)
+            assert (resent["sprawl-omitted-names"], resent["sprawl-header-a"]) == ("large", "b")
+            assert not harness.dead
 
 
 async def test_410_pauses_the_subscription() -> None:

@@ -123,7 +123,7 @@ def test_publisher_headers_are_forwarded() -> None:
     assert headers["sprawl-header-tenant"] == "one%0D%0Atwo: %C3%BC"
     assert headers["sprawl-header-raw"] == "%FF"
     assert headers["webhook-id"] == "abc-0-7"
-    assert not any("no header" in name for name in headers)
+    assert headers["sprawl-omitted-names"] == "no%20header"
 
 
 def test_custom_headers_are_sent_unless_reserved() -> None:
@@ -138,10 +138,8 @@ def test_custom_headers_are_sent_unless_reserved() -> None:
             check_headers([header])
 
 
-def test_headers_beyond_the_limits_of_an_http_publish_are_omitted() -> None:
-    many = {f"h{at}": "v" for at in range(65)}
-    published = {"large": "x" * 20_000, "": "x", **many, "dead-letter-cause": "term"}
-    _, headers, _ = _request({"key": "k" * 5_000, "headers": published})
-    names = [name for name in headers if name.startswith("sprawl-header-")]
-    assert names == [f"sprawl-header-{name}" for name in [*list(many)[:64], "dead-letter-cause"]]
-    assert headers["sprawl-omitted-headers"] == "2" and "ce-partitionkey" not in headers
+def test_broker_headers_take_precedence_over_those_of_the_publisher() -> None:
+    many = {f"h{at}": "v" for at in range(100)}
+    _, headers, _ = _request({"headers": {**many, "dead-letter-cause": "term"}})
+    assert headers["sprawl-header-dead-letter-cause"] == "term"
+    assert headers["sprawl-header-h63"] == "v" and "h99" in headers["sprawl-omitted-names"]

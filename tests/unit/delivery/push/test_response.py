@@ -1,5 +1,7 @@
 """Mapping of webhook responses to ack actions."""
 
+import time
+
 import pytest
 
 from sprawl.delivery.push.response import classify_response
@@ -31,7 +33,8 @@ def test_redirect_reports_its_cause() -> None:
     [
         ("120", 120),
         (" 0 ", 0),
-        ("9" * 30, PUSH_RETRY_AFTER_S_MAX),
+        ("0" * 20 + "60", 60),
+        ("9" * 5_000, PUSH_RETRY_AFTER_S_MAX),
         ("Sun, 06 Nov 1994 08:49:37 GMT", 7),
         ("Sun, 06 Nov 1993 08:49:37 GMT", 0),
         *(
@@ -43,3 +46,20 @@ def test_redirect_reports_its_cause() -> None:
 def test_retry_after_is_seconds_or_a_date_and_bounded(header: str, seconds: float | None) -> None:
     for status in (429, 500, 503):
         assert classify_response(status, header, THEN_S - 7).retry_after_s == seconds
+
+
+@pytest.mark.parametrize("date", ["Sunday, 06-Nov-94 08:49:37 GMT", "Sun Nov  6 08:49:37 1994"])
+def test_obsolete_date_formats_are_in_utc(date: str) -> None:
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TZ", "JST-9")
+            time.tzset()
+            assert classify_response(503, date, THEN_S - 7).retry_after_s == 7
+    finally:
+        time.tzset()
+
+
+def test_date_is_relative_to_the_clock_of_the_receiver() -> None:
+    retry_after, date = "Sun, 06 Nov 1994 08:49:37 GMT", "Sun, 06 Nov 1994 08:48:37 GMT"
+    for skew_s in (-900, 900):
+        assert classify_response(503, retry_after, THEN_S + skew_s, date).retry_after_s == 60
