@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import psutil
 
@@ -52,6 +52,18 @@ class GcClock:
             self._since_ns = now_ns
         else:
             self.total_ns += now_ns - self._since_ns
+
+
+class LoadSampler(Protocol):
+    """A source of load samples."""
+
+    latest: SystemSample
+
+    def sample(self) -> SystemSample:
+        """Take a sample, which becomes ``latest``."""
+
+    def close(self) -> None:
+        """Release the sampler's resources."""
 
 
 class SystemLoad:

@@ -15,8 +15,9 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import __version__
-from sprawl.clock import SystemClock
+from sprawl.clock import Clock, SystemClock
 from sprawl.log.store.filesystem import file_system_warning
+from sprawl.log.store.threads import current_threads
 from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
@@ -31,6 +32,7 @@ from sprawl.node.network.peer_settings import (
 from sprawl.node.network.ports import bind_ports
 from sprawl.node.network.tls import load_certificate
 from sprawl.node.object_store import object_store
+from sprawl.node.platform import HOST, Platform
 from sprawl.node.process.group_settings import (
     GroupMember,
     check_group,
@@ -39,8 +41,7 @@ from sprawl.node.process.group_settings import (
     require_all_processes,
 )
 from sprawl.node.process.heap import retain_fetch_buffers, use_single_arena
-from sprawl.node.process.memory import fit_to_memory, usable_memory_bytes
-from sprawl.node.process.runtime import freeze_imports
+from sprawl.node.process.memory import fit_to_memory
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.settings.show import effective_lines
@@ -70,10 +71,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     )
     import uvloop
 
-    def fitted(given: Loaded) -> Loaded:
-        return replace(given, settings=fit_to_memory(given.settings, usable_memory_bytes()))
-
-    return uvloop.run(_run_node(fitted(loaded), clock, lambda: fitted(reload())))
+    return uvloop.run(run_node(loaded, reload, clock, HOST))
 
 
 def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
@@ -101,11 +99,19 @@ def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     return asyncio.run(Supervisor(members).run())
 
 
-async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loaded]) -> int:
+async def run_node(
+    loaded: Loaded, reload: Callable[[], Loaded], clock: Clock, platform: Platform
+) -> int:
     """Acquire the ports and data directory, run the node, and release them."""
+
+    def fitted(given: Loaded) -> Loaded:
+        return replace(given, settings=fit_to_memory(given.settings, platform.memory_bytes()))
+
+    current_threads.set(platform.threads())
+    loaded = fitted(loaded)
     settings = loaded.settings
     async with contextlib.AsyncExitStack() as stack:
-        ports = bind_ports(settings)
+        ports = platform.bind_ports(settings)
         stack.callback(ports.close)
         if settings.has_disk:
             from sprawl.log.catalogue.bucket_identity import require_usable
@@ -121,7 +127,7 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
             from sprawl.node.store_check import StoreCheck
             from sprawl.node.wiring.build import preload_components
 
-            store_check = StoreCheck(settings, clock)
+            store_check = StoreCheck(settings, clock, platform)
             stack.push_async_callback(store_check.stop)
             # Overlap the imports with the startup of the worker process.
             await asyncio.to_thread(preload_components)
@@ -141,20 +147,16 @@ async def _run_node(loaded: Loaded, clock: SystemClock, reload: Callable[[], Loa
         from sprawl.node.node import Node
         from sprawl.node.wiring.build import build_components
 
-        freeze_imports()
-        build = (
-            build_components
-            if store_check is None
-            else partial(build_components, store_check=store_check)
-        )
+        platform.freeze_imports()
         node = Node(
             settings,
             ports,
             directory,
             clock=clock,
             version=__version__,
-            build=build,
-            reload=reload,
+            build=partial(build_components, store_check=store_check, platform=platform),
+            reload=lambda: fitted(reload()),
+            platform=platform,
         )
         return await node.run()
 

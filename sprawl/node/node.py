@@ -21,7 +21,7 @@ from sprawl.cluster.addresses import format_address
 from sprawl.descriptors import connection_budget, raise_file_limit
 from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.limits import LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
-from sprawl.metrics.system import SystemLoad
+from sprawl.metrics.system import LoadSampler
 from sprawl.node import logs
 from sprawl.node.banner import banner_lines, ready_line, tiers_line
 from sprawl.node.components import (
@@ -35,12 +35,9 @@ from sprawl.node.data.directory import Directory
 from sprawl.node.data.unused_data import unused_data_warnings
 from sprawl.node.network.ports import Ports
 from sprawl.node.network.tls import exposure_warning, is_loopback, kafka_exposure_warning
+from sprawl.node.platform import HOST, Platform
 from sprawl.node.process.heap import HeapTrimmer, held_bytes
-from sprawl.node.process.runtime import (
-    RESTART,
-    freeze_startup_objects,
-    shorten_gil_interval,
-)
+from sprawl.node.process.runtime import RESTART, shorten_gil_interval
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.build import build_components, load_cluster
@@ -73,6 +70,7 @@ class Node:
         version: str,
         build: Build = build_components,
         reload: Callable[[], Loaded] | None = None,
+        platform: Platform = HOST,
     ) -> None:
         self.view: Final = LiveView(settings, directory, ports, clock, version)
         self.tasks: Final = Tasks(self._task_failed, self.request_restart)
@@ -81,6 +79,7 @@ class Node:
         self._clock = clock
         self._build = build
         self._reload = reload
+        self._platform = platform
         self._components: Components | None = None
         self._cluster: ClusterService | None = None
         self._kafka: KafkaServer | None = None
@@ -114,7 +113,7 @@ class Node:
         components = self._components = self._build(settings, view, self.tasks, self._directory)
         # The log has already recorded this boot, so a crash here leaves it ahead of node.json.
         self._directory.record_start(last_log_boot=settings.has_disk)
-        view.load = SystemLoad(
+        view.load = self._platform.new_load_sampler(
             self._clock,
             view.disk_path,
             lambda: components.engine.stats()["counters"],
@@ -167,7 +166,7 @@ class Node:
             if joined is None:
                 return
             joined.result()
-        freeze_startup_objects()
+        self._platform.freeze_startup_objects()
         view.state = "ready"
         self._announce_startup()
         if new_cluster is not None and components.is_alone:
@@ -338,7 +337,7 @@ class Node:
             _log.info(ready_line(view))
 
 
-def _sample_load(load: SystemLoad, predictor: PredictorService | None) -> None:
+def _sample_load(load: LoadSampler, predictor: PredictorService | None) -> None:
     try:
         load.sample()
     except OSError as error:

@@ -6,8 +6,6 @@ startup by at most ``CLOUD_REACH_TIMEOUT_S`` and an unresponsive one by ``CLOUD_
 """
 
 import asyncio
-import os
-import random
 import socket
 import threading
 from collections.abc import Coroutine
@@ -24,6 +22,7 @@ from sprawl.limits import CLOUD_ACCESS_CHECK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CL
 from sprawl.log.catalogue.bucket_identity import BucketIdentity, read_bucket_identity
 from sprawl.node.data.directory import inspect_directory
 from sprawl.node.object_store import object_store
+from sprawl.node.platform import HOST, Platform
 from sprawl.node.tasks import Tasks
 from sprawl.settings import Settings
 from sprawl.worker.heap import RETAINING_HEAP
@@ -37,16 +36,11 @@ class StoreCheck:
     Create it on a running loop and ``stop`` it on exit.
     """
 
-    def __init__(self, settings: Settings, clock: Clock) -> None:
+    def __init__(self, settings: Settings, clock: Clock, platform: Platform = HOST) -> None:
         self._settings = settings
         self._worker_tasks: list[asyncio.Task[None]] = []
-        self._worker: Final = Worker(
-            [WORK_MODULE],
-            spawn=self._spawn,
-            clock=clock,
-            rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
-            share=FULL,
-            environment=RETAINING_HEAP,
+        self._worker: Final = platform.new_worker(
+            WORK_MODULE, spawn=self._spawn, clock=clock, share=FULL, environment=RETAINING_HEAP
         )
         self._check_task = asyncio.create_task(self._check(), name="node.first-contact")
 

@@ -10,7 +10,7 @@ from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
-from sprawl.metrics.system import SystemLoad
+from sprawl.metrics.system import LoadSampler
 from sprawl.model import short_id
 from sprawl.node.data.directory import Directory
 from sprawl.node.network.ports import Ports
@@ -33,7 +33,7 @@ class LiveView:
     ) -> None:
         self.settings = settings
         self.state: NodeState = "starting"
-        self.load: SystemLoad | None = None
+        self.load: LoadSampler | None = None
         self.node_id = directory.identity.node_id
         self.boot_counter = directory.identity.boot_counter
         self.version = version

@@ -10,7 +10,6 @@ import functools
 import logging
 import queue
 import shutil
-import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -38,6 +37,7 @@ from sprawl.limits import (
     CONTROL_TIMEOUT_S,
 )
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.log.store.threads import current_threads
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _Value = TypeVar("_Value")
@@ -90,13 +90,14 @@ class Control:
         self._bootstrap = bootstrap
         self._voters = (node_id,) if bootstrap is not None else tuple(voters)
         self._joined = joined
-        self._inbox: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
+        threads = current_threads.get()
+        self._inbox: queue.SimpleQueue[_Work | None] = threads.new_queue()
         self._outbox: deque[Output] = deque()
         self._live_peers: frozenset[str] = frozenset()
         self._proposals: dict[bytes, asyncio.Future[Outcome]] = {}
         self._watchers: list[tuple[Callable[[ClusterState], bool], asyncio.Future[None]]] = []
         self._failure: SprawlError | None = None
-        self._thread = threading.Thread(target=self._run, name="sprawl-control", daemon=True)
+        self._thread = threads.new_thread("sprawl-control", self._run)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._opened: asyncio.Future[None] | None = None
         self._thread_exited = asyncio.Event()

@@ -14,7 +14,6 @@ commit meanwhile, so the source bounds the backlog. Jobs continue, and may free 
 """
 
 import asyncio
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -38,6 +37,7 @@ from sprawl.log.store.full_disk import FullDiskHandler
 from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import Buffer, Rewrite
+from sprawl.log.store.threads import current_threads
 
 _LATENCY_BUCKETS: Final = 40
 _NO_MORE_STEPS: Final = object()
@@ -146,9 +146,10 @@ class Committer:
         self._loop = asyncio.get_running_loop()
         self._jobs: deque[_Job] = deque()
         self._job_stall_detector: Final = _StallDetector()
-        self._signal: Final = CommitSignal()
-        self._stop = threading.Event()
-        self._job_wakeup: Final = threading.Event()
+        threads = self._threads = current_threads.get()
+        self._signal: Final = threads.new_commit_signal()
+        self._stop = threads.new_event()
+        self._job_wakeup: Final = threads.new_event()
         self._full_disk: Final = FullDiskHandler(store, self._stop, self._report_full)
         self._threads_ended: Final = asyncio.Event()
         # Set when a thread fails or stops with unwritten work. Neither then starts a write.
@@ -156,12 +157,10 @@ class Committer:
         self._has_reported_failure = False
         self._reported_tick = 0
         self._next_reader_check_ns = 0
-        self._commit_thread: Final = threading.Thread(
-            target=self._run, args=(self._write_commits,), name="sprawl-committer", daemon=True
+        self._commit_thread: Final = threads.new_thread(
+            "sprawl-committer", partial(self._run, self._write_commits)
         )
-        self._job_thread: Final = threading.Thread(
-            target=self._run_job_thread, name="sprawl-log-jobs", daemon=True
-        )
+        self._job_thread: Final = threads.new_thread("sprawl-log-jobs", self._run_job_thread)
 
     def start(self) -> None:
         """Start the threads, which immediately write whatever is pending."""
@@ -335,8 +334,8 @@ class Committer:
         while not self._is_aborted:
             self._full_disk.restore_reserve()
             if not self._stop.is_set():
-                commit = self._source.wait_for_commit(
-                    self._signal, COMMIT_BYTES_MAX, _COMMIT_WAIT_S
+                commit = self._threads.wait_for_commit(
+                    self._source, self._signal, COMMIT_BYTES_MAX, _COMMIT_WAIT_S
                 )
             elif self._is_aborted or (commit := self._source.take_commit(COMMIT_BYTES_MAX)) is None:
                 break

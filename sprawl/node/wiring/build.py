@@ -11,6 +11,7 @@ from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory
 from sprawl.node.network.tls import load_certificate
 from sprawl.node.node_clock import NodeClock
+from sprawl.node.platform import HOST, Platform
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.cloud import build_cloud_tier
@@ -54,25 +55,22 @@ def build_components(
     directory: Directory,
     *,
     store_check: "StoreCheck | None" = None,
+    platform: Platform = HOST,
 ) -> Components:
     """Build the production components, loading the extensions and recovering the log.
 
     ``store_check`` supplies the worker process if the cloud tier is enabled. Raises StartError or
     LogDamaged if the stored data is unusable. After a failure, the log is closed.
     """
+    context = NodeContext(settings, view, tasks, directory, platform)
     with ExitStack() as on_failure:
-        components = _wire_components(settings, view, tasks, directory, store_check, on_failure)
+        components = _wire_components(context, store_check, on_failure)
         on_failure.pop_all()
     return components
 
 
 def _wire_components(
-    settings: Settings,
-    view: LiveView,
-    tasks: Tasks,
-    directory: Directory,
-    store_check: "StoreCheck | None",
-    on_failure: ExitStack,
+    context: NodeContext, store_check: "StoreCheck | None", on_failure: ExitStack
 ) -> Components:
     from sprawl._hot.listener import Listener
     from sprawl._hot.timing import NodeTime
@@ -88,7 +86,7 @@ def _wire_components(
     from sprawl.upgrade.single_records import publish_singly
     from sprawl.upgrade.unshared_transactions import UnsharedTransactions
 
-    context = NodeContext(settings, view, tasks, directory)
+    settings, view, tasks = context.settings, context.view, context.tasks
     caps = ConnectionCaps(
         connection_budget(settings.connections_max).clients, settings.connections_per_address_max
     )
@@ -98,7 +96,7 @@ def _wire_components(
     authentication = authenticator = None
     if settings.auth_file:
         authentication = Authentication(
-            settings, directory.path, view.clock, lambda: cluster.ticket_keys
+            settings, context.directory.path, view.clock, lambda: cluster.ticket_keys
         )
         authenticator = authentication.authenticator
     certificate = load_certificate(settings, view.clock)

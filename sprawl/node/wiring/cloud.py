@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from sprawl import limits
 from sprawl.cluster.alone import has_joined
 from sprawl.features import Feature
-from sprawl.metrics.capacity import Capacity
 from sprawl.node.object_store import object_store
 from sprawl.node.process.memory import cloud_cache_bytes
 from sprawl.node.wiring.context import NodeContext
@@ -47,7 +46,7 @@ def build_cloud_tier(
         timeout_s=limits.COLD_TIMEOUT_S,
         upload_bytes_per_s=settings.cloud_upload_rate,
     )
-    host, count = Capacity(), settings.processes
+    host, count = context.platform, settings.processes
     cloud = CloudTier(
         LocalLog(
             engine=engine,

@@ -3,6 +3,7 @@
 from msgspec import Struct
 
 from sprawl.node.data.directory import Directory
+from sprawl.node.platform import HOST, Platform
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings
@@ -15,6 +16,7 @@ class NodeContext(Struct, frozen=True):
     view: LiveView
     tasks: Tasks
     directory: Directory
+    platform: Platform = HOST
 
     @property
     def seeds(self) -> tuple[str, ...]:

@@ -1,8 +1,6 @@
 """Build the predictor."""
 
 import logging
-import os
-import random
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,17 +26,12 @@ def build_predictor(
     from sprawl.predictor.scaling import Scaling
     from sprawl.predictor.thresholds import ROWS
     from sprawl.predictor.topics import TopicRates
-    from sprawl.worker.host import Worker
     from sprawl.worker.work import SPARE
 
     if settings.ai_debug:
         logging.getLogger("sprawl.predictor").setLevel(logging.DEBUG)
-    worker = Worker(
-        [WORK_MODULE],
-        spawn=context.tasks.start,
-        clock=view.clock,
-        rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
-        share=SPARE,
+    worker = context.platform.new_worker(
+        WORK_MODULE, spawn=context.tasks.start, clock=view.clock, share=SPARE
     )
     given = {
         name: getattr(settings, name) for name in ROWS if name in TABLE and settings.is_given(name)

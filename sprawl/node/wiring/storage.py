@@ -13,7 +13,6 @@ from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.node.data.directory import Directory
 from sprawl.node.node_clock import NodeClock
-from sprawl.node.process.memory import usable_memory_bytes
 from sprawl.node.wiring.context import NodeContext
 
 if TYPE_CHECKING:
@@ -46,7 +45,7 @@ def open_storage(
         engine = Engine(
             memory_bytes_max=settings.memory_max_size,
             chunk_bytes=limits.CHUNK_BYTES,
-            dedup_keys_max=_dedup_keys_max(settings.processes),
+            dedup_keys_max=_dedup_keys_max(context.platform.memory_bytes(), settings.processes),
             topics_max=settings.topics_max,
             seed=int.from_bytes(os.urandom(8)),
             node_id=view.node_id,
@@ -75,9 +74,8 @@ def open_storage(
     return storage
 
 
-def _dedup_keys_max(processes: int) -> int:
+def _dedup_keys_max(memory_bytes: int, processes: int) -> int:
     """Return how many idempotency keys that are not indexed on disk fit in their memory budget."""
-    memory_bytes = usable_memory_bytes()
     return memory_bytes * limits.DEDUP_MEMORY_PERCENT // (100 * processes * limits.DEDUP_KEY_BYTES)
 
 

@@ -44,6 +44,7 @@ from sprawl.log.store.files.write_policy import WritePolicy
 from sprawl.log.store.filesystem import NO_SPACE_ERRNOS, sync_folder
 from sprawl.log.store.open_files import OpenFiles
 from sprawl.log.store.payloads import Range
+from sprawl.log.store.threads import current_threads
 from sprawl.native_types import Extent
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -141,7 +142,8 @@ class FileSpace:
         self._spares: Final[list[_Spare]] = []
         self._allocated_bytes_max = 0
         self._requested_ns: int | None = None
-        self._stop: Final = threading.Event()
+        self._threads: Final = current_threads.get()
+        self._stop: Final = self._threads.new_event()
         self._thread: threading.Thread | None = None
 
     def path(self, number: int) -> Path:
@@ -182,7 +184,7 @@ class FileSpace:
         """Start to prepare files ahead of the writer, and to delay the return of released space."""
         if self._thread is None:
             write_active_list(self.folder.parent, self._append_numbers)
-            self._thread = threading.Thread(target=self._run, name="sprawl-log-files", daemon=True)
+            self._thread = self._threads.new_thread("sprawl-log-files", self._run)
             self._thread.start()
 
     def set_headroom(self, size_bytes: int) -> None:
@@ -221,7 +223,7 @@ class FileSpace:
                 is_failing = True
                 self._stop.wait(DISK_FULL_RETRY_S)
             self.reclaim(keeps_recent=True)
-            self.writer.wait_until_file_is_needed(_RECLAIM_INTERVAL_S)
+            self._threads.wait_until_file_is_needed(self.writer, _RECLAIM_INTERVAL_S)
 
     # --- New files ---
 
