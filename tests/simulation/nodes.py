@@ -1,0 +1,249 @@
+"""Simulated nodes, with the interface of ``NodeProcess`` and ``Nodes``."""
+
+import asyncio
+import gc
+import io
+import logging
+import signal
+import socket
+import traceback
+from collections.abc import Iterable
+from contextlib import redirect_stderr, redirect_stdout
+from itertools import count
+from pathlib import Path
+from subprocess import CompletedProcess
+from typing import Final, TextIO
+
+import httpx
+
+from sprawl.cli.ctl import main as sprawlctl
+from sprawl.clock import SECOND_NS, SystemClock
+from sprawl.cloud.store import worker as store_worker
+from sprawl.errors import SprawlError
+from sprawl.log.store.environment import Environment
+from sprawl.log.store.threads import current_threads
+from sprawl.node.data.directory import Directory
+from sprawl.node.launch import run_node
+from sprawl.node.process.runtime import RESTART
+from sprawl.settings.sources import load, parse_flags
+from tests.simulation import http, libraries
+from tests.simulation.bucket import Buckets
+from tests.simulation.loop import Loop
+from tests.simulation.network import HOST, Network
+from tests.simulation.platform import SimulatedPlatform
+from tests.simulation.scheduler import Process, Scheduler
+from tests.support.nodes.process import READY_S, NodeProcess, StartFailed
+
+_PROCESS_START_NS: Final = 100_000_000
+
+
+class SimulatedNodes:
+    """The simulated backend of ``Deployment``. Creating it takes over the process for good."""
+
+    is_simulated: Final = True
+
+    def __init__(self, folder: Path, seed: int, trace_file: TextIO | None = None) -> None:
+        self.scheduler: Final = Scheduler(seed, trace_file)
+        self.network: Final = Network(self.scheduler)
+        self.buckets: Final = Buckets(self.scheduler)
+        self.all: Final[list[SimulatedNode]] = []
+        self._folder: Final = folder
+        self._first_ports: Final = count(20_000, 10)
+        # Finalizers would run at arbitrary times, and in the wrong process.
+        gc.disable()
+        libraries.redirect(self.network, folder)
+        store_worker.open_store = self.buckets.open_store
+        logger = logging.getLogger("sprawl")
+        logger.handlers, logger.propagate = [_LogHandler(self)], False
+        logger.setLevel(logging.INFO)
+
+    def make(self, name: str, *seeds: "SimulatedNode", **settings: str) -> "SimulatedNode":
+        """Create a node without starting it."""
+        if seeds:
+            addresses = ",".join(f"{HOST}:{node.bind_port}" for node in seeds)
+            settings = {"SPRAWL_CLUSTER_SEEDS": addresses, **settings}
+        node = SimulatedNode(self, name, self._folder, next(self._first_ports), settings)
+        self.all.append(node)
+        return node
+
+    def run_ctl(self, *words: object) -> CompletedProcess[str]:
+        """Run ``sprawlctl`` in this process."""
+        arguments = list(map(str, words))
+        with redirect_stdout(io.StringIO()) as out, redirect_stderr(io.StringIO()) as err:
+            status = sprawlctl(arguments)
+        return CompletedProcess(arguments, status, out.getvalue(), err.getvalue())
+
+    def close(self) -> None:
+        for node in self.all:
+            node.kill()
+
+
+class SimulatedNode:
+    """One node across restarts."""
+
+    address: Final = HOST
+    is_ready: Final = NodeProcess.is_ready
+
+    def __init__(
+        self, nodes: SimulatedNodes, name: str, folder: Path, port: int, settings: dict[str, str]
+    ) -> None:
+        self.name: Final = name
+        self.node_id: Final = name
+        self.directory: Final = folder / name
+        self.log: Final = folder / f"{name}.log"
+        self.port, self.bind_port = port, port + 1
+        self.url: Final = f"http://{HOST}:{port}"
+        self.settings: Final = {
+            "SPRAWL_NODE_ID": name,
+            "SPRAWL_KAFKA_PORT": str(port + 2),
+            "SPRAWL_HEALTH_PORT": str(port + 3),
+            **settings,
+        }
+        self.program = "sprawl"
+        """Ignored: variants patch a whole process, and all nodes share one."""
+        self.status: int | None = None
+        """The exit status of the last run, or the negative number of the signal that ended it."""
+        self._nodes: Final = nodes
+        self._scheduler: Final = nodes.scheduler
+        self._processes: Final[list[Process]] = []
+        self._clock_offset_ns = 0
+        self._fatal_request = "", 0
+        self.log.touch()
+
+    def is_running(self) -> bool:
+        return bool(self._processes) and not self._processes[-1].has_ended
+
+    def spawn(self) -> None:
+        """Start the node without waiting."""
+        assert not self.is_running()
+        flags = [f"-httpAddr={HOST}", f"-httpPort={self.port}", f"-bindAddr={HOST}"]
+        flags += [f"-bindPort={self.bind_port}", f"-diskStoragePath={self.directory}"]
+        loaded = load(parse_flags(flags), self.settings)
+        process, self.status = Process(self.name, is_node=True), None
+        process.clock_offset_ns, process.kill = self._clock_offset_ns, self.kill
+        self._processes.append(process)
+        network = self._nodes.network
+        loop = Loop(network, process)
+        platform = SimulatedPlatform(network, process, self._on_worker_request)
+        # On a real event loop, input callbacks inherit this from the task that began to listen.
+        process.context.run(current_threads.set, platform.threads())
+
+        def boot() -> None:
+            task = loop.create_task(run_node(loaded, lambda: loaded, SystemClock(), platform))
+            task.add_done_callback(self._on_exit)
+            process.retained.append(task)
+
+        self._scheduler.after(self._scheduler.draw_delay_ns(_PROCESS_START_NS), process, boot)
+
+    def start(self) -> None:
+        """Start the node and wait until it is ready. Raises StartFailed."""
+        self.spawn()
+        for _ in range(10 * READY_S):
+            self._scheduler.run(0.1)
+            if not self.is_running():
+                break
+            if self.is_ready():
+                return
+        self.kill()
+        raise StartFailed(self.status, self.log.read_text())
+
+    def stop(self) -> int:
+        """Send SIGTERM and return the exit status."""
+        process = self._processes[-1]
+        if handler := process.loop.signal_handlers.get(signal.SIGTERM):
+            self._scheduler.after(0, process, handler)
+        else:
+            self._end(-signal.SIGTERM)
+        return self.wait(READY_S)
+
+    def wait(self, timeout_s: float) -> int:
+        """Wait for the node to exit and return its status."""
+        if not self._scheduler.run(timeout_s, lambda: self.status is not None):
+            raise TimeoutError(f"{self.name} is still running after {timeout_s} s")
+        return self.status
+
+    def kill(self) -> None:
+        self._end(-signal.SIGKILL)
+
+    def kill_after(self, events_count: int) -> None:
+        """Kill the node when it has run that many more callbacks, thread steps and requests."""
+        self._processes[-1].events_until_kill = events_count + 1
+
+    def kill_after_worker_request(self, name: str, events_count: int) -> None:
+        """Call ``kill_after`` when the node's worker next runs the request ``name``."""
+        self._fatal_request = name, events_count
+
+    def cancel_kill(self) -> None:
+        self._fatal_request, self._processes[-1].events_until_kill = ("", 0), 0
+
+    def send_together(self, requests: Iterable[httpx.Request]) -> list[httpx.Response]:
+        """Send requests on separate connections, so that all arrive before the next iteration."""
+        requests = list(requests)
+        connections = [socket.create_connection((HOST, self.port), READY_S) for _ in requests]
+        self._scheduler.run(0.01)
+        with self._nodes.network.fixed_latency():
+            for connection, request in zip(connections, requests, strict=True):
+                connection.sendall(http.encode_request(request))
+        responses = [http.Parser(connection).read_response() for connection in connections]
+        for connection, response in zip(connections, responses, strict=True):
+            response.read()
+            connection.close()
+        return responses
+
+    def set_clock_offset(self, offset_s: float) -> None:
+        """Step the node's wall clock to this far ahead of the true time."""
+        self._clock_offset_ns = int(offset_s * SECOND_NS)
+        for process in self._processes:
+            process.clock_offset_ns = self._clock_offset_ns
+
+    def write_log(self, level: str, text: str) -> None:
+        with self.log.open("a") as file:
+            file.write(f"{self._scheduler.elapsed_s:.3f} {level} {text}\n")
+
+    def _on_worker_request(self, name: str) -> None:
+        if name == self._fatal_request[0]:
+            self.kill_after(self._fatal_request[1])
+            self._fatal_request = "", 0
+
+    def _on_exit(self, task: "asyncio.Task[int]") -> None:
+        if isinstance(error := task.exception(), SprawlError):
+            self.write_log("ERROR", error.detail)
+        elif error is not None:
+            self._scheduler.report("the node crashed", error)
+        self._end(1 if error else task.result())
+        if self.status == RESTART:
+            self.spawn()
+
+    def _end(self, status: int) -> None:
+        """End the process, and release what the kernel would: sockets, file locks and LMDB."""
+        if not self.is_running():
+            return
+        self.status = status
+        self.write_log("INFO", f"the process ended with status {status}")
+        self._processes[-1].loop.close()
+        for one in gc.get_objects():
+            kind = type(one)
+            if (kind is Environment or kind is Directory) and self._owns(one.path):
+                one.close() if kind is Environment else one.release()
+
+    def _owns(self, path: Path) -> bool:
+        return path.is_relative_to(self.directory)
+
+
+class _LogHandler(logging.Handler):
+    """Writes each record to the log of the running node. An internal error fails the run."""
+
+    def __init__(self, nodes: SimulatedNodes) -> None:
+        super().__init__()
+        self._nodes: Final = nodes
+
+    def emit(self, record: logging.LogRecord) -> None:
+        scheduler, text = self._nodes.scheduler, record.getMessage()
+        error = record.exc_info[1] if record.exc_info else None
+        if error is not None:
+            if not isinstance(error, SprawlError):
+                scheduler.report(text, error)
+            text += "\n" + "".join(traceback.format_exception(error))
+        for node in self._nodes.all:
+            if scheduler.current is not None and node.name == scheduler.current.name:
+                node.write_log(record.levelname, text)
