@@ -2,31 +2,42 @@
 
 import shutil
 import time
+from collections.abc import Iterator
+from copy import deepcopy
+from dataclasses import replace
 from pathlib import Path
 
 from sprawl._native import SegmentManifest, topic_id_text
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX, TOPICS_PREFIX, is_merge_record_key
 from tests.accounting.context import Context
-from tests.accounting.model import Model, Violation
-from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
-from tests.support.api.calls import ask, payloads
+from tests.accounting.convergence import Checker, converge
+from tests.accounting.model import Model
+from tests.accounting.visible_state import VisibleState, differences, read_visible_state
 from tests.support.nodes.process import NodeProcess
 
 
 def check_backup(context: Context) -> None:
     """Check the result of ``backup create`` and ``backup restore``."""
     deployment = context.deployment
-    node = deployment.make_separate_node(f"restored-{len(context.steps)}")
+    node = deployment.make_separate_node(f"restored-{context.step}")
     backup = node.directory.with_suffix(".backup")
     # Each backup but the first is incremental, and outlives its base.
     base = next(backup.parent.glob("*.backup"), None)
-    create_backup(context.choose(deployment.running), backup, *(["--base", base] if base else []))
+    source = "-n", context.choose(deployment.running).url
+    token = ("--token", deployment.admin.token) if deployment.admin else ()
+    before = _read_visible_states(context)
+    deployment.sprawlctl(
+        "backup", "create", backup, *source, *token, *(["--base", base] if base else [])
+    )
     if base:
         shutil.rmtree(base)
     endpoint = node.settings.get("SPRAWL_S3_ENDPOINT")
-    restore_and_start(node, backup, *(["--s3-endpoint", endpoint] if endpoint else []))
-    _check_restored(context.model, node)
+    target = "--path", node.directory, "--bindPort", node.bind_port
+    deployment.sprawlctl(
+        "backup", "restore", backup, *target, *(["--s3-endpoint", endpoint] if endpoint else [])
+    )
+    _check_restored(context, node, before)
 
 
 def check_bucket_restore(context: Context, bucket: Path) -> None:
@@ -34,14 +45,17 @@ def check_bucket_restore(context: Context, bucket: Path) -> None:
 
     Both use a copy of the bucket, because the running cluster would fence the restored node.
     """
-    deployment, started_ns = context.deployment, time.time_ns()
-    node = deployment.make_separate_node(f"restored-{len(context.steps)}")
+    deployment, before = context.deployment, _read_visible_states(context)
+    # The bucket has the subscriptions' progress as of the last sealed window.
+    deployment.call("POST", "/store/tiers", {"topic": "ticks", "tier": "cloud"})
+    started_ns, offsets = time.time_ns(), list(_required_offsets(context))
+    node = deployment.make_separate_node(f"restored-{context.step}")
     copy = node.directory.with_suffix(".bucket")
     prefix = Path("sprawl-messages/sprawl", deployment.call("GET", "/v1/cluster")["cluster_id"])
 
     def is_copied() -> bool:
         if _copy_if_unchanged(bucket / prefix, copy / prefix) and _is_up_to_date(
-            context.model, copy / prefix, started_ns
+            offsets, copy / prefix, started_ns
         ):
             return True
         deployment.call("POST", "/store/tiers", {"topic": "ticks", "tier": "cloud"})
@@ -49,11 +63,10 @@ def check_bucket_restore(context: Context, bucket: Path) -> None:
 
     context.wait_until("the bucket has every message", is_copied)
     endpoint = node.settings["SPRAWL_S3_ENDPOINT"] = f"file://{copy}"
-    sprawlctl("tier", "verify", "--s3-endpoint", endpoint)
+    deployment.sprawlctl("tier", "verify", "--s3-endpoint", endpoint)
     target = "--path", node.directory, "--bindPort", node.bind_port
-    sprawlctl("tier", "restore", "--s3-endpoint", endpoint, *target)
-    node.start()
-    _check_restored(context.model, node)
+    deployment.sprawlctl("tier", "restore", "--s3-endpoint", endpoint, *target)
+    _check_restored(context, node, before, allows_gaps=True)
 
 
 def _copy_if_unchanged(source: Path, target: Path) -> bool:
@@ -71,8 +84,23 @@ def _copy_if_unchanged(source: Path, target: Path) -> bool:
         return False
 
 
-def _is_up_to_date(model: Model, prefix: Path, since_ns: int) -> bool:
-    """Return whether every readable message, and metadata from after ``since_ns``, is uploaded."""
+def _required_offsets(context: Context) -> Iterator[tuple[str, int, int]]:
+    """Yield the topic id, partition and offset of each message, dead letter and redriven copy."""
+    for model in context.models:
+        ids = [
+            one.id for topic in model.live_topics for one in topic.readable if not one.removable_by
+        ]
+        for subscription in model.subscriptions:
+            ids += [one.id for one in subscription.listed if one.id]
+            for row in context.admin.call("GET", subscription.path)["partitions"]:
+                if row["topic"].startswith("~redrive") and row["backlog"]:
+                    yield row["topic_id"], row["partition"], row["end"] - 1
+        for topic_id, partition, offset in (one.split("-") for one in ids):
+            yield topic_id, int(partition), int(offset)
+
+
+def _is_up_to_date(offsets: list[tuple[str, int, int]], prefix: Path, since_ns: int) -> bool:
+    """Return whether every offset, and metadata from after ``since_ns``, is uploaded."""
     if not (file := prefix / METADATA_KEY).exists():
         return False
     ends: dict[tuple[str, int], int] = {}
@@ -84,24 +112,44 @@ def _is_up_to_date(model: Model, prefix: Path, since_ns: int) -> bool:
                 partition = topic_id_text(span.partition_id[0]), span.partition_id[1]
                 ends[partition] = max(ends.get(partition, 0), span.last + 1)
     return decode_metadata(file.read_bytes()).transaction_recovery_point_ns > since_ns and all(
-        one.removable_by or one.offset < ends.get((topic.id, one.partition), 0)
-        for topic in model.live_topics
-        for one in topic.readable
+        offset < ends.get((topic_id, partition), 0) for topic_id, partition, offset in offsets
     )
 
 
-def _check_restored(model: Model, node: NodeProcess) -> None:
-    """Check that a node has every readable message, and none that was removed or aborted."""
-    listed = {one["topic_id"] for one in ask(node, "/v1/topics")["topics"]}
-    for topic in model.topics:
-        if (topic.id in listed) == topic.is_deleted:
-            raise Violation(f"the restored node lists {listed}, which is wrong about {topic}")
-    for topic in model.live_topics:
-        required = {one.payload for one in topic.readable if not one.removable_by}
-        allowed = {
-            one.payload for one in topic.messages if not one.removed_by or model.may_reappear(one)
-        }
-        found = payloads(node, topic.name)
-        if len(set(found)) < len(found) or not required <= set(found) <= allowed:
-            raise Violation(f"the restored {topic.name} has {found}, expected {sorted(required)}")
+def _read_visible_states(context: Context) -> list[VisibleState]:
+    return [read_visible_state(one.client, one.model) for one in (context, *context.neighbors)]
+
+
+def _check_restored(
+    context: Context, node: NodeProcess, before: list[VisibleState], *, allows_gaps: bool = False
+) -> None:
+    """Start a restored node, and check it against a copy of each user's model."""
+    node.start()
+    for source, state in zip((context, *context.neighbors), before, strict=True):
+        client = replace(source.client, node=node, allows_gaps=allows_gaps)
+        model = _restored_model(source.model)
+        restored = replace(context, user=source.user, model=model, restored_client=client)
+        _check_user(restored, state)
     node.kill()
+
+
+def _restored_model(source: Model) -> Model:
+    model = deepcopy(source)
+    model.is_restored = True
+    model.reload()
+    for subscription in model.subscriptions:
+        # The ack ids of the original cluster are not valid on the new one.
+        for one in subscription.leased:
+            subscription.has_unknown_leases = True
+            subscription.release(one)
+    return model
+
+
+def _check_user(context: Context, before: VisibleState) -> None:
+    client, model = context.client, context.model
+    context.log(f"checking the restored node as {context.user.name or 'the only user'}")
+    Checker().check(context)
+    converge(lambda: differences(before, read_visible_state(client, model), "state"))
+    for subscription in model.subscriptions:
+        if not subscription.has_unknown_leases:
+            context.drain(subscription)

@@ -1,32 +1,39 @@
-"""Compare a snapshot with the model. Each check yields a description of every difference."""
+"""Compare a snapshot with the model. Each check yields a violation for every difference."""
 
 from collections import Counter
 from collections.abc import Iterator
 
-from tests.accounting.model import Delivery, Message, Model, Subscription
+from tests.accounting.model import Delivery, Message, Model, Subscription, Violation
 from tests.accounting.snapshot import Json, Snapshot
 
 PENDING_STATES = frozenset({"waiting", "delayed", "blocked", "leased"})
 
 
-def check_removed_data(model: Model, snapshot: Snapshot) -> Iterator[str]:
+def check_removed_data(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     """Find data that must never be visible, not even briefly."""
     for topic in model.live_topics:
         published = {message.id: message for message in topic.messages}
         for found in snapshot.reads[topic.id]:
             message = published.get(found["id"])
             if message is None or message.payload != found["payload"]:
-                yield f"{topic.name} has a message that was not published: {found}"
+                yield Violation(f"{topic.name} has a message that was not published: {found}", "G2")
             elif message.removed_by is not None and not model.may_reappear(message):
-                yield f"{message} is readable again after {message.removed_by}"
+                yield Violation(
+                    f"{message} is readable again after {message.removed_by}", "removal"
+                )
+            elif message.record not in (None, found):
+                yield Violation(f"{message} was read as {message.record}, and now as {found}", "G9")
     for subscription in model.subscriptions:
         listed = {found["id"] for found in snapshot.dead_letters[subscription.name]}
         for letter in subscription.dead_letters:
             if letter.state != "listed" and letter.id in listed:
-                yield f"{subscription.name} lists the {letter.state} dead letter {letter.id} again"
+                yield Violation(
+                    f"{subscription.name} lists the {letter.state} dead letter {letter.id} again",
+                    "removal",
+                )
 
 
-def check_topics(model: Model, snapshot: Snapshot) -> Iterator[str]:
+def check_topics(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     listed = {found["topic_id"]: (found["name"], found["messages"]) for found in snapshot.topics}
     deleted = {found["topic_id"] for found in snapshot.deleted_topics}
     for topic in model.topics:
@@ -35,18 +42,39 @@ def check_topics(model: Model, snapshot: Snapshot) -> Iterator[str]:
         entries = [(topic.name, len(topic.readable) + count) for count in extra]
         expected = [None] if topic.is_deleted else entries
         if listed.get(topic.id) not in expected:
-            yield f"topic {topic.id} is listed as {listed.get(topic.id)}, expected {expected}"
+            yield Violation(
+                f"topic {topic.id} is listed as {listed.get(topic.id)}, expected {expected}",
+                "counts",
+            )
         if (topic.id in deleted) != topic.is_deleted:
-            yield f"the list of deleted topics is wrong about {topic.name} ({topic.id})"
+            yield Violation(
+                f"the list of deleted topics is wrong about {topic.name} ({topic.id})", "G3"
+            )
     for topic in model.live_topics:
         counts = Counter(found["id"] for found in snapshot.reads[topic.id])
         for message in topic.readable:
             least = 0 if model.may_differ_between_replicas(message) else 1
             if not least <= counts[message.id] <= 1:
-                yield f"a read of {topic.name} returns {message} {counts[message.id]} times"
+                yield Violation(
+                    f"a read of {topic.name} returns {message} {counts[message.id]} times", "Q4"
+                )
 
 
-def check_dead_letters(model: Model, snapshot: Snapshot) -> Iterator[str]:
+def check_isolation(user_name: str, snapshot: Snapshot) -> Iterator[Violation]:
+    for found in (*snapshot.topics, *snapshot.deleted_topics):
+        if not found["name"].startswith(user_name):
+            yield Violation(f"{user_name} sees the topic {found['name']}", "isolation")
+
+
+def check_subscription_configs(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
+    for subscription in model.subscriptions:
+        # A response omits some options at their defaults.
+        expected = {name: value for name, value in subscription.config.items() if value}
+        if not expected.items() <= (found := snapshot.stats[subscription.name]["config"]).items():
+            yield Violation(f"{subscription.name} has {found}, expected {expected}", "G3")
+
+
+def check_dead_letters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     for subscription in model.subscriptions:
         name = subscription.name
         listed = sorted(
@@ -55,16 +83,19 @@ def check_dead_letters(model: Model, snapshot: Snapshot) -> Iterator[str]:
         )
         expected = sorted((one.message.payload, one.message.id) for one in subscription.listed)
         if listed != expected:
-            yield f"{name} lists the dead letters {listed}, expected {expected}"
+            yield Violation(f"{name} lists the dead letters {listed}, expected {expected}", "G1")
         stats, total = snapshot.stats[name], len(subscription.dead_letters)
         if (stats["dead_letters"], stats["dead"]) != (total, 0):
             counts = f"dead_letters={stats['dead_letters']} and dead={stats['dead']}"
-            yield f"{name} has {counts}, expected {total} and 0"
+            yield Violation(f"{name} has {counts}, expected {total} and 0", "counts")
         if stats["dead_letter_depth"] != len(expected):
-            yield f"{name} has dead_letter_depth={stats['dead_letter_depth']}, expected {len(expected)}"
+            yield Violation(
+                f"{name} has dead_letter_depth={stats['dead_letter_depth']}, expected {len(expected)}",
+                "counts",
+            )
 
 
-def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[str]:
+def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     for subscription in model.subscriptions:
         name, stats = subscription.name, snapshot.stats[subscription.name]
         found = Counter[tuple[str, int] | None]()
@@ -72,7 +103,10 @@ def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[str]:
             is_copies = row["topic"].startswith("~redrive")
             found[None if is_copies else (row["topic_id"], row["partition"])] += row["backlog"]
         if stats["backlog"] != found.total():
-            yield f"{name} has backlog={stats['backlog']}, but its partitions have {found.total()}"
+            yield Violation(
+                f"{name} has backlog={stats['backlog']}, but its partitions have {found.total()}",
+                "counts",
+            )
         partitions: dict[tuple[str, int] | None, list[Delivery]] = {place: [] for place in found}
         for one in subscription.deliveries.values():
             if one.is_copy or not one.message.topic.is_deleted:
@@ -83,9 +117,10 @@ def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[str]:
             most += sum(model.may_reappear(one.message) for one in deliveries)
             if not least <= found[place] <= most:
                 pending = [one.message.payload for one in deliveries if one.is_active]
-                yield (
+                yield Violation(
                     f"{name} has backlog={found[place]} in {place or 'its redrive topic'}, "
-                    f"expected {least} to {most}: {pending}"
+                    f"expected {least} to {most}: {pending}",
+                    "counts",
                 )
 
 
@@ -104,7 +139,7 @@ def _backlog_bounds(
     return least, most
 
 
-def check_counters(model: Model, snapshot: Snapshot) -> Iterator[str]:
+def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     for subscription in model.subscriptions:
         stats, lost = snapshot.stats[subscription.name], subscription.lost
         is_exact = "backlog" not in stats["estimated"]
@@ -118,38 +153,54 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[str]:
             bounds["in_flight"] = valid, len(leased)
         for field, (least, most) in bounds.items():
             if not least <= stats[field] <= most:
-                yield f"{subscription.name} has {field}={stats[field]}, expected {least} to {most}"
+                yield Violation(
+                    f"{subscription.name} has {field}={stats[field]}, expected {least} to {most}",
+                    "counts",
+                )
         parts = {field: stats[field] for field in ("in_flight", "waiting", "held", "delayed")}
         if is_exact and sum(parts.values()) > stats["backlog"]:
-            yield f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}"
+            yield Violation(
+                f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}",
+                "counts",
+            )
         # Version 0.5.0 does not report it.
         if "due" in stats and is_exact and stats["states"]["exact"]:
             due = stats["backlog"] - sum(one.is_postponed for one in subscription.active)
             if stats["due"] != due:
-                yield f"{subscription.name} has due={stats['due']}, expected {due}"
+                yield Violation(
+                    f"{subscription.name} has due={stats['due']}, expected {due}", "counts"
+                )
         if "lost" in stats["estimated"]:
-            yield f"{subscription.name} lacks the counters of a partition leader"
+            yield Violation(
+                f"{subscription.name} lacks the counters of a partition leader", "counts"
+            )
 
 
-def check_explanations(model: Model, snapshot: Snapshot) -> Iterator[str]:
+def check_explanations(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     for message in model.messages:
         found = snapshot.explanations.get(message.payload)
         if found is None or model.may_reappear(message):
             continue
         if message.removed_by is not None or message.topic.is_deleted:
             if found.get("code") not in {"message_expired", "message_not_found"}:
-                yield f"explain of the removed message {message} returns {found}"
+                yield Violation(
+                    f"explain of the removed message {message} returns {found}", "removal"
+                )
             continue
         # An undelete under a new name makes the reply address invalid.
         is_request = (message.reply_to or "").startswith(f"{message.topic.name}/")
         if found.get("expects_reply", False) != is_request:
-            yield f"explain of {message} is {found}, expected expects_reply={is_request}"
+            yield Violation(
+                f"explain of {message} is {found}, expected expects_reply={is_request}", "Q3"
+            )
         states = {one["subscription"]: one for one in found.get("subscriptions", [])}
         for subscription, delivery in model.deliveries_of(message):
             expected = _expected_states(model, subscription, delivery, snapshot.taken_s)
             state = states.get(subscription.name, found)
             if state.get("state") not in expected:
-                yield f"explain of {message} is {state}, expected one of {sorted(expected)}"
+                yield Violation(
+                    f"explain of {message} is {state}, expected one of {sorted(expected)}", "Q3"
+                )
 
 
 def _expected_states(
@@ -198,6 +249,7 @@ def pending_states(
 
 EVENTUAL_CHECKS = (
     check_topics,
+    check_subscription_configs,
     check_dead_letters,
     check_backlog,
     check_counters,
@@ -206,6 +258,6 @@ EVENTUAL_CHECKS = (
 """The checks that may fail briefly, because counters and replicas are updated asynchronously."""
 
 
-def differences(model: Model, snapshot: Snapshot) -> list[str]:
+def differences(model: Model, snapshot: Snapshot) -> list[Violation]:
     """Return the findings of all eventual checks."""
     return [problem for check in EVENTUAL_CHECKS for problem in check(model, snapshot)]

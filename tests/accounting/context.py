@@ -2,17 +2,16 @@
 
 import random
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from functools import partial
 from itertools import pairwise
 from typing import Any, TypeVar
 
 from sprawl.client.replies import REPLY_HEADER
 from sprawl.limits import BATCH_RECORDS_MAX
 from tests.accounting.checks import PENDING_STATES
+from tests.accounting.client import Client
 from tests.accounting.deployment import Deployment
 from tests.accounting.model import (
     Delivery,
@@ -24,16 +23,12 @@ from tests.accounting.model import (
     Verb,
     Violation,
 )
+from tests.accounting.scheduler import Scheduler
+from tests.accounting.users import User
 from tests.support.api.imports import IMPORT, import_body
-from tests.support.polling import ConditionTimeout, until
 
 T = TypeVar("T")
 
-TOPIC_CONFIGS: dict[str, dict[str, Any]] = {
-    "jobs": {"partitions": 3},
-    # The lag keeps background compaction from racing with other operations.
-    "state": {"partitions": 2, "cleanup_policy": "compact", "min_compaction_lag_s": 3_600},
-}
 _GAPS = (0, 0, 1, 1, 5, 20_000, 1 << 33)
 VERBS: tuple[Verb, ...] = ("ack", "nack", "term")
 
@@ -44,20 +39,73 @@ class NotApplicable(Exception):
 
 @dataclass
 class Context:
-    """The state of one run. Each method sends requests and updates the model."""
+    """One user's part of a run. Each method sends requests and updates the model.
+
+    Each step gets a copy with its own ``random`` and ``step``.
+    """
 
     deployment: Deployment
     random: random.Random
     model: Model
     steps: list[str] = field(default_factory=list)
+    user: User = field(default_factory=User)
+    neighbors: list["Context"] = field(default_factory=list, repr=False)
+    """The contexts of the other users."""
+    scheduler: Scheduler = field(default_factory=Scheduler)
+    step: int = -1
+    """The index of the current step's description in ``steps``."""
+    restored_client: Client | None = None
+    """Replaces ``client`` while a restored node is checked."""
+
+    @property
+    def client(self) -> Client:
+        return self.restored_client or Client(self.deployment, self.scheduler, self.user.token)
+
+    @property
+    def admin(self) -> Client:
+        return replace(self.client, token=None)
+
+    @property
+    def token(self) -> str | None:
+        """The user's token, for requests that ``client`` does not send."""
+        admin = self.deployment.admin
+        return self.user.token or (admin.token if admin else None)
+
+    @property
+    def models(self) -> list[Model]:
+        return [one.model for one in (self, *self.neighbors)]
+
+    @property
+    def step_id(self) -> str:
+        """A name that no other step uses."""
+        return self.user.qualify(f"step-{self.step}", "-")
 
     @property
     def has_job_state(self) -> bool:
         return self.deployment.has_job_state
 
+    def manager_of(self, subscription: Subscription) -> Client:
+        """Return a client that may change a subscription."""
+        return self.admin if subscription.config.get("hold_retention") else self.client
+
     def log(self, detail: str) -> None:
         """Add a detail to the description of the current step."""
-        self.steps[-1] += f"\n      {detail}"
+        self.steps[self.step] += f"\n      {detail}"
+
+    def sleep(self, seconds: float) -> None:
+        self.scheduler.pause(seconds)
+
+    def record_crash(self, *, keeps_leases: bool = False) -> None:
+        """Record for all users that a node has lost its memory."""
+        for model in self.models:
+            model.crashes += 1
+            model.reload(keeps_leases=keeps_leases)
+
+    def record_handover(self) -> None:
+        """Record for all users that leadership moves as planned."""
+        for model in self.models:
+            model.handovers += 1
+            model.reload()
 
     def choose(self, options: Sequence[T]) -> T:
         if not options:
@@ -69,27 +117,41 @@ class Context:
             raise NotApplicable
         return self.random.sample(options, self.random.randint(1, len(options)))
 
-    def wait_until(self, what: str, condition: Callable[[], object], seconds: float = 120) -> None:
-        try:
-            until(condition, what, timeout_s=seconds, interval_s=0.2)
-        except ConditionTimeout as timeout:
-            raise Violation(str(timeout)) from None
+    def wait_until(
+        self,
+        what: str,
+        condition: Callable[[], object],
+        seconds: float = 120,
+        invariant: str = "requests",
+    ) -> None:
+        started_s = time.monotonic()
+        while not condition():
+            if (elapsed_s := time.monotonic() - started_s) > seconds:
+                raise Violation(f"timed out after {seconds} s: {what}", invariant)
+            self.sleep(min(0.02 + elapsed_s / 4, 5 if self.deployment.is_simulated else 0.2))
 
     def create_topic(self, name: str, **settings: object) -> None:
-        config = TOPIC_CONFIGS[name] | settings
-        topic_id = self.deployment.call("PUT", f"/v1/topics/{name}", config)["topic_id"]
-        self.model.topics.append(Topic(topic_id, name, name, "cleanup_policy" in config))
-        self.log(f"{name} is {topic_id}")
+        config = self.user.topics[name]
+        topic_id = self.client.call("PUT", f"/v1/topics/{name}", config | settings)["topic_id"]
+        topic = Topic(topic_id, name, name, "cleanup_policy" in config, config=dict(config))
+        self.model.topics.append(topic)
+        self.log(f"{name} is {topic_id}: {config}")
 
-    def configure_topic(self, topic: Topic, **config: object) -> None:
-        self.deployment.call("PUT", f"/v1/topics/{topic.name}?mode=update", config)
+    def configure_topic(self, topic: Topic, **config: Any) -> None:
+        self.client.call("PUT", f"{topic.path}?mode=update", config)
         self.log(f"{topic.name}: {config}")
+        retention = topic.config.get("retention", {}) | config.get("retention", {})
+        topic.config |= config | {"retention": {k: v for k, v in retention.items() if v}}
+
+    def next_payload(self, skipped: int = 0, prefix: str = "m") -> str:
+        """Return a payload that is unique in the run, and not the start of another one."""
+        return self.user.qualify(f"{prefix}{len(self.model.messages) + skipped:04}", "-")
 
     def undelete_topic(self, topic: Topic) -> None:
         """Restore a topic, under a new name if its own is taken."""
         is_taken = any(other.name == topic.name for other in self.model.live_topics)
         path = f"/v1/topics/{topic.name}:undelete?topic_id={topic.id}"
-        self.deployment.call("POST", path + "&rename=true" * is_taken, if_repeated=(404, 409))
+        self.client.call("POST", path + "&rename=true" * is_taken, if_repeated=(404, 409))
         topic.is_deleted = False
         if is_taken:
             topic.name += f"~restored-{topic.id}"
@@ -97,6 +159,10 @@ class Context:
 
     def import_records(self, topic: Topic, partition: int) -> None:
         """Import a few records into a mirror, with gaps before, between and after them."""
+        with self.scheduler.uninterrupted():
+            self._import_records(topic, partition)
+
+    def _import_records(self, topic: Topic, partition: int) -> None:
         assert topic.imported_ends is not None
         self.model.has_transactions = True
         expected_end = topic.imported_ends[partition]
@@ -104,7 +170,7 @@ class Context:
         end, records = max(start, expected_end), []
         for _ in range(self.random.randint(0, 4)):
             offset, key = end + self.random.choice(_GAPS), self.random.choice("abcd")
-            payload, end = f"m{len(self.model.messages)}", offset + 1
+            payload, end = self.next_payload(), offset + 1
             records.append((offset, time.time_ns() // 1_000_000, key, payload, None))
             message_id = f"{topic.id}-{partition}-{offset}"
             self.model.publish(Message(message_id, payload, topic, partition, offset, key))
@@ -115,12 +181,12 @@ class Context:
         self.log(f"{topic.name}/{partition} from {start} to {end}: {records}")
         path = f"/v1/topics/{topic.name}/messages?partition={partition}"
         body = import_body(expected_end, records, end, start)
-        self.deployment.call("POST", path, content=body, headers=IMPORT, if_repeated=(412,))
+        self.client.call("POST", path, content=body, headers=IMPORT, if_repeated=(412,))
 
     def make_writable(self, topic: Topic) -> None:
         """Promote a topic if it is a mirror."""
         if topic.imported_ends is not None:
-            self.deployment.call("POST", f"/v1/topics/{topic.name}:promote")
+            self.client.call("POST", f"/v1/topics/{topic.name}:promote")
             topic.imported_ends = None
             self.log(f"{topic.name} is promoted")
 
@@ -133,31 +199,37 @@ class Context:
         key: str | None = None,
     ) -> Message:
         self.make_writable(topic)
-        payload = f"m{len(self.model.messages)}"
+        payload = self.next_payload()
         key = key or self.random.choice("abcd" if topic.is_compacted else [*"abcd", None, None])
         options = {"Sprawl-Key": key, "Sprawl-Delay": delay_s, "Sprawl-TTL": ttl_s}
         options[f"Sprawl-Header-{REPLY_HEADER}"] = reply_to
         headers = {name: str(value) for name, value in options.items() if value}
         # A retry is deduplicated only within a partition.
-        partition = self.random.randrange(TOPIC_CONFIGS[topic.original_name]["partitions"])
-        send = partial(
-            self.deployment.call,
-            "POST",
-            f"/v1/topics/{topic.name}/messages",
-            content=payload,
-            headers=headers | {"Idempotency-Key": payload},
-            params={} if key else {"partition": partition},
-        )
-        receipt = send()
-        if delay_s and (resent := send())["id"] != receipt["id"]:
-            raise Violation(f"a publish got the receipt {receipt}, and its resend {resent}")
+        partition = self.random.randrange(topic.partition_count)
+        request = {
+            "content": payload,
+            "headers": headers | {"Idempotency-Key": payload},
+            "params": {} if key else {"partition": partition},
+        }
+        receipt = self.client.call("POST", f"{topic.path}/messages", **request)
         position = receipt["partition"], receipt["offset"]
         message = Message(receipt["id"], payload, topic, *position, key, delay_s, reply_to=reply_to)
-        message.has_idempotency_key = True
-        message.removable_by = "ttl" if ttl_s else None
+        message.has_idempotency_key, message.is_placed_by_key = True, key is not None
+        message.request = request
+        if ttl_s:
+            message.removable_by, message.expired_s = "ttl", time.time() + ttl_s
         self.model.publish(message)
         self.log(f"{message} to {topic.name} {headers}")
+        if delay_s:
+            self.resend(message)
         return message
+
+    def resend(self, message: Message, invariant: str = "G6") -> None:
+        """Repeat a publish, which must be a duplicate."""
+        assert message.request is not None
+        receipt = self.client.call("POST", f"{message.topic.path}/messages", **message.request)
+        if receipt["id"] != message.id:
+            raise Violation(f"the resend of {message} got the receipt {receipt}", invariant)
 
     def draft_transaction(self, prefix: str | None = None) -> list[dict[str, Any]]:
         """Return messages for several topics. With a ``prefix``, they must never be readable."""
@@ -168,7 +240,7 @@ class Context:
         return [
             {
                 "topic": topic.name,
-                "payload": f"{prefix or 'm'}{len(self.model.messages) + number}",
+                "payload": self.next_payload(number, prefix or "m"),
                 "key": self.random.choice("abcd" if topic.is_compacted else [*"abcd", None]),
             }
             for number, topic in enumerate(topics)
@@ -176,37 +248,49 @@ class Context:
 
     def commit_transaction(self, *transactions: list[dict[str, Any]]) -> None:
         """Send each transaction twice, with its first payload as the key, and record the messages."""
+        with self.scheduler.uninterrupted():
+            self._commit_transactions(transactions)
+
+    def _commit_transactions(self, transactions: Sequence[list[dict[str, Any]]]) -> None:
         stored: list[tuple[dict[str, Any], dict[str, Any]]] = []
         for drafts in transactions:
             body, headers = {"messages": drafts}, {"Idempotency-Key": drafts[0]["payload"]}
             first, second = (
-                self.deployment.call("POST", "/v1/transactions", body, headers=headers)["results"]
+                self.client.call("POST", "/v1/transactions", body, headers=headers)["results"]
                 for _ in range(2)
             )
             if second != [receipt | {"duplicate": True} for receipt in first]:
-                raise Violation(f"a transaction got the receipts {first}, and its retry {second}")
+                raise Violation(
+                    f"a transaction got the receipts {first}, and its retry {second}", "G6"
+                )
             stored += zip(drafts, first, strict=True)
         topics = {topic.name: topic for topic in self.model.live_topics}
         # Concurrent transactions may have been stored in any order.
         for draft, receipt in sorted(stored, key=lambda pair: pair[1]["offset"]):
             position = topics[draft["topic"]], receipt["partition"], receipt["offset"]
             message = Message(receipt["id"], draft["payload"], *position, draft["key"])
+            message.is_placed_by_key = message.key is not None
             self.model.publish(message)
             self.log(f"{message} in a transaction: {draft} {receipt.get('duplicate', '')}")
+
+    def observe(self) -> None:
+        """Find out what the broker has decided where the model allows several results."""
+        self.observe_cancellations()
+        self.observe_removals()
+        self.settle_removed()
+        self.observe_elections()
 
     def observe_removals(self) -> None:
         """Find out which of the messages that may have been removed are gone."""
         for topic in self.model.live_topics:
             if not (removable := [one for one in topic.readable if one.removable_by]):
                 continue
-            read = {
-                one["id"] for one in self.deployment.read_all(f"/v1/topics/{topic.name}/messages")
-            }
+            read = {one["id"] for one in self.client.read_all(f"/v1/topics/{topic.name}/messages")}
             for message in removable:
                 if message.id in read and not self.model.may_differ_between_replicas(message):
                     continue
                 # A read of several partitions can miss one whose leader is changing.
-                if self.deployment.request("GET", f"/v1/messages/{message.id}").is_client_error:
+                if self.client.request("GET", f"/v1/messages/{message.id}").is_client_error:
                     assert message.removable_by is not None
                     self.model.remove(message, message.removable_by)
                     self.log(f"{message.payload} is removed by {message.removed_by}")
@@ -218,7 +302,7 @@ class Context:
                 if one.may_stay_cancelled and not one.message.topic.is_deleted:
                     one.may_stay_cancelled = False
                     path = f"{subscription.path}/messages/{one.message.id}"
-                    if self.deployment.request("GET", path).json().get("state") == "cancelled":
+                    if self.client.request("GET", path).json().get("state") == "cancelled":
                         one.state = "cancelled"
 
     def settle_removed(self) -> None:
@@ -233,24 +317,34 @@ class Context:
     ) -> list[Delivery]:
         """Lease up to ``count`` messages, each of which must be pending.
 
-        In three of four steps, a pull has an id even if the caller gives none.
+        Three of four pulls have an id even if the caller gives none.
         """
-        pull_id = pull_id or (uuid.uuid4().hex if len(self.steps) % 4 else "")
+        if not pull_id and self.random.random() < 0.75:
+            pull_id = f"{self.step_id}-{self.random.getrandbits(64):x}"
         headers = {"Pull-Id": pull_id} if pull_id else {}
         headers |= {"Prefetch": "true"} if prefetches else {}
         path = f"{subscription.path}:pull"
-        response = self.deployment.call("POST", path, {"max": count}, headers=headers)
-        subscription.has_unknown_leases |= self.deployment.was_retried
+        with self.scheduler.uninterrupted():
+            # A lost response would leave leases that the model does not know.
+            self.deployment.await_kills()
+            sent_s = time.time()
+            response = self.client.call("POST", path, {"max": count}, headers=headers)
+        subscription.has_unknown_leases |= self.client.was_retried
         is_unstarted = response.get("prefetched", False)
         if is_unstarted != (prefetches and self.has_job_state):
             raise Violation(f"a pull with {headers} has prefetched={is_unstarted}")
-        if any(gap["reason"] != "retention" for gap in response.get("gaps", [])):
-            raise Violation(f"{subscription.name} reports gaps: {response['gaps']}")
+        reasons = {gap["reason"] for gap in response.get("gaps", [])}
+        if reasons - {"retention"} and not self.client.allows_gaps:
+            raise Violation(f"{subscription.name} reports gaps: {response['gaps']}", "G3")
         is_durable = bool(pull_id) and self.has_job_state
-        return [
+        leased = [
             self.record_lease(subscription, found, is_durable=is_durable, is_unstarted=is_unstarted)
             for found in response["messages"]
         ]
+        for one in leased:
+            if not one.is_copy and sent_s > (one.message.expired_s or sent_s) + 1:
+                raise Violation(f"{subscription.name} got the expired {one.message}", "G8")
+        return leased
 
     def record_lease(
         self,
@@ -265,24 +359,26 @@ class Context:
         self.log(f"{subscription.name} gets {found['payload']} ({found['id']}) #{found['attempt']}")
         delivery = subscription.deliveries.get(key)
         if delivery is None or delivery.message.payload != found["payload"]:
-            raise Violation(f"{subscription.name} got an unknown message: {found}")
+            raise Violation(f"{subscription.name} got an unknown message: {found}", "G2")
         if found.get("headers", {}).get(REPLY_HEADER) != delivery.message.reply_to:
-            raise Violation(f"{subscription.name} got a wrong reply address: {found}")
+            raise Violation(f"{subscription.name} got a wrong reply address: {found}", "G9")
         if delivery.state != "pending" or delivery.lease is not None:
-            self._observe_elections()
+            self.observe_elections()
         # A consumer may still get a value that compaction has replaced.
         is_replaced = delivery.state == "removed" and delivery.message.removed_by == "compaction"
         if is_replaced or subscription.may_repeat(delivery):
             delivery.state, delivery.next_attempt, delivery.last_error = "pending", None, None
         if not delivery.is_active or delivery.is_postponed:
-            raise Violation(f"{subscription.name} must not get {delivery}")
+            raise Violation(f"{subscription.name} must not get {delivery}", "Q3")
         if self.model.is_valid(delivery.lease, time.time()):
-            raise Violation(f"{subscription.name} got {delivery.message} while it was leased")
+            raise Violation(f"{subscription.name} got {delivery.message} while it was leased", "Q3")
         if (
             delivery.next_attempt not in {None, found["attempt"]}
             and not subscription.has_unknown_leases
         ):
-            raise Violation(f"{subscription.name} got attempt {found['attempt']} of {delivery}")
+            raise Violation(
+                f"{subscription.name} got attempt {found['attempt']} of {delivery}", "Q1"
+            )
         if self.has_job_state:
             self._check_job(subscription, delivery, found)
         delivery.next_attempt = None
@@ -305,19 +401,21 @@ class Context:
     def _check_job(
         self, subscription: Subscription, delivery: Delivery, found: dict[str, Any]
     ) -> None:
-        """Check that a delivered job has its id, and that no other job with its key is leased."""
+        """Check that a delivered job has its id, and that it is its key's turn."""
         message = delivery.message
+        for earlier in subscription.predecessors(delivery):
+            raise Violation(f"{subscription.name} got {message} before {earlier.message}", "G5")
         if (
             message.has_idempotency_key
             and not delivery.is_copy
             and found.get("idempotency_key") != message.payload
         ):
-            raise Violation(f"{subscription.name} got {message} without its key: {found}")
+            raise Violation(f"{subscription.name} got {message} without its key: {found}", "Q5")
         for other in subscription.leased:
             if other is not delivery and other.holds_key and other.message.shares_key_with(message):
-                self._observe_elections()
+                self.observe_elections()
                 if self.model.is_valid(other.lease, time.time()):
-                    raise Violation(f"{subscription.name} got {delivery} beside {other}")
+                    raise Violation(f"{subscription.name} got {delivery} beside {other}", "Q2")
 
     def settle(
         self, subscription: Subscription, delivery: Delivery, verb: Verb, **options: object
@@ -330,13 +428,13 @@ class Context:
         assert lease is not None
         if self.model.may_reappear(delivery.message):
             verb = "ack"
-        reason = f"attempt {lease.attempt} failed in step {len(self.steps)}"
+        reason = f"attempt {lease.attempt} failed in step {self.step}"
         body = {
             "ack_ids": [lease.ack_id],
             **({"reason": reason, **options} if verb == "nack" else {}),
         }
-        (result,) = self.deployment.call("POST", f"{subscription.path}:{verb}", body)["results"]
-        was_retried = self.deployment.was_retried
+        (result,) = self.client.call("POST", f"{subscription.path}:{verb}", body)["results"]
+        was_retried = self.client.was_retried
         self.log(f"{subscription.name}: {verb} {delivery.message.payload} is {result}")
         if result == "ok" or (was_retried and not self._is_pending(subscription, lease)):
             subscription.settle(delivery, verb)
@@ -346,11 +444,13 @@ class Context:
                 delivery.last_error = reason if self.has_job_state else None
             return
         delivery.last_error = None
-        self._observe_elections()
+        self.observe_elections()
         is_removable = delivery.message.removable_by and not delivery.is_copy
         is_excused = was_retried or is_removable or not self.model.is_valid(lease, time.time())
         if result != "stale" or not is_excused:
-            raise Violation(f"{verb} of {delivery.message} in {subscription.name} is {result}")
+            raise Violation(
+                f"{verb} of {delivery.message} in {subscription.name} is {result}", "Q3"
+            )
         subscription.release(delivery)
 
     def extend(self, subscription: Subscription, delivery: Delivery, **fields: Any) -> bool:
@@ -358,16 +458,18 @@ class Context:
         lease = delivery.lease
         assert lease is not None
         body = {"ack_ids": [lease.ack_id], **fields}
-        (result,) = self.deployment.call("POST", f"{subscription.path}:extend", body)["results"]
-        is_excused = self.deployment.was_retried or delivery.message.removable_by
+        (result,) = self.client.call("POST", f"{subscription.path}:extend", body)["results"]
+        is_excused = self.client.was_retried or delivery.message.removable_by
         self.log(f"{subscription.name}: extend {delivery.message.payload} {fields} is {result}")
         if result == "ok":
             if fields.get("started"):
                 delivery.lease = replace(lease, is_unstarted=False, needs_confirmation=False)
             return True
-        self._observe_elections()
+        self.observe_elections()
         if result != "stale" or (self.model.is_valid(lease, time.time()) and not is_excused):
-            raise Violation(f"extend of {delivery.message} in {subscription.name} is {result}")
+            raise Violation(
+                f"extend of {delivery.message} in {subscription.name} is {result}", "Q3"
+            )
         subscription.release(delivery)
         return False
 
@@ -376,7 +478,7 @@ class Context:
         lease = delivery.lease
         assert lease is not None
         if self.extend(subscription, delivery, lease_s=0.1):
-            time.sleep(0.1)
+            self.sleep(0.1)
             subscription.release(delivery)
             if self.has_job_state:
                 delivery.next_attempt = lease.attempt + (not lease.is_unstarted)
@@ -385,6 +487,7 @@ class Context:
 
     def drain(self, subscription: Subscription) -> None:
         """Acknowledge everything that is due. Every pending message must arrive."""
+        epoch = self.model.epoch
 
         def is_drained() -> bool:
             self.observe_removals()
@@ -398,15 +501,16 @@ class Context:
                     self.settle(subscription, one, "ack")
             return all(one.is_postponed for one in subscription.active)
 
-        self.wait_until(f"{subscription.name} delivers its pending messages", is_drained)
-        if self.model.live_topics == self.model.topics:
+        what = f"{subscription.name} delivers its pending messages"
+        self.wait_until(what, is_drained, subscription.config["lease_s"] + 60, "G1")
+        if self.model.live_topics == self.model.topics and self.model.epoch == epoch:
             subscription.was_reloaded = False
             for one in subscription.deliveries.values():
                 one.follows_removed = False
 
     def _is_pending(self, subscription: Subscription, lease: Lease) -> bool:
         path = f"{subscription.path}/messages/{lease.message_id}"
-        return self.deployment.request("GET", path).json().get("state") in PENDING_STATES
+        return self.client.request("GET", path).json().get("state") in PENDING_STATES
 
-    def _observe_elections(self) -> None:
-        self.model.observe_slot_epoch(self.deployment.epoch())
+    def observe_elections(self) -> None:
+        self.model.observe_slot_epoch(self.client.epoch())

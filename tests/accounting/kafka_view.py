@@ -3,29 +3,30 @@
 from collections.abc import Iterator
 
 from sprawl.kafka.topic_ids import topic_uuid
+from tests.accounting.client import Client
 from tests.accounting.deployment import Deployment
-from tests.accounting.model import Model
+from tests.accounting.model import Model, Topic, Violation
 from tests.support.kafka.nodes import connect
 from tests.support.kafka.wire import LIST_OFFSETS, Wire
 
 _EARLIEST, _LATEST = -2, -1
 
 
-def differences(deployment: Deployment, model: Model) -> Iterator[str]:
+def differences(deployment: Deployment, model: Model) -> Iterator[Violation]:
     """Describe what a Kafka client would get wrong. This may fail briefly after a change."""
     known = {topic_uuid(topic.id): topic for topic in model.topics}
     expected = {uuid: topic.name for uuid, topic in known.items() if not topic.is_deleted}
-    leaders = set()
+    leaders: dict[tuple[Topic, int, int | None], None] = {}
     for node in deployment.running:
         with connect(node) as wire:
             _log_in(deployment, wire)
             metadata = wire.metadata(version=12)
         topics = [one for one in metadata.topics if one.topic_id in known]
         if (listed := {one.topic_id: one.name for one in topics}) != expected:
-            yield f"{node.name} lists the Kafka topics {listed}, expected {expected}"
+            yield Violation(f"{node.name} lists the Kafka topics {listed}, not {expected}", "G3")
         ports = {broker.node_id: broker.port for broker in metadata.brokers}
         leaders |= {
-            (known[one.topic_id], row.partition_index, ports.get(row.leader_id))
+            (known[one.topic_id], row.partition_index, ports.get(row.leader_id)): None
             for one in topics
             for row in one.partitions
         }
@@ -37,13 +38,18 @@ def differences(deployment: Deployment, model: Model) -> Iterator[str]:
             if message.partition == partition and not model.may_differ_between_replicas(message)
         ]
         if found is None or not all(offset in found for offset in offsets):
-            yield f"port {port} has {found} of {topic.name}/{partition}, expected {offsets}"
+            detail = f"port {port} has {found} of {topic.name}/{partition}, expected {offsets}"
+            yield Violation(detail, "G3")
+
+
+def group_differences(client: Client, model: Model) -> Iterator[Violation]:
     for topic in model.live_topics:
         if topic.group_offsets:
-            rows = deployment.request("GET", topic.group_path).json().get("partitions", [])
-            committed = {(row["partition"], row["committed_offset"]) for row in rows}
-            if not committed >= topic.group_offsets.items():
-                yield f"the group of {topic.name} has {committed}, expected {topic.group_offsets}"
+            rows = client.request("GET", topic.group_path).json().get("partitions", [])
+            committed = {row["partition"]: row["committed_offset"] for row in rows}
+            if not committed.items() >= topic.group_offsets.items():
+                detail = f"{topic.group} has {committed}, expected {topic.group_offsets}"
+                yield Violation(detail, "G7")
 
 
 def _log_in(deployment: Deployment, wire: Wire) -> None:

@@ -5,6 +5,7 @@ Where the manual allows several results, the model keeps bounds and cites the ru
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Any, Literal
 
 Cause = Literal["ttl", "retention", "compaction", "purge"]
@@ -12,8 +13,38 @@ State = Literal["pending", "acknowledged", "cancelled", "skipped", "dead_lettere
 Verb = Literal["ack", "nack", "term"]
 
 
+INVARIANTS = {
+    "G1": "a message is delivered until it is settled or removed",
+    "G2": "an unpublished or rejected message is never delivered",
+    "G3": "an acknowledged write survives faults",
+    "G5": "a key's messages are delivered in order",
+    "G6": "a retry is stored once",
+    "G7": "a committed offset is durable",
+    "G8": "a message expires neither early nor late",
+    "G9": "moves change no message",
+    "G15": "schedules follow the clock",
+    "Q1": "only a job that may have started uses an attempt",
+    "Q2": "two jobs with one key never run at once",
+    "Q3": "a fault keeps a job's state",
+    "Q4": "a successful publish has stored its message once",
+    "Q5": "a job's id is unique while the job waits",
+    "counts": "reported counts equal the model's",
+    "space": "stored bytes are bounded by live bytes",
+    "isolation": "one user's action never changes what an unrelated user sees",
+    "removal": "removed data stays removed",
+    "state": "a restart, move or restore changes no visible state",
+    "preview": "a dry run changes nothing and predicts the effects",
+    "requests": "a valid request succeeds, and an invalid one is rejected",
+}
+"""The guarantees of docs/reference/guarantees.md that a run checks, and further invariants."""
+
+
 class Violation(AssertionError):
     """The broker disagrees with the model."""
+
+    def __init__(self, detail: str, invariant: str = "requests") -> None:
+        super().__init__(f"{invariant} ({INVARIANTS[invariant]}): {detail}")
+        self.detail, self.invariant = detail, invariant
 
 
 @dataclass(eq=False)
@@ -30,10 +61,26 @@ class Topic:
     """The end offsets of a mirror, until its promotion."""
     group_offsets: dict[int, int] = field(default_factory=dict)
     """The offsets of its consumer group that were set since its last deletion, by partition."""
+    config: dict[str, Any] = field(default_factory=dict, repr=False)
+    """The settings that requests have given it."""
+    has_grown: bool = False
+    """Whether partitions were added."""
+
+    @property
+    def path(self) -> str:
+        return f"/v1/topics/{self.name}"
+
+    @property
+    def partition_count(self) -> int:
+        return self.config["partitions"]
+
+    @property
+    def group(self) -> str:
+        return f"{self.original_name.partition('.')[0]}-readers-{self.id}"
 
     @property
     def group_path(self) -> str:
-        return f"/v1/consumer-groups/readers-{self.id}"
+        return f"/v1/consumer-groups/{self.group}"
 
     @property
     def readable(self) -> list["Message"]:
@@ -60,6 +107,14 @@ class Message:
     """Whether it was published below feature level 12, so that an ack may not be told from a seek."""
     batch_gaps: int = 0
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
+    is_placed_by_key: bool = False
+    """Whether the broker chose its partition by its key."""
+    expired_s: float | None = None
+    """A time by which its TTL has ended."""
+    request: dict[str, Any] | None = field(default=None, repr=False)
+    """The arguments of its publish request, for as long as a resend is a duplicate."""
+    record: dict[str, Any] | None = field(default=None, repr=False)
+    """The fields that the first read returned."""
 
     def __str__(self) -> str:
         return f"{self.payload} ({self.id})"
@@ -130,6 +185,8 @@ class Delivery:
     """Whether a seek below feature level 12 has moved it. Version 0.5.0 forgets its cancellation."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
+    is_ordered: bool = False
+    """Whether key order has applied ever since it became pending."""
 
     @property
     def is_postponed(self) -> bool:
@@ -210,7 +267,36 @@ class Subscription:
         return [letter for letter in self.dead_letters if letter.state == "listed"]
 
     def reads(self, topic: Topic) -> bool:
-        return topic.original_name in self.config["topics"]
+        return any(fnmatchcase(topic.original_name, one) for one in self.config["topics"])
+
+    def add(self, message: Message) -> Delivery:
+        delivery = Delivery(message, is_ordered=self.config.get("order") == "key")
+        self.deliveries[message.payload] = delivery
+        return delivery
+
+    def start(self, topic: Topic) -> None:
+        """Begin to read an existing topic at the configured position."""
+        for message in topic.messages:
+            self.seek(self.add(message), is_skipped=self.config.get("from") != "earliest")
+
+    def forget(self, topic: Topic) -> None:
+        """Stop reading a topic."""
+        for message in topic.messages:
+            del self.deliveries[message.payload]
+
+    def predecessors(self, delivery: Delivery) -> Iterator[Delivery]:
+        """Yield the pending messages that key order must deliver before this one."""
+        message = delivery.message
+        if not delivery.is_ordered or message.ordering_key is None:
+            return
+        for earlier in message.topic.messages[: message.topic.messages.index(message)]:
+            is_comparable = earlier.partition == message.partition or (
+                earlier.is_placed_by_key and message.is_placed_by_key
+            )
+            other = self.deliveries[earlier.payload]
+            is_waiting = other.state == "pending" and other.is_ordered and not earlier.removable_by
+            if earlier.ordering_key == message.key and is_comparable and is_waiting:
+                yield other
 
     def is_last_attempt(self, lease: Lease) -> bool:
         return 0 < self.config["max_attempts"] <= lease.attempt
@@ -299,7 +385,13 @@ class Model:
     has_transactions: bool = False
     faults: int = 0
     """The number of crashes and failovers so far."""
+    crashes: int = 0
+    """The number of faults so far in which a node lost its memory without a handover."""
+    handovers: int = 0
+    """The number of planned changes of leadership so far."""
     slot_epoch: int = 0
+    is_restored: bool = False
+    """Whether it describes a node that was restored from a backup or the bucket."""
 
     @property
     def epoch(self) -> tuple[int, int]:
@@ -340,7 +432,7 @@ class Model:
         message.topic.messages.append(message)
         for subscription in self.subscriptions:
             if subscription.reads(message.topic):
-                subscription.deliveries[message.payload] = Delivery(message)
+                subscription.add(message)
 
     def remove(self, message: Message, cause: Cause) -> None:
         """Record that a message is unreadable. A leased one stays pending until its lease ends."""

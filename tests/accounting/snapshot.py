@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.accounting.deployment import Deployment
+from tests.accounting.client import Client
 from tests.accounting.model import Message, Model
 
 Json = dict[str, Any]
@@ -27,15 +27,15 @@ class Snapshot:
     taken_s: float
 
 
-def take_snapshot(deployment: Deployment, model: Model, explained: Iterable[Message]) -> Snapshot:
+def take_snapshot(client: Client, model: Model, explained: Iterable[Message]) -> Snapshot:
     """Query the nodes without consuming anything."""
-    get, read_all = deployment.call, deployment.read_all
+    get, read_all = client.call, client.read_all
     return Snapshot(
         topics=get("GET", "/v1/topics")["topics"],
         deleted_topics=get("GET", "/v1/topics?deleted=true")["topics"],
         reads={one.id: read_all(f"/v1/topics/{one.name}/messages") for one in model.live_topics},
         explanations={
-            one.payload: deployment.request("GET", f"/v1/messages/{one.id}:explain").json()
+            one.payload: client.request("GET", f"/v1/messages/{one.id}:explain").json()
             for one in explained
         },
         stats={one.name: get("GET", one.path) for one in model.subscriptions},

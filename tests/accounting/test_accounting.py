@@ -2,13 +2,15 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import httpx
 import pytest
 
 from tests.accounting import operations as op
-from tests.accounting.runner import run
+from tests.accounting.plan import draw_plan
+from tests.accounting.runner import run, run_plan
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.variants import reordered_builds
 
@@ -152,4 +154,5 @@ def test_concurrent_builds_that_finish_out_of_order(nodes, tmp_path, count):
 @pytest.mark.parametrize("seed", _SEEDS)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_random_operations(nodes: Nodes, tmp_path: Path, count: int, seed: int) -> None:
-    run(nodes, count, tmp_path / "bucket" if seed % 2 else None, seed, _STEPS)
+    plan = replace(draw_plan(seed, _STEPS), node_count=count, has_bucket=seed % 2 == 1)
+    run_plan(plan, nodes, tmp_path)

@@ -48,6 +48,7 @@ def make_snapshot() -> Snapshot:
     ]
     stats = dict.fromkeys(["waiting", "held", "delayed", "dead", "dropped"], 0)
     counts = {"backlog": 3, "in_flight": 1, "lost": 1, "dead_letters": 2, "dead_letter_depth": 1}
+    stats["config"] = {"topics": ["jobs"]}
     states = ["acknowledged", "dead_lettered", "waiting", "leased", "waiting"]
     return Snapshot(
         topics=[{"topic_id": "t", "name": "jobs", "messages": 5}],
@@ -63,7 +64,9 @@ def make_snapshot() -> Snapshot:
 
 def findings(snapshot: Snapshot) -> list[str]:
     model = make_model()
-    return [*check_removed_data(model, snapshot), *differences(model, snapshot)]
+    return [
+        str(one) for one in (*check_removed_data(model, snapshot), *differences(model, snapshot))
+    ]
 
 
 def set_stats(**fields: object) -> Mutation:
@@ -91,6 +94,7 @@ MUTATIONS: dict[str, Mutation] = {
         letter(3, "redriven")
     ),
     "dead_letters=3": set_stats(dead_letters=3),
+    "work has {'topics': []}": set_stats(config={"topics": []}),
     "lost=0": set_stats(lost=0),
     "lost=2": set_stats(lost=2),
     "in_flight=0": set_stats(in_flight=0),

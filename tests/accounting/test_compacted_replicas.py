@@ -7,6 +7,7 @@ import httpx
 import pytest
 
 from tests.accounting.checks import check_removed_data, check_topics
+from tests.accounting.client import Client
 from tests.accounting.context import Context
 from tests.accounting.deployment import Deployment
 from tests.accounting.model import Message, Model, Topic
@@ -22,12 +23,13 @@ def findings(on_leader: list[str], read: list[str], count: int, *, is_cluster: b
     model.publish(Message(OLD, OLD, topic, 1, 0, "key", removable_by="compaction"))
     model.publish(Message(NEW, NEW, topic, 1, 1, "key"))
     messages = [{"id": one, "payload": one} for one in read]
-    deployment = Mock(Deployment)
-    deployment.read_all.return_value = messages
-    deployment.request.side_effect = lambda _, path: httpx.Response(
+    client = Mock(Client)
+    client.read_all.return_value = messages
+    client.request.side_effect = lambda _, path: httpx.Response(
         200 if path.removeprefix("/v1/messages/") in on_leader else 410
     )
-    Context(deployment, Random(0), model, ["compact"]).observe_removals()
+    context = Context(Mock(Deployment), Random(0), model, ["compact"], restored_client=client)
+    context.observe_removals()
     snapshot = Snapshot(
         topics=[{"topic_id": "t", "name": "state", "messages": count}],
         deleted_topics=[],
@@ -37,7 +39,9 @@ def findings(on_leader: list[str], read: list[str], count: int, *, is_cluster: b
         explanations={},
         taken_s=0,
     )
-    return [*check_removed_data(model, snapshot), *check_topics(model, snapshot)]
+    return [
+        str(one) for one in (*check_removed_data(model, snapshot), *check_topics(model, snapshot))
+    ]
 
 
 @pytest.mark.parametrize(

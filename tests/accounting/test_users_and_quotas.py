@@ -4,8 +4,8 @@ import pytest
 
 from sprawl.security.rules import generate_token
 from tests.accounting import operations as op
-from tests.accounting.context import TOPIC_CONFIGS
 from tests.accounting.runner import run
+from tests.accounting.users import TOPIC_CONFIGS
 from tests.support.polling import until
 from tests.support.security.users import Admin
 

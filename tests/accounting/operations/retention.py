@@ -1,0 +1,150 @@
+"""Remove messages by TTL, retention, compaction, purge and erasure."""
+
+import time
+
+from tests.accounting.context import Context, NotApplicable
+from tests.accounting.model import Message, Subscription, Violation
+from tests.accounting.operations.jobs import lease_some
+from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.subscriptions import edit
+from tests.accounting.operations.tiers import move_to_disk, move_to_tier
+
+_TTL_S = 2
+_ACKNOWLEDGED_RETENTION_S = 1.5
+
+
+@operation(2, Uses.USER | Uses.CONVERGED)
+def expire(context: Context) -> None:
+    """Publish messages with a TTL among others, do something else, and wait until they expire."""
+    topic = context.choose([one for one in context.model.live_topics if not one.is_compacted])
+    began_s = time.monotonic()
+    messages = [context.publish(topic, ttl_s=ttl_s) for ttl_s in (_TTL_S, 0, _TTL_S, _TTL_S)]
+    context.random.choice([lease_some, lease_some, move_to_disk, edit, lambda _: None])(context)
+    context.observe_removals()
+    if time.monotonic() < began_s + _TTL_S and any(one.removed_by for one in messages):
+        raise Violation("a message expired early", "G8")
+    _await_removal(context, [one for one in messages if one.removable_by])
+
+
+@operation(1, Uses.USER | Uses.CONVERGED)
+def purge_topic(context: Context) -> None:
+    topic = context.choose([one for one in context.model.live_topics if one.readable])
+    context.client.call("POST", f"/v1/topics/{topic.name}:purge", {})
+    context.log(topic.name)
+    for message in topic.readable:
+        message.removable_by = "purge"
+    _await_removal(context, topic.readable)
+
+
+@operation(2, Uses.USER | Uses.CONVERGED | Uses.NODES)
+def lower_retention(context: Context) -> None:
+    """Limit a topic's age or count, and lift the limit again once it has taken effect."""
+    topics = [one for one in context.model.live_topics if one.readable and not one.is_compacted]
+    topic = context.choose(topics)
+    name = context.choose(["age_s", "count"])
+    # Both limits are 1, so a count keeps the newest message of each partition.
+    excess = [
+        one
+        for one in topic.readable
+        if name == "age_s" or any(later.follows(one) for later in topic.readable)
+    ]
+    for message in excess:
+        if not _is_held(context, message):
+            message.removable_by = "retention"
+    context.configure_topic(topic, retention={name: 1})
+    model = context.model
+    # A hold lags behind the acks, and a count is a minimum in a segment with hidden offsets.
+    if any(one.config.get("hold_retention") for one in model.subscriptions) or (
+        name == "count" and model.has_bucket and model.has_transactions
+    ):
+        _reclaim(context)
+    else:
+        _await_removal(context, excess)
+    context.configure_topic(topic, retention={name: None})
+
+
+@operation(2, Uses.USER | Uses.CONVERGED)
+def remove_acknowledged(context: Context) -> None:
+    """Turn acknowledged retention on until it has taken effect. No pending message may go."""
+    model = context.model
+    topic = context.choose(
+        [one for one in model.live_topics if one.readable and not one.is_compacted]
+    )
+    if is_drained := context.choose([False, True]):
+        for subscription in model.subscriptions:
+            context.drain(subscription)
+    settled = [one for one in topic.readable if not _is_needed(model.subscriptions, one)]
+    for message in settled:
+        message.removable_by = "retention"
+    context.configure_topic(topic, retention={"acknowledged": True})
+    # Restored progress keeps messages until a pull has passed them, or until a delay ends.
+    postponed = {one.partition for one in topic.messages if one.is_postponed}
+    if is_drained:
+        _await_removal(context, [one for one in settled if one.partition not in postponed])
+    else:
+        context.sleep(_ACKNOWLEDGED_RETENTION_S)
+    context.configure_topic(topic, retention={"acknowledged": False})
+
+
+@operation(1.5, Uses.USER | Uses.CONVERGED | Uses.CLUSTER)
+def compact(context: Context) -> None:
+    topic = context.choose([one for one in context.model.live_topics if one.is_compacted])
+    for message in topic.readable:
+        is_replaced = any(one.key == message.key and one.follows(message) for one in topic.readable)
+        if is_replaced and not _is_held(context, message):
+            message.removable_by = "compaction"
+    context.configure_topic(topic, min_compaction_lag_s=0)
+    move_to_tier(context, topic, "cloud" if context.deployment.has_bucket else "disk")
+    _reclaim(context)
+    context.configure_topic(topic, min_compaction_lag_s=3_600)
+
+
+@operation(1, Uses.CLUSTER)
+def erase(context: Context) -> None:
+    """Erase the removed messages from storage, which must not affect the others."""
+    if context.deployment.stopped:
+        raise NotApplicable
+    job = context.admin.call("POST", "/v1/compactions")
+
+    def has_ended() -> bool:
+        job.update(context.admin.call("GET", f"/v1/compactions/{job['id']}"))
+        return job["state"] != "running"
+
+    try:
+        context.wait_until("the compaction ends", has_ended)
+    finally:
+        context.log(str(job))
+    if job["state"] != "completed":
+        raise Violation("the compaction is incomplete")
+
+
+def _is_held(context: Context, message: Message) -> bool:
+    holders = [one for one in context.model.subscriptions if one.config.get("hold_retention")]
+    return _is_needed(holders, message)
+
+
+def _is_needed(subscriptions: list[Subscription], message: Message) -> bool:
+    """Return True if the message or an earlier one of its partition is pending."""
+    return any(
+        one.state == "pending" and (one.message is message or message.follows(one.message))
+        for subscription in subscriptions
+        for one in subscription.deliveries.values()
+        if not one.is_copy
+    )
+
+
+def _reclaim(context: Context) -> None:
+    for node in context.deployment.running:
+        response = context.admin.request("POST", "/store/compact", node=node)
+        if response.is_error and response.json()["code"] != "operation_in_progress":
+            raise Violation(f"POST /store/compact failed: {response.text}")
+
+
+def _await_removal(context: Context, messages: list[Message]) -> None:
+    def are_removed() -> bool:
+        context.observe_removals()
+        return all(message.removed_by for message in messages)
+
+    context.wait_until(
+        f"{[one.payload for one in messages]} are removed", are_removed, invariant="removal"
+    )

@@ -1,0 +1,108 @@
+"""Change the rights, token and quotas of a user, and send requests that it has no right to."""
+
+from sprawl.security.rules import generate_token
+from tests.accounting.context import Context, NotApplicable
+from tests.accounting.model import Violation
+from tests.accounting.operations.registry import Uses, operation
+
+Request = tuple[str, str, object]
+
+
+def change_user(context: Context, method: str, path: str, body: object, **options: object) -> None:
+    """Send a change as the admin, and wait until every node has applied it."""
+    context.admin.call(method, path, body, **options)
+    for node in context.deployment.running:
+        context.deployment.call("GET", context.user.path, node=node)
+
+
+@operation(1.5, Uses.USER | Uses.NODES, in_rollback_test=False)
+def revoke_right(context: Context) -> None:
+    """Revoke one of the user's rights, check that it is gone, and grant it again."""
+    _require_token(context)
+    user = context.user
+    right = context.choose(["publish", "read", "manage"])
+    context.log(right)
+    change_user(context, "PATCH", user.path, {right: []})
+    _expect_status(context, _requests_to(context)[right], 403)
+    change_user(context, "PATCH", user.path, {right: user.rights[right]})
+
+
+@operation(1, Uses.USER | Uses.NODES, in_rollback_test=False)
+def rotate_token(context: Context) -> None:
+    """Replace the user's token. It keeps its leases, subscriptions and idempotency keys."""
+    _require_token(context)
+    old_client, token = context.client, generate_token()
+    change_user(context, "POST", f"{context.user.path}:rotate", {"token": token, "overlap_s": 0})
+    context.user.token = token
+    if (response := old_client.request("GET", "/v1/whoami")).status_code != 401:
+        raise Violation(f"the old token got {response.text}")
+
+
+@operation(1, Uses.USER | Uses.NODES, in_rollback_test=False)
+def exceed_quota(context: Context) -> None:
+    """Lower the user's storage quota until it rejects a publish. Other users are not affected."""
+    _require_token(context)
+    user = context.user
+    topic = context.choose([one for one in context.model.live_topics if one.readable])
+    context.make_writable(topic)
+    change_user(context, "PATCH", user.path, {"quotas": {"stored_bytes": 1}})
+    # Nodes exchange their usage every two seconds.
+    context.sleep(5)
+    request = "POST", f"{topic.path}/messages", {"messages": [{"payload": "rejected", "key": "a"}]}
+    if not all(one.removable_by for one in topic.readable):
+        _expect_status(context, [request], 507)
+    quotas = {"stored_bytes": user.quotas.get("stored_bytes", 1 << 40)}
+    change_user(context, "PATCH", user.path, {"quotas": quotas})
+    context.sleep(5)
+
+
+@operation(1.5, Uses.PRODUCER, in_rollback_test=False)
+def use_foreign_names(context: Context) -> None:
+    """Send requests for another user's topics, subscriptions and groups. All must be rejected."""
+    _require_token(context)
+    requests = _requests_to(context.choose(context.neighbors))
+    chosen = context.choose_some([one for rows in requests.values() for one in rows])
+    _expect_status(context, chosen, 403, "isolation")
+
+
+def _require_token(context: Context) -> None:
+    if context.user.token is None:
+        raise NotApplicable
+
+
+def _requests_to(owner: Context) -> dict[str, list[Request]]:
+    """Return requests that would change or show what a user owns, by the right that they need."""
+    topic, subscription = (
+        f"/v1/topics/{next(iter(owner.user.topics))}",
+        owner.model.subscriptions[0],
+    )
+    message = {"topic": topic.rpartition("/")[2], "payload": "rejected", "key": "a"}
+    return {
+        "publish": [
+            ("POST", f"{topic}/messages", {"messages": [{"payload": "rejected", "key": "a"}]}),
+            ("POST", "/v1/transactions", {"messages": [message]}),
+        ],
+        "read": [
+            ("GET", f"{topic}/messages", None),
+            ("POST", f"{subscription.path}:pull", {}),
+            ("POST", f"{subscription.path}:seek", {"from": "latest"}),
+            ("POST", f"{subscription.path}:purge-dead-letters", {}),
+            ("GET", f"{subscription.path}/dead-letters", None),
+            ("DELETE", subscription.path, None),
+        ],
+        "manage": [
+            ("PUT", topic, {"retention": {"count": 1}}),
+            ("POST", f"{topic}:purge", {}),
+            ("DELETE", topic, None),
+        ],
+    }
+
+
+def _expect_status(
+    context: Context, requests: list[Request], status: int, invariant: str = "requests"
+) -> None:
+    for method, path, body in requests:
+        response = context.client.request(method, path, json=body)
+        if response.status_code != status:
+            detail = f"{method} {path} got {response.status_code}, not {status}: {response.text}"
+            raise Violation(detail, invariant)

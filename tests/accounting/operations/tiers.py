@@ -1,0 +1,73 @@
+"""Move and merge stored data, and restore copies of it."""
+
+from contextlib import suppress
+
+from tests.accounting.backups import check_backup, check_bucket_restore
+from tests.accounting.context import Context, NotApplicable
+from tests.accounting.model import Topic, Violation
+from tests.accounting.operations.registry import Uses, operation
+
+
+@operation(1, Uses.TIERS)
+def move_to_disk(context: Context) -> None:
+    move_to_tier(context, context.choose(context.model.live_topics), "disk")
+
+
+@operation(1, Uses.TIERS)
+def move_to_cloud(context: Context) -> None:
+    if not context.deployment.has_bucket:
+        raise NotApplicable
+    move_to_tier(context, context.choose(context.model.live_topics), "cloud")
+
+
+@operation(1.5, Uses.CLUSTER)
+def merge(context: Context) -> None:
+    _prepare_merge(context)
+    context.deployment.merge_segments()
+
+
+@operation(1, Uses.CLUSTER)
+def interrupt_merge(context: Context) -> None:
+    """Kill the coordinator during a merge. A cluster runs the next steps without it."""
+    _prepare_merge(context)
+    context.deployment.merge_segments(interrupt=True)
+    if not context.deployment.running:
+        context.deployment.start_stopped()
+    context.record_crash()
+
+
+def _prepare_merge(context: Context) -> None:
+    if context.deployment.stopped:
+        raise NotApplicable
+    move_to_cloud(context)
+
+
+def move_to_tier(context: Context, topic: Topic, tier: str) -> None:
+    deployment = context.deployment
+    deployment.call("POST", "/store/tiers", {"topic": topic.name, "tier": tier})
+    context.log(f"{topic.name} to {tier}")
+
+    def is_moved() -> bool:
+        if topic.is_deleted:
+            return True
+        partitions = deployment.call("GET", topic.path)["partitions"]
+        return sum(one["tiers"][tier]["messages"] for one in partitions) >= len(topic.readable)
+
+    if tier == "cloud":
+        # An upload that takes longer overlaps with the next steps, which is valid too.
+        with suppress(Violation):
+            context.wait_until("the upload ends", is_moved, seconds=5)
+
+
+@operation(1, Uses.ALONE)
+def back_up(context: Context) -> None:
+    if context.deployment.stopped:
+        raise NotApplicable
+    check_backup(context)
+
+
+@operation(1, Uses.ALONE)
+def restore_bucket(context: Context) -> None:
+    if context.deployment.stopped or context.deployment.bucket is None:
+        raise NotApplicable
+    check_bucket_restore(context, context.deployment.bucket)

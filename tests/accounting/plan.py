@@ -1,0 +1,78 @@
+"""Draw everything about a run from its seed: nodes, limits, users, operations and overlaps."""
+
+import random
+from dataclasses import dataclass
+
+from tests.accounting.operations import ENTRIES
+from tests.accounting.users import User, draw_user
+
+_SETTINGS = {
+    "SPRAWL_STORAGE_MEMORY_MAX_SIZE": [16 << 20],
+    "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": [2, 20],
+    "SPRAWL_STORAGE_DISK_MAX_SIZE": [64 << 20, 256 << 20],
+    "SPRAWL_DEFAULT_RETENTION_AGE_S": [7 * 86_400],
+    "SPRAWL_SNAPSHOT_RATE": [1 << 20],
+}
+_BUCKET_SETTINGS = {"SPRAWL_STORAGE_DISK_TO_CLOUD_AGE": [30, 60]}
+# Without these, the other operations would have little to act on.
+_ALWAYS_ENABLED = ("publish", "settle", "rejoin", "undelete_topic", "import_records")
+
+
+@dataclass(frozen=True)
+class Step:
+    """One operation. It has its own random numbers, so dropping other steps keeps its draws.
+
+    Attributes:
+        user: The index of the user that it acts for.
+        overlaps: Whether it joins the group of the previous step, without a check between them.
+    """
+
+    operation: str
+    seed: int
+    user: int = 0
+    overlaps: bool = False
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A run. Every subset of its steps is a valid run too.
+
+    Attributes:
+        has_users: Whether the nodes require authentication, and each user has its own token.
+    """
+
+    seed: int
+    node_count: int
+    has_bucket: bool
+    has_users: bool
+    user_count: int
+    settings: dict[str, str]
+    steps: tuple[Step, ...]
+
+    def draw_users(self) -> list[User]:
+        names = ("ann", "bob")[: self.user_count]
+        return [draw_user(name, random.Random(f"{self.seed} {name}")) for name in names]
+
+
+def draw_plan(seed: int, step_count: int) -> Plan:
+    """Draw a plan. Only its steps change when operations are added."""
+    rng = random.Random(seed)
+    node_count = rng.choice([1, 1, 1, 3, 4, 4])
+    has_bucket, has_users, user_count = rng.random() < 0.5, rng.random() < 0.5, rng.randint(1, 2)
+    choices = _SETTINGS | (_BUCKET_SETTINGS if has_bucket else {})
+    settings = {name: str(rng.choice(one)) for name, one in choices.items() if rng.random() < 0.4}
+    steps = _draw_steps(rng, step_count, user_count)
+    return Plan(seed, node_count, has_bucket, has_users, user_count, settings, steps)
+
+
+def _draw_steps(rng: random.Random, count: int, user_count: int) -> tuple[Step, ...]:
+    """Draw groups of up to three steps from half of the operations, so that rare pairs meet."""
+    optional = sorted(ENTRIES.keys() - _ALWAYS_ENABLED)
+    names = [*_ALWAYS_ENABLED, *rng.sample(optional, len(optional) // 2)]
+    weights = [ENTRIES[name].weight for name in names]
+    steps: list[Step] = []
+    while len(steps) < count:
+        for at, name in enumerate(rng.choices(names, weights, k=rng.choice([2, 3, 3]))):
+            user = int(user_count > 1 and rng.random() < 0.3)
+            steps.append(Step(name, rng.randrange(10_000), user, overlaps=at > 0))
+    return tuple(steps[:count])
