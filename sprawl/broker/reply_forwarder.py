@@ -11,6 +11,7 @@ from sprawl.broker.operations.requests.messages import PutReply
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.replies import ReplyStore
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 
 _INTERVAL_S: Final = 0.25
 # Limits how long abandoned replies delay a shutdown.
@@ -40,7 +41,7 @@ class ReplyForwarder:
     async def forward(self) -> None:
         """Forward the replies of the slots that this node does not lead. Keep those that fail."""
         slots = [slot for slot in self._store.unreceived_slots() if not self._leads(slot)]
-        if slots and self._view.cluster.supports(PutReply.feature):
+        if slots and self._view.cluster.supports(Feature.REPLY_FORWARDING):
             with suppress(TimeoutError):
                 async with asyncio.timeout(_FORWARD_S_MAX):
                     await asyncio.gather(*map(self._forward_slot, slots))

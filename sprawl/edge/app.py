@@ -18,8 +18,9 @@ from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
+from sprawl.broker.operation_table.permissions import authorize
+from sprawl.broker.operation_table.rows import BY_AUDIT_NAME
 from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
-from sprawl.edge.access.permissions import authorize
 from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.console import console_response
 from sprawl.edge.endpoints import ENDPOINTS
@@ -243,9 +244,8 @@ async def _authorize_and_read_call(
     if (guard := _connection_guard(request)) is not None:
         if guard.error is not None and endpoint.permission != "public":
             raise guard.error
-        authorize(
-            guard.principal, endpoint.permission, parameters, context.broker.delivery, endpoint.name
-        )
+        parts = row.permission_parts if (row := BY_AUDIT_NAME.get(endpoint.name)) else ()
+        authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery, parts)
     elif endpoint.guard == "local":
         check_local(peer, request.headers)
     # The server passes the whole body in one message. ``request.body()`` would keep a reference.

@@ -14,8 +14,10 @@ from urllib.parse import parse_qs, unquote
 from starlette.responses import Response
 
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
+from sprawl.broker.operation_table.permissions import authorize
+from sprawl.broker.operation_table.rows import OPERATIONS
+from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
-from sprawl.broker.subscriptions.access import require_consume
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.consumer_requests import identify_worker
@@ -123,7 +125,10 @@ class Dispatcher:
             elif subscription is not None:
                 name = unquote(subscription[1])
                 if protocol.guard is not None:
-                    require_consume(protocol.guard.principal, self._subscriptions, name)
+                    permission = OPERATIONS[PullMessages].permission
+                    authorize(
+                        protocol.guard.principal, permission, {"name": name}, self._subscriptions
+                    )
                 self._open_websocket(
                     protocol, request, partial(self._new_subscription_socket, name, protocol)
                 )

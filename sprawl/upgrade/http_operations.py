@@ -10,10 +10,9 @@ import orjson
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.read import reader_query
-from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.requests.groups import GroupEntry, GroupList, ListGroups
 from sprawl.broker.operations.requests.messages import BatchPage, PublishRecord, ReadPartition
-from sprawl.broker.operations.requests.routing import AnyOperation
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
 from sprawl.broker.operations.requests.topics import (
     DeleteTopic,
@@ -47,7 +46,7 @@ class HttpOperations:
         self._connect: Final = connect
         self._is_authentication_on: Final = is_authentication_on
 
-    async def run(self, operation: AnyOperation, caller: Caller | None) -> object:
+    async def run(self, operation: Operation[Any], caller: Caller | None) -> object:
         """Run an operation for a client or, with None, for the node itself."""
         is_host_only = isinstance(operation, DeleteTopic | PurgeTopic)
         if caller is None and is_host_only and not self._is_authentication_on:

@@ -8,6 +8,7 @@ import asyncio
 import struct
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
@@ -17,7 +18,8 @@ from msgspec import structs
 
 from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
-from sprawl.broker.operations.router import decode_operation
+from sprawl.broker.operation_table.rows import OPERATIONS
+from sprawl.broker.operations.router import request_decoder
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.slot_requests import SlotRequest, decode_message
 from sprawl.cloud.plan.permits import Permits
@@ -490,7 +492,7 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "shares": shares,
     "remote_fetch": remote_batches,
     "forward": forward,
-    "operation": lambda data: _is_read(decode_operation, InvalidRequest, data),
+    "operation": partial(_is_read, request_decoder(OPERATIONS), InvalidRequest),
     "kafka_request": kafka_request,
     "read_request": lambda data: _is_read(
         lambda body: read_messages.decode(read_messages.REQUEST, body), LinkBroken, data

@@ -15,8 +15,10 @@ from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest
 from sprawl.broker.atomic_publish.shared_transaction import SharedTransaction
 from sprawl.broker.atomic_publish.writer import TransactionWriter, retry_error
+from sprawl.broker.operation_table.execution import execute
+from sprawl.broker.operation_table.row import Execution
+from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller
-from sprawl.broker.operations.requests.routing import slot_of_operation
 from sprawl.broker.operations.requests.transactions import (
     AppendTransaction,
     AwaitStableOffsets,
@@ -105,7 +107,8 @@ class TransactionNode:
 
     async def run(self, operation: Any) -> Any:
         """Run an operation on the node that leads its slot, as far as this node knows."""
-        host, slot = self.host, slot_of_operation(operation, self.host.engine)
+        host = self.host
+        slot = OPERATIONS[type(operation)].route.slot(operation, host.engine)
         leader = host.table and host.table.leader_id(slot)
         if leader == host.name:
             return await self._execute(operation)
@@ -146,11 +149,10 @@ class TransactionNode:
         world.later(6.1, world.restart, name)
 
     async def _execute(self, operation: Any) -> Any:
-        if isinstance(operation, AppendTransaction):
-            return await self._appender.append(operation)
         if isinstance(operation, AwaitStableOffsets):
             return None
-        return await self.service.execute(operation)
+        broker = SimpleNamespace(transactions=self.service, transaction_appender=self._appender)
+        return await execute(Execution(broker, None), operation)
 
     async def publish_atomically(
         self, values: dict[str, str], partitions: dict[str, TopicPartition], key: str | None

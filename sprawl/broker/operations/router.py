@@ -2,8 +2,10 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, cast
+from collections.abc import Awaitable, Callable, Mapping
+from functools import reduce
+from operator import or_
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
@@ -11,7 +13,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation, Result
-from sprawl.broker.operations.requests.routing import AnyOperation, slot_of_operation
+from sprawl.broker.operations.routing import Routing
 from sprawl.broker.peers import Peers
 from sprawl.clock import SECOND_NS
 from sprawl.decoding import prepared
@@ -31,9 +33,12 @@ from sprawl.model import COORDINATOR_SLOT, short_id
 if TYPE_CHECKING:
     from sprawl.cluster.operation_rpc import OperationRpc
 
-Execute = Callable[[AnyOperation, Caller | None], Awaitable[object]]
+Execute = Callable[[Operation[Any], Caller | None], Awaitable[object]]
 """Runs an operation for a client or, with None, for the node itself."""
 
+Table = Mapping[type[Operation[Any]], Routing[Any]]
+
+_T = TypeVar("_T")
 _RETRY_INTERVAL_S: Final = 0.05
 _WRITE_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S + FORWARD_SLACK_S
 # A read may need the cloud tier.
@@ -41,22 +46,28 @@ _READ_TIMEOUT_S: Final = 30 + FORWARD_SLACK_S
 _VOTERS_WITHOUT_FAILOVER_MAX: Final = 2
 
 
-class _Request(msgspec.Struct, array_like=True):
-    operation: AnyOperation
+class _Envelope(msgspec.Struct, Generic[_T], array_like=True):
+    operation: _T
     caller: Caller | None
     hops: int
 
 
-_decoder: Final = msgspec.msgpack.Decoder(_Request)
+_Request = _Envelope[Operation[Any]]
 _DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
-def decode_operation(body: bytes) -> _Request:
-    """Decode a peer's request. Raises InvalidRequest."""
-    try:
-        return _decoder.decode(body)
-    except _DECODE_ERRORS as error:
-        raise InvalidRequest(f"invalid operation request: {error}") from error
+def request_decoder(table: Table) -> Callable[[bytes], _Request]:
+    """Return a function that decodes a peer's request, or raises InvalidRequest."""
+    kind = prepared(cast("Any", _Envelope)[reduce(or_, cast("Any", table))])
+    decoder: msgspec.msgpack.Decoder[_Request] = msgspec.msgpack.Decoder(kind)
+
+    def decode(body: bytes) -> _Request:
+        try:
+            return decoder.decode(body)
+        except _DECODE_ERRORS as error:
+            raise InvalidRequest(f"invalid operation request: {error}") from error
+
+    return decode
 
 
 class OperationRouter:
@@ -71,12 +82,15 @@ class OperationRouter:
         engine: Engine,
         view: NodeView,
         peers: Peers | None,
+        table: Table,
         execute: Execute,
         is_delivery_sharded: Callable[[], bool] = lambda: True,
     ) -> None:
         self._engine: Final = engine
         self._node_view: Final = view
         self._peers: Final = peers
+        self._table: Final = table
+        self._decode: Final = request_decoder(table)
         self._execute: Final = execute
         self._is_delivery_sharded: Final = is_delivery_sharded
         self.rpc: OperationRpc | None = None
@@ -90,7 +104,7 @@ class OperationRouter:
         Raises the operation's error, Unavailable if the slot has no leader for a second, or Timeout
         (``leader_lost``) if the outcome of a write is unknown.
         """
-        request = _Request(cast("AnyOperation", operation), caller, hops=0)
+        request = _Envelope(operation, caller, hops=0)
         deadline_s = time.monotonic() + LEADER_WAIT_NS / SECOND_NS
         while True:
             try:
@@ -102,10 +116,10 @@ class OperationRouter:
 
     async def run_on(self, node_id: str, operation: Operation[Result]) -> Result:
         """Run a node-local operation on a member, with all rights. Raises its error or Unavailable."""
-        request = _Request(cast("AnyOperation", operation), None, hops=0)
+        request = _Envelope(operation, None, hops=0)
         if node_id == self._node_view.node_id:
             return cast("Result", await self._route(request))
-        if not self._node_view.cluster.supports(operation.feature):
+        if not self._node_view.cluster.supports(self._table[type(operation)].feature):
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
         if self.rpc is None or not self.rpc.is_linked(node_id):
             raise Unavailable(f"there is no link to node {short_id(node_id)}", retry_after_s=1)
@@ -113,24 +127,25 @@ class OperationRouter:
 
     async def serve(self, body: bytes) -> bytes:
         """Handle a peer's encoded request. Only the node at which it originated retries it."""
-        return msgspec.msgpack.encode(await self._route(decode_operation(body)))
+        return msgspec.msgpack.encode(await self._route(self._decode(body)))
 
     async def _route(self, request: _Request) -> object:
         operation, cluster = request.operation, self._node_view.cluster
-        if operation.is_node_local:
+        row = self._table[type(operation)]
+        if row.route is None:
             return await self._execute(operation, request.caller)
-        slot = slot_of_operation(operation, self._engine)
-        if operation.is_delivery and not self._is_delivery_sharded():
+        slot = row.route.slot(operation, self._engine)
+        if row.route.is_delivery and not self._is_delivery_sharded():
             slot = COORDINATOR_SLOT
-        if self._may_execute(operation, slot):
+        if self._may_execute(row, slot):
             try:
                 return await self._execute(operation, request.caller)
             except SprawlError as error:
-                if depends_on_replicated_state(error) and not operation.allows_stale_errors:
+                if depends_on_replicated_state(error) and not row.allows_stale_errors:
                     await confirm_slot_table(self._node_view, self._peers, cluster.table_epoch)
                 raise
         # The caller may have chosen the operation before this node knew all members.
-        if not cluster.supports(operation.feature):
+        if not cluster.supports(row.feature):
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
         if not cluster.supports(Feature.OPERATION_REQUESTS) and self.upgrade_fallback is not None:
             return await self.upgrade_fallback(operation, request.caller)
@@ -140,7 +155,7 @@ class OperationRouter:
             raise _no_leader_error(f"slot {slot} has no reachable leader at the moment")
         return await self._forward(node_id, request)
 
-    def _may_execute(self, operation: Operation[Any], slot: int) -> bool:
+    def _may_execute(self, row: Routing[Any], slot: int) -> bool:
         """Return True if this node serves the slot. Raises Unavailable if it may have been replaced."""
         is_leader = self._engine.leads_all or self._engine.leads_slot(slot)
         if self._peers is None or self._peers.missing_quorum is None:
@@ -148,7 +163,7 @@ class OperationRouter:
         cluster = self._node_view.cluster
         # Neither of two voters can replace the other, and both have every committed write.
         if (
-            not operation.is_write
+            not row.is_write
             and sum(one.is_voter for one in cluster.members) <= _VOTERS_WITHOUT_FAILOVER_MAX
         ):
             is_replica = self._node_view.node_id in cluster.slots([slot])[0].replicas
@@ -174,11 +189,11 @@ class OperationRouter:
 
     async def _forward(self, node_id: str, request: _Request) -> object:
         assert self.rpc is not None
-        operation = request.operation
-        body = msgspec.msgpack.encode(_Request(operation, request.caller, request.hops + 1))
-        timeout_s = _WRITE_TIMEOUT_S if operation.is_write else _READ_TIMEOUT_S
+        operation, row = request.operation, self._table[type(request.operation)]
+        body = msgspec.msgpack.encode(_Envelope(operation, request.caller, request.hops + 1))
+        timeout_s = _WRITE_TIMEOUT_S if row.is_write else _READ_TIMEOUT_S
         try:
-            pending = self.rpc.call(node_id, body, timeout_s)
+            pending = self.rpc.call(node_id, body, timeout_s + row.wait_s(operation))
         except (ConnectionFailed, Unavailable) as error:
             raise _no_leader_error(_describe_failure(node_id, error)) from error
         try:
@@ -187,7 +202,7 @@ class OperationRouter:
             if error.status:
                 # The leader reported this error; the link did not fail.
                 raise
-            if not operation.is_write:
+            if not row.is_write:
                 raise _no_leader_error(_describe_failure(node_id, error)) from error
             detail = f"{_describe_failure(node_id, error)}; the outcome is unknown"
             raise Timeout(detail, code="leader_lost") from error

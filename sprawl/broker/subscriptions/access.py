@@ -6,8 +6,12 @@ subscription passes if its name is allowed, so that the operation can report tha
 
 from dataclasses import replace
 
+from msgspec import structs
+
 from sprawl._native import pattern_covers
 from sprawl.broker.engine import Engine
+from sprawl.broker.messages.lookup import parse_message_id
+from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
 from sprawl.delivery.groups.offsets import is_group_subscription
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
@@ -49,6 +53,23 @@ def require_consume(principal: Principal | None, delivery: Subscriptions, name: 
     """Raise NotAllowed unless the caller may pull from the subscription."""
     if not may_consume(principal, delivery, name):
         raise rights.forbidden(principal, f"use subscription {name[:256]!r}")
+
+
+def may_change_messages(principal: Principal | None, name: str, config: SubscriptionConfig) -> bool:
+    """Return True if the caller may cancel, promote or retry messages, as it could settle them."""
+    if config.push is not None:
+        return rights.is_admin(principal)
+    return rights.may_consume(principal, name, config.topics)
+
+
+def require_change_messages(
+    principal: Principal | None, delivery: Subscriptions, name: str
+) -> None:
+    """Raise NotAllowed unless ``may_change_messages`` is true."""
+    require_consume(principal, delivery, name)
+    config = _subscription_config(delivery, name)
+    if config is not None and not may_change_messages(principal, name, config):
+        raise rights.forbidden(principal, "retry a webhook's messages without the admin right")
 
 
 def require_describe(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
@@ -176,6 +197,21 @@ def visible_config(
     is_visible = target == name + DEAD_LETTER_SUFFIX or rights.may_describe(principal, target)
     push = None if config.push is None else PushConfig(url="", concurrency=config.push.concurrency)
     return replace(config, dead_letter=target if is_visible else "", push=push)
+
+
+def visible_status(
+    principal: Principal | None, engine: Engine, found: DeliveryStatus
+) -> DeliveryStatus:
+    """Remove what was read from a dead letter, unless the caller may read its topic."""
+    if (position := parse_message_id(found.dead_letter or "")) is None:
+        return found
+    ((_, topic, _),) = engine.topics_for_segment([position[0]])
+    if rights.may_read(principal, topic or ">"):
+        return found
+    if found.state != "dead_lettered":
+        return structs.replace(found, dead_letter=None)
+    reason = "its dead letter is in a topic that the caller may not read"
+    return DeliveryStatus("dead_lettered", reason, redriven=found.redriven)
 
 
 def _check_removed_topics(engine: Engine, live: LiveSubscription, topics: tuple[str, ...]) -> None:

@@ -2,30 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
 
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
-from sprawl.delivery.rpc.messages import Verb
+from sprawl.broker.operations.requests.subscriptions import AckCommand
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import AcksCommitted
 from sprawl.errors import SprawlError
-
-
-class AckCommand(NamedTuple):
-    """An action on leased messages.
-
-    ``seconds`` is the new lease or the redelivery delay; None uses the subscription's retry
-    schedule. ``reason`` is recorded in the dead letter, if the message becomes one.
-    ``accepts_late`` also accepts an expired lease whose message was not delivered again.
-    """
-
-    verb: Verb
-    ack_ids: Sequence[str]
-    seconds: float | None = None
-    reason: str = ""
-    accepts_late: bool = False
-
 
 Applied = tuple[list[str], asyncio.Future[None] | None]
 """The result for each ack id, and the log write that must finish before they are reported."""

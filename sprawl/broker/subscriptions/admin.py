@@ -1,52 +1,12 @@
-"""Create, delete and reposition subscriptions.
+"""Reposition subscriptions.
 
 These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
 """
 
-from collections.abc import Callable
-from contextlib import suppress
-
-from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.subscriptions.consumer import changed_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
-from sprawl.errors import Conflict, SprawlError
-
-
-async def put_subscription(
-    delivery: Subscriptions,
-    pushing: PushManager,
-    name: str,
-    config: SubscriptionConfig,
-    *,
-    replaces: bool,
-    authorize: Callable[[], None],
-    creator: str,
-) -> bool:
-    """Create or update a subscription and its push delivery. Return True if it was created.
-
-    Raises Conflict if it exists with different settings and ``replaces`` is false. ``authorize``
-    runs after the last wait, because another request may change the subscription meanwhile.
-    """
-    known = delivery.table.by_name.get(name)
-    if replaces and known is not None and known.config.dead_letter != config.dead_letter:
-        # A dead letter that is being stored during the change could reach both topics.
-        with suppress(SprawlError):
-            await flush_dead_letters(delivery, name)
-    positions = None
-    if delivery.adds_topics_at_start(name, config, replaces=replaces):
-        positions = await delivery.positions.resolve(name, config, config.start)
-    authorize()
-    outcome = delivery.put(name, config, replaces=replaces, positions=positions, creator=creator)
-    pushing.sync_subscription(name)
-    return outcome == "created"
-
-
-def delete_subscription(delivery: Subscriptions, pushing: PushManager, name: str) -> None:
-    """Delete a subscription and stop its push delivery. Raises NotFound."""
-    delivery.delete(name)
-    pushing.sync_subscription(name)
+from sprawl.errors import Conflict
 
 
 async def flush_dead_letters(

@@ -7,7 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from sprawl.broker.subscriptions.acks import AckCommand, Acks
+from sprawl.broker.operations.requests.subscriptions import AckCommand
+from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.subscriptions.pull_ids import PullKey

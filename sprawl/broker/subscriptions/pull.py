@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.pull_ids import PullIds
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Form
@@ -14,20 +15,16 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
 from sprawl.features import Feature
+from sprawl.security.principal import Principal
 
 Consumer = tuple[LiveSubscription, PullOptions]
 """A subscription, and the id and limits of one of its consumers."""
 
 
-class WorkerIdentity(NamedTuple):
-    """The name that a client gave itself, which may be empty, and its IP address.
-
-    A worker that ``prefetches`` may lease messages before it can start them, and confirms starts.
-    """
-
-    name: bytes
-    address: str
-    prefetches: bool = False
+def pull_bytes_max(requested: int, principal: Principal | None) -> int:
+    """Limit a pull to one second of the read quota, because the next one may carry its acks."""
+    rate = 0 if principal is None else principal.quotas.read_bytes_per_s
+    return min(requested, rate or requested)
 
 
 class Pulls:

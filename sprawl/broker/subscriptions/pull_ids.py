@@ -5,15 +5,20 @@ leases other messages, and the first ones return when their leases end.
 """
 
 import asyncio
+import re
 from collections import OrderedDict
 from collections.abc import Awaitable
 from typing import Final, NamedTuple, Protocol
 
 from sprawl.delivery.subscriptions.consumer import PulledBatch
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import InvalidRequest
 from sprawl.limits import MIB
+from sprawl.security.principal import Principal
 
 BATCHES_BYTES_MAX: Final = 32 * MIB
 BATCH_KEPT_S: Final = 120
+_PULL_ID_REGEX: Final = re.compile(rb"[!-~]{1,64}")
 _ENTRY_OVERHEAD_BYTES: Final = 512
 # Evicting in steps amortizes the search for the largest credential.
 _EVICTION_STEPS: Final = 32
@@ -25,6 +30,21 @@ class PullKey(NamedTuple):
     credential: str
     subscription_id: int
     pull_id: bytes
+
+
+def pull_key(
+    pull_id: bytes | None, live: LiveSubscription, principal: Principal | None
+) -> PullKey | None:
+    """Return the key of a pull that has a ``Pull-Id`` header. Raises InvalidRequest."""
+    if pull_id is None:
+        return None
+    if _PULL_ID_REGEX.fullmatch(pull_id) is None:
+        raise InvalidRequest(
+            f"Pull-Id is {pull_id[:80].decode('latin-1')!r}; use 1 to 64 printable ASCII "
+            "characters without spaces",
+            code="invalid_parameter",
+        )
+    return PullKey("" if principal is None else principal.name, live.number, pull_id)
 
 
 class RunningPull(Protocol):

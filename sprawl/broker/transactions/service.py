@@ -14,18 +14,12 @@ from sprawl.broker.operations.requests.transactions import (
     BeginResult,
     BeginSharedTransaction,
     BeginTransaction,
-    ClaimKeys,
-    CoordinatorOperation,
     DescribeTransaction,
     EndTransaction,
-    FindOrphans,
-    FindReceipts,
     ListOpenTransactions,
     Participants,
-    ReadReceipts,
     TransactionDescription,
     VerifyParticipants,
-    WriteMarkers,
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.tiers import BlockingTransactions
@@ -242,44 +236,26 @@ class Transactions:
 
     # Operations whose slot this node leads
 
-    async def execute(self, operation: CoordinatorOperation | WriteMarkers) -> object:
-        """Run an operation for the router."""
-        match operation:
-            case WriteMarkers():
-                return await self.participant.write_markers(operation)
-            case VerifyParticipants():
-                return await self._verify(operation)
-            case BeginSharedTransaction():
-                return self._begin_shared(operation)
-            case ClaimKeys():
-                return await self.keys.claim(operation)
-            case FindReceipts():
-                return await self.keys.find_receipts(operation)
-            case ReadReceipts():
-                return await self.keys.read_receipts(operation)
-            case BeginTransaction():
-                return await self._begin(operation)
-            case EndTransaction():
-                await self._end(operation)
-                return None
-            case FindOrphans(producer_id, suspects):
-                return await self._find_orphans(producer_id, suspects)
-            case AbortProducer(producer, reason):
-                name = await self.coordinator.name_of_producer(producer.producer_id)
-                return bool(name and await self.coordinator.abort(name, producer, reason))
-            case AbortTransaction(name):
-                return await self._force_abort(name)
-            case DescribeTransaction(name):
-                return self.description_of(await self._read(name))
-            case ListOpenTransactions(required_slots=required):
-                for slot in required:
-                    if slot not in self.slots:
-                        raise not_leader_error(slot)
-                table = self.coordinator.table
-                records = sorted(map(table.by_id.__getitem__, table.open_ids), key=_started_ns)
-                return list(map(self.description_of, records[:TRANSACTIONS_LISTED_MAX]))
+    async def serve_abort_producer(self, request: AbortProducer) -> bool:
+        """Abort a producer's transaction. Return False if none is ongoing."""
+        name = await self.coordinator.name_of_producer(request.producer.producer_id)
+        return bool(name and await self.coordinator.abort(name, request.producer, request.reason))
 
-    async def _verify(self, request: VerifyParticipants) -> tuple[Reason, str] | None:
+    async def serve_describe(self, name: str) -> TransactionDescription:
+        """Describe a transactional id. Raises NotFound."""
+        return self.description_of(await self._read(name))
+
+    def serve_list(self, request: ListOpenTransactions) -> list[TransactionDescription]:
+        """Return this node's oldest open transactions."""
+        for slot in request.required_slots:
+            if slot not in self.slots:
+                raise not_leader_error(slot)
+        table = self.coordinator.table
+        records = sorted(map(table.by_id.__getitem__, table.open_ids), key=_started_ns)
+        return list(map(self.description_of, records[:TRANSACTIONS_LISTED_MAX]))
+
+    async def serve_verify(self, request: VerifyParticipants) -> tuple[Reason, str] | None:
+        """Check or add a transaction's participants, and return any rejection."""
         coordinator, producer = self.coordinator, request.producer
         name = await coordinator.name_of_producer(producer.producer_id)
         if name is None or request.transactional_id not in (None, name):
@@ -294,7 +270,8 @@ class Transactions:
             return error.reason, error.detail
         return None
 
-    def _begin_shared(self, request: BeginSharedTransaction) -> Producer:
+    def serve_begin_shared(self, request: BeginSharedTransaction) -> Producer:
+        """Begin a shared transaction."""
         # The sender may have started so recently that it did not know all members.
         if not self.can_share:
             raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
@@ -309,7 +286,8 @@ class Transactions:
         except TransactionRejected as error:
             raise Unavailable(error.detail, retry_after_s=1) from error
 
-    async def _begin(self, request: BeginTransaction) -> BeginResult:
+    async def serve_begin(self, request: BeginTransaction) -> BeginResult:
+        """Begin an unshared transaction, unless its id has committed."""
         name = request.transactional_id
         try:
             record = await self.coordinator.begin_one_request(
@@ -322,7 +300,8 @@ class Transactions:
         await self.coordinator.wait_until_closed(name, _MARKERS_WAIT_S)
         return BeginResult(record.producer, record.receipt)
 
-    async def _end(self, request: EndTransaction) -> None:
+    async def serve_end(self, request: EndTransaction) -> None:
+        """Commit or abort an HTTP transaction."""
         name, is_commit = request.transactional_id, request.receipt is not None
         try:
             await self.coordinator.end_transaction(
@@ -342,7 +321,8 @@ class Transactions:
         if is_commit:
             await self.coordinator.wait_until_closed(name, _MARKERS_WAIT_S)
 
-    async def _find_orphans(self, producer_id: int, suspects: Participants) -> Participants:
+    async def serve_find_orphans(self, producer_id: int, suspects: Participants) -> Participants:
+        """Return the participants that will never get a marker."""
         # Check before the wait, which makes the deletion of an invalid record durable.
         has_invalid = self.coordinator.table.invalid.has_slot(slot_of_producer(producer_id))
         name = await self.coordinator.name_of_producer(producer_id)
@@ -353,7 +333,8 @@ class Transactions:
             record = await self.coordinator.read(name)
         return _without_marker(record, producer_id, suspects)
 
-    async def _force_abort(self, name: str) -> TransactionDescription:
+    async def serve_abort(self, name: str) -> TransactionDescription:
+        """Abort a transaction, and return its state before the abort."""
         if (record := self.coordinator.find_invalid(name)) is not None:
             await self.coordinator.delete_invalid(name)
             return self.description_of(record)

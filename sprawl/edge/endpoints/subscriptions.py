@@ -1,9 +1,12 @@
 """The ``/v1`` endpoints for subscriptions."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
+from sprawl.broker.operations.requests.subscriptions import PauseSubscription, ResumeSubscription
 from sprawl.edge.endpoints.endpoint import PAGE, TICKET, Endpoint, Parameter, integer
+from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.diagnosis import DiagnosisPage, Workers
 from sprawl.edge.v1 import diagnosis as v1_diagnosis
@@ -54,24 +57,18 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: responses.SubscriptionPage},
         errors=("invalid_parameter",),
     )
-    yield Endpoint(
-        method="PUT",
-        path=one,
-        name="put_subscription",
+    yield operation_endpoint(
+        "put_subscription",
         summary="Create a subscription. The request is idempotent.",
-        permission="consume",
         parameters=(Parameter("replace", bool, "Update the subscription if it exists."),),
         handler=v1_subscriptions.put,
         request=requests.SubscriptionConfig,
         responses={200: responses.Subscription, 201: responses.Subscription},
         errors=_SETTINGS_ERRORS,
     )
-    yield Endpoint(
-        method="PATCH",
-        path=one,
-        name="patch_subscription",
+    yield operation_endpoint(
+        "patch_subscription",
         summary="Change the given settings of a subscription, and keep the others.",
-        permission="consume",
         parameters=(Parameter("dry_run", bool, "Only return the `warnings`, and change nothing."),),
         handler=v1_subscriptions.patch,
         request=requests.SubscriptionPatch,
@@ -79,33 +76,23 @@ def endpoints() -> Iterator[Endpoint]:
         errors=(*_SETTINGS_ERRORS, "subscription_not_found"),
         since="0.5.0",
     )
-    yield Endpoint(
-        method="GET",
-        path=one,
-        name="get_subscription",
+    yield operation_endpoint(
+        "get_subscription",
         summary="Show a subscription and its backlog.",
-        permission="describe",
         handler=v1_subscriptions.get,
         responses={200: responses.Subscription},
         errors=("subscription_not_found",),
     )
-    yield Endpoint(
-        method="DELETE",
-        path=one,
-        name="delete_subscription",
+    yield operation_endpoint(
+        "delete_subscription",
         summary="Delete a subscription. Host-only without authentication.",
-        permission="own",
         handler=v1_subscriptions.delete,
         responses={204: None},
         errors=("subscription_not_found", "forbidden"),
-        guard="local",
     )
-    yield Endpoint(
-        method="POST",
-        path=f"{one}:pull",
-        name="pull",
+    yield operation_endpoint(
+        "pull",
         summary="Lease messages, after acknowledging any in `ack_ids`.",
-        permission="consume",
         handler=v1_subscriptions.pull,
         parameters=(
             _WORKER_NAME,
@@ -128,12 +115,11 @@ def endpoints() -> Iterator[Endpoint]:
             "unavailable",
         ),
     )
-    yield Endpoint(
+    yield operation_endpoint(
+        "pull",
         method="GET",
-        path=f"{one}:pull",
         name="stream_subscription",
         summary="Stream messages as server-sent events, as NDJSON or over a WebSocket.",
-        permission="consume",
         handler=v1_subscriptions.stream,
         parameters=(
             Parameter("max", integer(1, PULL_MESSAGES_MAX), "Maximum unacknowledged messages."),
@@ -152,12 +138,9 @@ def endpoints() -> Iterator[Endpoint]:
             "invalid_parameter",
         ),
     )
-    yield Endpoint(
-        method="POST",
-        path=f"{one}:seek",
-        name="seek",
+    yield operation_endpoint(
+        "seek",
         summary="Move to an offset, time or cursor, cancelling leases in the affected partitions.",
-        permission="manage",
         handler=v1_subscriptions.seek,
         request=requests.Seek,
         responses={200: responses.Subscription},
@@ -173,34 +156,30 @@ def endpoints() -> Iterator[Endpoint]:
             "subscription_conflict",
         ),
     )
-    for verb, summary, handler in (
-        ("pause", "Pause delivery.", v1_subscriptions.pause),
-        ("resume", "Resume delivery.", v1_subscriptions.resume),
+    for verb, summary, kind in (
+        ("pause", "Pause delivery.", PauseSubscription),
+        ("resume", "Resume delivery.", ResumeSubscription),
     ):
-        yield Endpoint(
-            method="POST",
-            path=f"{one}:{verb}",
-            name=verb,
+        yield operation_endpoint(
+            verb,
             summary=summary,
-            permission="manage",
-            handler=handler,
+            handler=partial(v1_subscriptions.change, kind),
             request=requests.Nothing,
             responses={200: responses.Subscription},
             errors=("bad_json", "invalid_member", "subscription_not_found"),
         )
-    for verb, summary, handler in (
-        ("ack", "Acknowledge messages.", v1_subscriptions.ack),
-        ("nack", "Request redelivery of messages.", v1_subscriptions.nack),
-        ("extend", "Extend the leases of messages.", v1_subscriptions.extend),
-        ("term", "Send messages to the dead-letter topic.", v1_subscriptions.term),
+    for verb, summary in (
+        ("ack", "Acknowledge messages."),
+        ("nack", "Request redelivery of messages."),
+        ("extend", "Extend the leases of messages."),
+        ("term", "Send messages to the dead-letter topic."),
     ):
-        yield Endpoint(
-            method="POST",
+        yield operation_endpoint(
+            "ack",
             path=f"{one}:{verb}",
             name=verb,
             summary=summary,
-            permission="consume",
-            handler=handler,
+            handler=partial(v1_subscriptions.settle, requests.ACK_REQUESTS[verb]),
             parameters=(_WORKER_NAME,) if verb == "extend" else (),
             request=requests.ACK_REQUESTS[verb],
             responses={200: responses.Verdicts},

@@ -14,6 +14,7 @@ from sprawl.edge.endpoints.endpoint import (
     Parameter,
     integer,
 )
+from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.fields import Binary
@@ -164,12 +165,9 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         guard="local",
     )
-    yield Endpoint(
-        method="POST",
-        path=f"{topic}:purge",
-        name="purge_topic",
+    yield operation_endpoint(
+        "purge_topic",
         summary="Remove a topic's messages, keeping its settings and offsets. Host-only without authentication.",
-        permission="manage",
         handler=topics.purge,
         request=TopicPurge,
         responses={200: responses.Topic, 202: responses.Topic},
@@ -182,18 +180,14 @@ def endpoints() -> Iterator[Endpoint]:
             "offset_out_of_range",
             "forbidden",
         ),
-        guard="local",
         since="0.2.0",
     )
-    yield Endpoint(
-        method="PUT",
-        path=topic,
-        name="put_topic",
+    yield operation_endpoint(
+        "put_topic",
         summary=(
             "Create or update a topic. `replicas` is a minimum: every topic has three, or one per "
             "storage node in a smaller cluster. The response lists them."
         ),
-        permission="manage",
         handler=topics.put,
         parameters=(
             Parameter(
@@ -240,16 +234,12 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: responses.Topic},
         errors=("invalid_topic", "invalid_parameter", "topic_not_found"),
     )
-    yield Endpoint(
-        method="DELETE",
-        path=topic,
-        name="delete_topic",
+    yield operation_endpoint(
+        "delete_topic",
         summary="Delete a topic. Host-only without authentication.",
-        permission="manage",
         handler=topics.delete,
         responses={204: None},
         errors=("invalid_topic", "topic_not_found", "forbidden"),
-        guard="local",
     )
     yield Endpoint(
         method="POST",

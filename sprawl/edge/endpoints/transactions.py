@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter
+from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.schemas.transactions import (
     Transaction,
@@ -79,13 +80,9 @@ def endpoints() -> Iterator[Endpoint]:
         errors=("not_available", "transaction_not_found"),
         since="0.3.0",
     )
-    yield Endpoint(
-        method="POST",
-        path=f"{one}:abort",
-        name="abort_transaction",
+    yield operation_endpoint(
+        "abort_transaction",
         summary="Abort an open transaction and fence its producer.",
-        permission="admin",
-        guard="local",
         handler=transactions.abort,
         request=Nothing,
         responses={200: Transaction},

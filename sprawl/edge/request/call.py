@@ -12,6 +12,9 @@ from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message
 from sprawl.broker.node_view import NodeView
+from sprawl.broker.operation_table.execution import execute
+from sprawl.broker.operation_table.row import Execution
+from sprawl.broker.operations.requests.base import Caller, Operation, Result
 from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
 from sprawl.security.principal import Principal
@@ -121,6 +124,14 @@ class Call(Struct, kw_only=True):
     def view(self) -> NodeView:
         """The node's identity, settings and state."""
         return self.broker.view
+
+    def execution(self) -> Execution:
+        """Return the context in which an operation runs for this client."""
+        return Execution(self.broker, Caller(self.principal, self.peer), warnings=self.warnings)
+
+    async def run(self, operation: Operation[Result]) -> Result:
+        """Authorize and run an operation on this node, to which the engine routed the request."""
+        return await execute(self.execution(), operation)
 
     def take_body(self) -> bytes:
         """Return the body and release it. A handler that waits must not keep it in memory."""

@@ -3,27 +3,21 @@
 The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
 """
 
-import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Final
 
 import orjson
 from msgspec import UNSET, to_builtins
 
 from sprawl._native import Credit
-from sprawl.broker.subscriptions.acks import AckCommand
-from sprawl.broker.subscriptions.pull import Consumer, Pulls, WorkerIdentity
-from sprawl.broker.subscriptions.pull_ids import PullKey
+from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerIdentity
+from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
 from sprawl.delivery.rpc.messages import Form, Verb
 from sprawl.delivery.subscriptions.consumer import PulledBatch
-from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.json_body import convert
 from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 from sprawl.security.principal import Principal
-
-_PULL_ID_REGEX: Final = re.compile(rb"[!-~]{1,64}")
 
 
 def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
@@ -35,27 +29,6 @@ def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> Wor
     by_name = dict(headers)
     prefetches = by_name.get(b"prefetch", b"").lower() == b"true"
     return WorkerIdentity(by_name.get(b"worker-name", b""), address, prefetches)
-
-
-def pull_key(
-    headers: Iterable[tuple[bytes, bytes]], live: LiveSubscription, principal: Principal | None
-) -> PullKey | None:
-    """Return the key of a pull that has a ``Pull-Id`` header. Raises InvalidRequest."""
-    if (pull_id := dict(headers).get(b"pull-id")) is None:
-        return None
-    if _PULL_ID_REGEX.fullmatch(pull_id) is None:
-        raise InvalidRequest(
-            f"Pull-Id is {pull_id[:80].decode('latin-1')!r}; use 1 to 64 printable ASCII "
-            "characters without spaces",
-            code="invalid_parameter",
-        )
-    return PullKey("" if principal is None else principal.name, live.number, pull_id)
-
-
-def pull_bytes_max(requested: int, principal: Principal | None) -> int:
-    """Limit a pull to one second of the read quota, because the next one may carry its acks."""
-    rate = 0 if principal is None else principal.quotas.read_bytes_per_s
-    return min(requested, rate or requested)
 
 
 def open_consumer(

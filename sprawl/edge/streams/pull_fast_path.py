@@ -8,11 +8,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.access import may_consume
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
-from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
-from sprawl.broker.subscriptions.pull_ids import PullKey
+from sprawl.broker.subscriptions.pull import Pulls, pull_bytes_max
+from sprawl.broker.subscriptions.pull_ids import PullKey, pull_key
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -20,8 +21,6 @@ from sprawl.edge.request.consumer_requests import (
     encode_pull_response,
     identify_worker,
     open_consumer,
-    pull_bytes_max,
-    pull_key,
 )
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
@@ -114,7 +113,7 @@ class PullFastPath:
         headers = request.headers
         principal = None if connection.guard is None else connection.guard.principal
         try:
-            key = pull_key(headers, live, principal)
+            key = pull_key(dict(headers).get(b"pull-id"), live, principal)
         except InvalidRequest:
             return False
         if key is not None and key in self._pulls.ids:

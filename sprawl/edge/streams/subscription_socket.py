@@ -15,8 +15,9 @@ from typing import Any, Final
 import orjson
 
 from sprawl._native import Credit
+from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.acks import Acks, Applied
-from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions.consumer import STALLED_CONSUMER_MESSAGE
 from sprawl.edge.request.consumer_requests import ack_command, grant_credit
 from sprawl.edge.request.json_body import convert, parse, unknown_field

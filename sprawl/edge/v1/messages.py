@@ -6,14 +6,14 @@ from typing import Final
 
 import orjson
 from msgspec import UNSET
-from msgspec.structs import replace
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.message import expiry_of
-from sprawl.broker.messages.lookup import FoundMessage, parse_message_id
+from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
 from sprawl.broker.schedules.message import NAME_HEADER
+from sprawl.broker.subscriptions.access import may_change_messages, visible_status
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.client._header_names import header_values
@@ -158,9 +158,8 @@ def _expects_reply(found: FoundMessage) -> bool:
 async def explain_delivery(call: Call) -> Response:
     """Return a message's state in one subscription."""
     name = call.path["name"]
-    return json_response(
-        _describe_delivery(call, name, await call.broker.explain_delivery(name, call.path["id"]))
-    )
+    found = await call.run(ExplainDelivery(name, call.path["id"]))
+    return json_response(_describe_delivery(name, found))
 
 
 async def cancel(call: Call) -> Response:
@@ -200,20 +199,13 @@ async def _authorize_change(call: Call, request: CancelRequest, verb: str) -> tu
     wanted = None if request.subscription is UNSET else request.subscription
     candidates = await find_candidates(call, search_scope(call, topic, wanted))
     subscribers = await _subscriptions(call, candidates[0].topic, wanted)
-    if not all(_may_change(call, one) for one in subscribers):
+    if not all(may_change_messages(call.principal, one.name, one.config) for one in subscribers):
         action = f"{verb} the message in that subscription"
         if wanted is None:
             action = f"{verb} the message in all of its subscriptions; name one in `subscription`"
         raise rights.forbidden(call.principal, action)
     names = [one.name for one in subscribers]
     return await choose_unsettled(call, candidates, names), names
-
-
-def _may_change(call: Call, subscription: SubscriptionInfo) -> bool:
-    """Return True if the caller could also pull the message and acknowledge it."""
-    if subscription.config.push is not None:
-        return rights.is_admin(call.principal)
-    return rights.may_consume(call.principal, subscription.name, subscription.config.topics)
 
 
 def _is_visible(call: Call, subscription: SubscriptionInfo) -> bool:
@@ -243,26 +235,12 @@ async def _explain_in_subscriptions(
         except SprawlError as error:
             # The detail could name a dead-letter topic that the caller may not see.
             found = DeliveryStatus("unknown", f"the lookup failed with {error.code}")
-        return _describe_delivery(call, name, found)
+        return _describe_delivery(name, visible_status(call.principal, call.engine, found))
 
     return await asyncio.gather(*map(ask, names[:EXPLAIN_SUBSCRIPTIONS_MAX]))
 
 
-def _hide_dead_letter(call: Call, found: DeliveryStatus) -> DeliveryStatus:
-    """Remove what was read from a dead letter, unless the caller may read its topic."""
-    if (position := parse_message_id(found.dead_letter or "")) is None:
-        return found
-    ((_, topic, _),) = call.engine.topics_for_segment([position[0]])
-    if rights.may_read(call.principal, topic or ">"):
-        return found
-    if found.state != "dead_lettered":
-        return replace(found, dead_letter=None)
-    reason = "its dead letter is in a topic that the caller may not read"
-    return DeliveryStatus("dead_lettered", reason, redriven=found.redriven)
-
-
-def _describe_delivery(call: Call, name: str, found: DeliveryStatus) -> DeliveryExplanation:
-    found = _hide_dead_letter(call, found)
+def _describe_delivery(name: str, found: DeliveryStatus) -> DeliveryExplanation:
     return {
         "subscription": name,
         "state": found.state,

@@ -9,6 +9,7 @@ from starlette.responses import Response
 from sprawl.broker.explain.delivery import describe_state
 from sprawl.broker.explain.listing import list_messages
 from sprawl.broker.messages.lookup import format_message_id, parse_message_id
+from sprawl.broker.operations.requests.subscriptions import RetryMessages
 from sprawl.client.timestamps import format_timestamp
 from sprawl.delivery.rpc.messages import ListMessages, MessageState
 from sprawl.delivery.rpc.states import UnsettledState
@@ -22,7 +23,6 @@ from sprawl.edge.schemas.requests import Nothing
 from sprawl.errors import InvalidRequest
 from sprawl.limits import MESSAGE_LIST_PAGE_MAX
 from sprawl.native_types import ListedRecord
-from sprawl.security import rights
 
 _LIMIT_DEFAULT: Final = 100
 
@@ -53,10 +53,7 @@ async def page(call: Call) -> Response:
 async def retry(call: Call) -> Response:
     """Make every message that waits for a retry due now."""
     decode(call.body, Nothing)
-    live = call.broker.delivery.table.get(call.path["name"])
-    if live.config.push is not None and not rights.is_admin(call.principal):
-        raise rights.forbidden(call.principal, "retry a webhook's messages without the admin right")
-    return json_response({"retried": await call.broker.promotion.promote_retries(live)})
+    return json_response({"retried": await call.run(RetryMessages(call.path["name"]))})
 
 
 def _describe(

@@ -6,9 +6,10 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
-from sprawl.broker.loss_warnings.service import log_topic_warnings
 from sprawl.broker.mirrors.promotion import promote_topic
-from sprawl.broker.operations.requests.topics import PutMode
+from sprawl.broker.operation_table.execution import authorize
+from sprawl.broker.operation_table.topics import put_topic
+from sprawl.broker.operations.requests.topics import DeleteTopic, PutMode, PutTopic
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
     requests_compaction,
@@ -30,7 +31,6 @@ from sprawl.limits import (
     TOPICS_PAGE_MAX,
 )
 from sprawl.security import rights
-from sprawl.security.acls import Operation
 
 # Clients need these to route messages, so they are shown without DescribeConfigs.
 _ROUTING_SETTINGS: Final = ("partitions", "partitioner", "replicas")
@@ -40,41 +40,27 @@ async def put(call: Call) -> Response:
     """Create (201) or update (200) a topic."""
     config = decode_fields(call.body, TopicConfig)
     mode = cast("PutMode", choice(call.query, "mode", "any", get_args(PutMode)))
-    name, is_dry_run = call.path["topic"], flag(call.query, "dry_run")
-    mode = _authorized_mode(call, mode, config, is_dry_run=is_dry_run)
-    losses = (
-        []
-        if mode == "create"
-        else await call.broker.loss_warnings.check_topic(name, config, call.principal)
-    )
-    call.warnings.extend(losses)
-    if is_dry_run:
-        found, is_created = find_topic(call.engine, name), False
+    name, execution = call.path["topic"], call.execution()
+    if flag(call.query, "dry_run"):
+        authorize(execution, PutTopic(name, config))
+        if mode != "create":
+            call.warnings += await call.broker.loss_warnings.check_topic(
+                name, config, call.principal
+            )
+        found = find_topic(call.engine, name)
     else:
-        found, is_created = await call.broker.topics.put(name, config, mode)
-        log_topic_warnings(name, losses)
+        authorize(execution, operation := PutTopic(name, config, mode))
+        found = await put_topic(execution, operation)
+    losses = list(call.warnings)
     if requests_compaction(config) and tuple(call.engine.levels) == ("memory",):
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
-    if is_created:
+    if execution.status == 201:
         return json_response(_details(call, found), 201)
     details = await _current_details(call, found)
     return json_response(details | {"warnings": losses} if losses else details)
-
-
-def _authorized_mode(
-    call: Call, mode: PutMode, config: dict[str, object], *, is_dry_run: bool
-) -> PutMode:
-    """Return the mode of a PUT for a caller that may have only some parts of the manage right."""
-    name = call.path["topic"]
-    if rights.may_manage(call.principal, name):
-        return mode
-    if mode == "any" or is_dry_run:
-        mode = "create" if call.engine.topic_get(name) is None else "update"
-    rights.require_topic_change(call.principal, name, *rights.put_operations(mode, config))
-    return mode
 
 
 async def get(call: Call) -> Response:
@@ -105,7 +91,7 @@ async def page(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete a topic."""
-    await call.broker.topics.delete(call.path["topic"])
+    await call.run(DeleteTopic(call.path["topic"]))
     return Response(status_code=204)
 
 
@@ -157,7 +143,7 @@ def _details(call: Call, topic: TopicInfo) -> dict[str, object]:
     partitions = topic["partitions"]
     slots = call.view.cluster.slots([partition["slot"] for partition in partitions])
     config = {**topic["config"], "replicas": min(len(slot.replicas) for slot in slots)}
-    if not rights.may_use_topic(call.principal, topic["name"], Operation.DESCRIBE_CONFIGS):
+    if not rights.may_describe_configs(call.principal, [topic["name"]]):
         config = {key: config[key] for key in _ROUTING_SETTINGS}
     if not rights.may_describe(call.principal, topic["name"]):
         partitions = []

@@ -11,6 +11,7 @@ import pytest
 from sprawl._native import SlotTable
 from sprawl.broker.messages.publish import Record, publish
 from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import ListGroups
 from sprawl.broker.operations.requests.topics import (
@@ -296,7 +297,7 @@ async def test_a_leader_without_a_quorum_reads_only_if_it_cannot_be_replaced(
 
     use_table(pair.a, SlotTable(voters, [(0, 3, [0, 1], 3)] * SLOTS_COUNT, 3))
     peers = SimpleNamespace(missing_quorum="the other voters are down")
-    router = OperationRouter(pair.a.engine, pair.a.view, peers, execute)
+    router = OperationRouter(pair.a.engine, pair.a.view, peers, OPERATIONS, execute)
     for operation, is_allowed in ((DescribeTopic("any"), may_read), (DeleteTopic("any"), False)):
         (result,) = await asyncio.gather(router.run(operation), return_exceptions=True)
         assert getattr(result, "code", result) == ("executed" if is_allowed else "no_quorum")

@@ -9,6 +9,8 @@ from msgspec import msgpack
 
 from sprawl._native import slot_of
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.operation_table.execution import execute
+from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operations.requests.transactions import (
     BatchReceipt,
     BeginSharedTransaction,
@@ -99,7 +101,8 @@ class Node(Log):
 
     async def run(self, operation):
         self.requests.append(operation)
-        result = await self.service.execute(operation)
+        execution = Execution(SimpleNamespace(transactions=self.service), None)
+        result = await execute(execution, operation)
         if (hook := self.before_response) is not None:
             self.before_response = None
             await hook()

@@ -10,8 +10,9 @@ from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.pull import Pulls, WorkerIdentity
+from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.edge.streams import subscription_socket
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.transport.websocket import WebSocket

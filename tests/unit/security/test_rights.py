@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from sprawl._native import pattern_matches, valid_pattern
-from sprawl.edge.access.permissions import authorize
+from sprawl.broker.operation_table.permissions import authorize
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.claims import merge_rights

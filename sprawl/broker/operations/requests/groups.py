@@ -1,6 +1,6 @@
 """Operations on consumer groups."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -35,7 +35,6 @@ class GroupList(Struct, array_like=True, frozen=True):
 class ListGroups(Operation[GroupList], tag=9, frozen=True):
     """List the groups that the caller may see, of the node that serves the slot ``leader_of``."""
 
-    is_delivery: ClassVar[bool] = True
     leader_of: Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
     prefix: str
     page_token: str
@@ -49,14 +48,11 @@ class ListGroups(Operation[GroupList], tag=9, frozen=True):
 class DescribeGroupConfig(Operation[GroupConfig], tag=10, frozen=True):
     """Return a consumer group's config, which is the default if the group does not exist."""
 
-    is_delivery: ClassVar[bool] = True
     group: str
 
 
 class ConfigureGroup(Operation[GroupConfig], tag=11, frozen=True):
     """Set the given fields of a consumer group's config, and return the config."""
 
-    is_write: ClassVar[bool] = True
-    is_delivery: ClassVar[bool] = True
     group: str
     changes: dict[str, int | None]

@@ -1,13 +1,12 @@
 """Operations that ask a partition's leader about idempotency keys and their jobs."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.subscriptions import DeliveryState
 from sprawl.delivery.transactions.records import Slot
-from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX
 
 _Partition = tuple[Annotated[int, Meta(ge=0)], Annotated[int, Meta(ge=0, lt=PARTITIONS_MAX)]]
@@ -27,7 +26,6 @@ class FoundKeys(Struct, array_like=True, frozen=True):
 class CheckKeys(Operation[FoundKeys], tag=94, frozen=True):
     """Find 16-byte key hashes in a partition, once its leader knows the given layout change."""
 
-    feature: ClassVar[Feature] = Feature.JOB_IDS
     slot: Slot
     partition: _Partition
     layout_changed_ns: _Offset
@@ -40,7 +38,6 @@ class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):
     The partitions have the same leader as the slot ``leader_of``.
     """
 
-    feature: ClassVar[Feature] = Feature.JOB_IDS
     leader_of: Slot
     partitions: list[_Partition]
 
@@ -48,8 +45,6 @@ class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):
 class InspectJobs(Operation[list[DeliveryState | None]], tag=96, frozen=True):
     """Return the states of a partition's messages in a subscription, or None for a removed one."""
 
-    feature: ClassVar[Feature] = Feature.JOB_IDS
-    is_delivery: ClassVar[bool] = True
     subscription: str
     partition: _Partition
     offsets: list[_Offset]

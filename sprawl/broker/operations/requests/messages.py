@@ -1,6 +1,6 @@
 """Operations that publish, read and locate messages."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -8,7 +8,6 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.base import Operation, PartitionNumber
 from sprawl.client.routing import partition_of
 from sprawl.delivery.transactions.records import TopicPartition
-from sprawl.features import Feature
 
 _PartitionQueries = Annotated[
     list[tuple[TopicPartition, Annotated[int, Meta(ge=0, le=2**63 - 1)]]], Meta(min_length=1)
@@ -34,7 +33,6 @@ class RecordFailure(Struct, array_like=True, frozen=True):
 class PublishRecord(Operation[None], tag=6, frozen=True):
     """Durably append a one-record batch. ``key`` and ``idempotency_key`` are those of its record."""
 
-    is_write: ClassVar[bool] = True
     topic: str
     batch: bytes
     key: bytes | None
@@ -53,8 +51,6 @@ class PublishRecord(Operation[None], tag=6, frozen=True):
 class PutReply(Operation[None], tag=45, frozen=True):
     """Store a reply that the slot's previous leader held. ``author`` is the worker's credential."""
 
-    is_write: ClassVar[bool] = True
-    feature: ClassVar[Feature] = Feature.REPLY_FORWARDING
     topic: str
     reply_id: str
     reply: bytes
@@ -67,7 +63,6 @@ class PublishRecords(Operation[list[RecordFailure]], tag=40, frozen=True):
     ``partition`` only selects the leader, which partitions the records by their keys.
     """
 
-    is_write: ClassVar[bool] = True
     topic: str
     partition: PartitionNumber
     batch: bytes
@@ -91,12 +86,10 @@ class FindAppendTimes(Operation[list[int | None]], tag=43, frozen=True):
     The partitions have one leader. It may return fewer results, and None for a failed lookup.
     """
 
-    feature: ClassVar[Feature] = Feature.GROUP_DIAGNOSES
     queries: _PartitionQueries
 
 
 class FindOffsets(Operation[list[int | None]], tag=44, frozen=True):
     """Like ``FindAppendTimes``, for the first offset that has at least each timestamp, or the end."""
 
-    feature: ClassVar[Feature] = Feature.GROUP_DIAGNOSES
     queries: _PartitionQueries

@@ -1,12 +1,11 @@
 """Operations that report activity, capacity and diagnoses."""
 
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.delivery.transactions.records import Slot
-from sprawl.features import Feature
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
 from sprawl.predictor.capacity.report import NodeReport
 
@@ -62,13 +61,9 @@ class ReportActivity(Operation[ActivityReport], tag=32, frozen=True):
 class ListDiagnoses(Operation[DiagnosisPage], tag=37, frozen=True):
     """Diagnose the subscriptions after a name, on the node that leads the slot ``leader_of``."""
 
-    feature: ClassVar[Feature] = Feature.QUEUES
     leader_of: Slot
     after: str
 
 
 class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
     """Return a node's resource usage and the growth of its topics."""
-
-    is_node_local: ClassVar[bool] = True
-    feature: ClassVar[Feature] = Feature.CAPACITY_REPORTS

@@ -1,6 +1,6 @@
 """Operations on schedules."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -21,8 +21,6 @@ class ScheduleStatus(Struct, array_like=True, frozen=True):
 class PutSchedule(Operation[tuple[ScheduleStatus, bool]], tag=13, frozen=True):
     """Create or replace a schedule that the sender has validated. Return it and whether it is new."""
 
-    is_write: ClassVar[bool] = True
-    is_delivery: ClassVar[bool] = True
     name: str
     config: ScheduleConfig
 
@@ -30,22 +28,18 @@ class PutSchedule(Operation[tuple[ScheduleStatus, bool]], tag=13, frozen=True):
 class DescribeSchedule(Operation[ScheduleStatus], tag=14, frozen=True):
     """Return a schedule."""
 
-    is_delivery: ClassVar[bool] = True
     name: str
 
 
 class DeleteSchedule(Operation[None], tag=15, frozen=True):
     """Delete a schedule."""
 
-    is_write: ClassVar[bool] = True
-    is_delivery: ClassVar[bool] = True
     name: str
 
 
 class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True):
     """List the schedules in ``slots``, which one node must serve, without their messages."""
 
-    is_delivery: ClassVar[bool] = True
     slots: Annotated[list[Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]], Meta(min_length=1)]
     prefix: str
     after: str

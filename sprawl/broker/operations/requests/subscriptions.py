@@ -1,11 +1,15 @@
-"""Operations on the messages of a subscription."""
+"""Operations on a subscription and its messages."""
 
-from typing import ClassVar, Literal
+from collections.abc import Sequence
+from typing import Any, ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
 from sprawl.broker.operations.requests.base import Operation
-from sprawl.features import Feature
+from sprawl.broker.operations.requests.monitoring import Diagnosis
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.subscriptions.consumer import PulledBatch
 
 DeliveryState = Literal[
     "waiting",
@@ -54,10 +58,133 @@ class TopicBacklog(Struct, array_like=True, frozen=True):
     has_all_due_times: bool
 
 
+class AckCommand(NamedTuple):
+    """An action on leased messages.
+
+    ``seconds`` is the new lease or the redelivery delay; None uses the subscription's retry
+    schedule. ``reason`` is recorded in the dead letter, if the message becomes one.
+    ``accepts_late`` also accepts an expired lease whose message was not delivered again.
+    """
+
+    verb: Verb
+    ack_ids: Sequence[str]
+    seconds: float | None = None
+    reason: str = ""
+    accepts_late: bool = False
+
+
+class WorkerIdentity(NamedTuple):
+    """The name that a client gave itself, which may be empty, and its IP address.
+
+    A worker that ``prefetches`` may lease messages before it can start them, and confirms starts.
+    """
+
+    name: bytes
+    address: str
+    prefetches: bool = False
+
+
+class PullResult(Struct, array_like=True, frozen=True):
+    """Messages encoded as JSON for a subscription to ``topics``, and the JSON results of the acks."""
+
+    batch: PulledBatch | None
+    topics: tuple[str, ...]
+    ack_results: bytes
+    is_prefetch: bool
+
+
+class SubscriptionDescription(Struct, frozen=True):
+    """What the caller may see of a subscription. ``endpoint`` is the status of its webhook."""
+
+    config: dict[str, Any]
+    is_paused: bool
+    stats: SubscriptionStats
+    dead_letter_depth: int | None
+    disconnected: int
+    consumers: int
+    diagnosis: Diagnosis | None
+    endpoint: dict[str, Any] | None
+
+
+class PutSubscription(Operation[None], tag=120, frozen=True):
+    """Create a subscription from JSON ``fields`` whose types the sender has validated."""
+
+    subscription: str
+    fields: dict[str, Any]
+    replaces: bool = False
+
+
+class PatchSubscription(Operation[None], tag=121, frozen=True):
+    """Store ``fields``, the result of applying ``changes`` to ``base``, if that is still current."""
+
+    subscription: str
+    changes: dict[str, Any]
+    base: dict[str, Any]
+    fields: dict[str, Any]
+    replaces: ClassVar[bool] = True
+
+
+class DescribeSubscription(Operation[SubscriptionDescription], tag=122, frozen=True):
+    """Return a subscription's settings and statistics."""
+
+    subscription: str
+
+
+class DeleteSubscription(Operation[None], tag=123, frozen=True):
+    """Delete a subscription."""
+
+    subscription: str
+
+
+class SeekSubscription(Operation[None], tag=124, frozen=True):
+    """Move a subscription to a read's ``from`` position, or to (topic, partition, offset) tuples."""
+
+    subscription: str
+    start: str | list[tuple[str, int, int]]
+
+
+class PauseSubscription(Operation[None], tag=125, frozen=True):
+    """Suspend delivery."""
+
+    subscription: str
+
+
+class ResumeSubscription(Operation[None], tag=126, frozen=True):
+    """Resume delivery."""
+
+    subscription: str
+
+
+class PullMessages(Operation[PullResult], tag=127, frozen=True):
+    """Acknowledge ``ack_ids``, which empties that list, and then lease a batch."""
+
+    subscription: str
+    worker: WorkerIdentity
+    messages_max: int
+    bytes_max: int
+    wait_s: float = 0
+    lease_s: float | None = None
+    ack_ids: list[str] = []  # noqa: RUF012 # msgspec copies it
+    pull_id: bytes | None = None
+
+
+class SettleMessages(Operation[list[str]], tag=128, frozen=True):
+    """Apply an ack, nack, extend or term command, and return the result for each ack id."""
+
+    subscription: str
+    worker: WorkerIdentity
+    command: AckCommand
+
+
+class RetryMessages(Operation[int], tag=129, frozen=True):
+    """Make all messages that wait for a retry due now, and return their number."""
+
+    subscription: str
+
+
 class ExplainDelivery(Operation[DeliveryStatus], tag=8, frozen=True):
     """Explain what a subscription has done with a message."""
 
-    is_delivery: ClassVar[bool] = True
     subscription: str
     message_id: str
 
@@ -65,8 +192,6 @@ class ExplainDelivery(Operation[DeliveryStatus], tag=8, frozen=True):
 class DescribeBacklog(Operation[TopicBacklog], tag=42, frozen=True):
     """Describe a subscription's backlog in one topic."""
 
-    feature: ClassVar[Feature] = Feature.TOPIC_BACKLOGS
-    is_delivery: ClassVar[bool] = True
     subscription: str
     topic_id: int
 
@@ -74,8 +199,6 @@ class DescribeBacklog(Operation[TopicBacklog], tag=42, frozen=True):
 class CancelDelivery(Operation[CancelResult], tag=12, frozen=True):
     """Cancel a message in one subscription."""
 
-    is_write: ClassVar[bool] = True
-    is_delivery: ClassVar[bool] = True
     subscription: str
     message_id: str
 
@@ -83,7 +206,5 @@ class CancelDelivery(Operation[CancelResult], tag=12, frozen=True):
 class PromoteDelivery(Operation[PromoteResult], tag=41, frozen=True):
     """Make a delayed or retrying message due now in one subscription."""
 
-    is_write: ClassVar[bool] = True
-    is_delivery: ClassVar[bool] = True
     subscription: str
     message_id: str

@@ -1,11 +1,10 @@
 """Operations on topics and their quotas."""
 
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation, PartitionNumber
-from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX
 
 PutMode = Literal["any", "create", "update"]
@@ -55,8 +54,6 @@ class TopicList(Struct, array_like=True, frozen=True):
 class DescribeTopic(Operation[TopicDescription], tag=1, frozen=True):
     """Describe a topic as the leader of ``partition`` sees it."""
 
-    # Kafka clients poll for unknown topics, and every auto-creation starts with a miss.
-    allows_stale_errors: ClassVar[bool] = True
     topic: str
     partition: PartitionNumber = 0
 
@@ -70,7 +67,6 @@ class ListTopics(Operation[TopicList], tag=2, frozen=True):
 class PutTopic(Operation[TopicDescription], tag=3, frozen=True):
     """Create a topic or change the settings in ``config``, which the sender has validated."""
 
-    is_write: ClassVar[bool] = True
     topic: str
     config: dict[str, Any]
     mode: PutMode = "any"
@@ -79,7 +75,6 @@ class PutTopic(Operation[TopicDescription], tag=3, frozen=True):
 class DeleteTopic(Operation[str], tag=4, frozen=True):
     """Delete a topic and return its id. If ``topic_id`` is given, the topic must have that id."""
 
-    is_write: ClassVar[bool] = True
     topic: str
     topic_id: str | None = None
 
@@ -87,7 +82,6 @@ class DeleteTopic(Operation[str], tag=4, frozen=True):
 class PurgeTopic(Operation[None], tag=5, frozen=True):
     """Remove the messages below one offset per partition, if the topic's id is ``topic_id``."""
 
-    is_write: ClassVar[bool] = True
     topic: str
     topic_id: str
     below: list[Annotated[int, Meta(ge=0)]]
@@ -100,7 +94,6 @@ class ExchangeStoredBytes(Operation[_BytesByUser | None], tag=85, frozen=True):
     The result is None if the coordinator does not have that exchange.
     """
 
-    feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
     node_id: str
     by_user: _BytesByUser
     sequence: int = 0
@@ -110,6 +103,5 @@ class ExchangeStoredBytes(Operation[_BytesByUser | None], tag=85, frozen=True):
 class ReservePartitions(Operation[None], tag=86, frozen=True):
     """Count a topic as having ``count`` partitions for the quotas. A count of 0 ends that."""
 
-    feature: ClassVar[Feature] = Feature.TOPIC_QUOTAS
     topic: str
     count: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)]

@@ -1,6 +1,6 @@
 """Operations on transaction coordinators and participants."""
 
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
@@ -14,7 +14,6 @@ from sprawl.delivery.transactions.records import (
     TransactionState,
 )
 from sprawl.delivery.transactions.state_machine import Reason
-from sprawl.features import Feature
 from sprawl.security.principal import Principal
 
 
@@ -113,7 +112,6 @@ class AppendTransaction(Operation[AppendResult], tag=17, frozen=True):
     ``sender_confirms``, it follows these slots, and can confirm their commit.
     """
 
-    is_write: ClassVar[bool] = True
     producer: Producer
     batches: Annotated[list[TransactionBatch], Meta(min_length=1)]
     address: str
@@ -130,7 +128,6 @@ class AwaitStableOffsets(Operation[None], tag=18, frozen=True):
 class BeginTransaction(Operation[BeginResult], tag=20, frozen=True):
     """Begin an unshared HTTP transaction as version 0.3.0 does, unless its id has committed."""
 
-    is_write: ClassVar[bool] = True
     transactional_id: str
     partitions: tuple[TopicPartition, ...]
     owner: str
@@ -144,7 +141,6 @@ class EndTransaction(Operation[None], tag=21, frozen=True):
     A shared one gives the number of its requests, and the ``partitions`` that it has sent batches to.
     """
 
-    is_write: ClassVar[bool] = True
     transactional_id: str
     producer: Producer
     receipt: bytes | None
@@ -155,8 +151,6 @@ class EndTransaction(Operation[None], tag=21, frozen=True):
 class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
     """Begin a shared transaction under a new id. Its receipts will be kept for ``window_s``."""
 
-    is_write: ClassVar[bool] = True
-    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     transactional_id: str
     partitions: Annotated[tuple[TopicPartition, ...], Meta(min_length=1)]
     owner: str
@@ -167,8 +161,6 @@ class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
 class ClaimKeys(Operation[list[int] | UnconfirmedClaims], tag=51, frozen=True):
     """Durably claim keys of one leader for a transaction. Return the indexes of the rejected ones."""
 
-    is_write: ClassVar[bool] = True
-    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     producer_id: int
     owner: str
     window_s: Annotated[int, Meta(ge=1)]
@@ -179,8 +171,6 @@ class ClaimKeys(Operation[list[int] | UnconfirmedClaims], tag=51, frozen=True):
 class FindReceipts(Operation[KeyLookup], tag=52, frozen=True):
     """Find out whether a transaction has committed a key. One that stays open is aborted."""
 
-    is_write: ClassVar[bool] = True
-    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     key_id: str
     owner: str
 
@@ -188,8 +178,6 @@ class FindReceipts(Operation[KeyLookup], tag=52, frozen=True):
 class ReadReceipts(Operation[bytes | None], tag=53, frozen=True):
     """Return a key's receipts if this transaction commits it. One that stays open is aborted."""
 
-    is_write: ClassVar[bool] = True
-    feature: ClassVar[Feature] = Feature.SHARED_TRANSACTIONS
     producer_id: int
     key_id: str
     owner: str
@@ -201,7 +189,6 @@ class VerifyParticipants(Operation[tuple[Reason, str] | None], tag=22, frozen=Tr
     A Kafka request must also name the producer's ``transactional_id``, and may use it as ``principal``.
     """
 
-    is_write: ClassVar[bool] = True
     producer: Producer
     participants: Participants
     adds_participants: bool = False
@@ -217,7 +204,6 @@ class WriteMarkers(Operation[list[int]], tag=23, frozen=True):
     The receiver must first confirm the commit of ``unconfirmed_decision``, or else skip all slots.
     """
 
-    is_write: ClassVar[bool] = True
     marker: Marker
     participants: Participants
     leader_epochs: Annotated[dict[Slot, int], Meta(min_length=1)]
@@ -229,7 +215,6 @@ class WriteMarkers(Operation[list[int]], tag=23, frozen=True):
 class FindOrphans(Operation[Participants], tag=24, frozen=True):
     """Return the participants that will never get a marker from this producer's coordinator."""
 
-    is_write: ClassVar[bool] = True
     producer_id: int
     participants: Participants
 
@@ -237,14 +222,12 @@ class FindOrphans(Operation[Participants], tag=24, frozen=True):
 class AbortTransaction(Operation[TransactionDescription], tag=25, frozen=True):
     """Abort an ongoing transaction and fence its producer. Return the state before the abort."""
 
-    is_write: ClassVar[bool] = True
     transactional_id: str
 
 
 class AbortProducer(Operation[bool], tag=26, frozen=True):
     """Abort a producer's transaction like a timeout does. Return False if none is ongoing."""
 
-    is_write: ClassVar[bool] = True
     producer: Producer
     reason: str
 
@@ -261,19 +244,3 @@ class ListOpenTransactions(Operation[list[TransactionDescription]], tag=28, froz
     leader_of: Slot
     required_slots: tuple[Slot, ...] = ()
     """The request fails unless the node serves these slots."""
-
-
-CoordinatorOperation = (
-    BeginTransaction
-    | EndTransaction
-    | BeginSharedTransaction
-    | ClaimKeys
-    | FindReceipts
-    | ReadReceipts
-    | VerifyParticipants
-    | FindOrphans
-    | AbortTransaction
-    | AbortProducer
-    | DescribeTransaction
-    | ListOpenTransactions
-)

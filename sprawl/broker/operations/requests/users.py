@@ -1,12 +1,11 @@
 """Operations that change and distribute the cluster's users."""
 
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.delivery.state.users import RANGES_COUNT, UsersVersion
-from sprawl.features import Feature
 
 
 class UserChanges(Struct, array_like=True, frozen=True):
@@ -33,13 +32,10 @@ class UsersWritten(Struct, array_like=True, frozen=True):
 class GetUsersVersion(Operation[UsersVersion], tag=91, frozen=True):
     """Return the version that includes every completed change to users."""
 
-    feature: ClassVar[Feature] = Feature.USERS
-
 
 class WatchUsers(Operation[UserChanges], tag=92, frozen=True):
     """Confirm that a node has applied ``version``, and wait up to ``wait_s`` for a newer one."""
 
-    feature: ClassVar[Feature] = Feature.USERS
     node_id: str
     version: UsersVersion
     digests: Annotated[list[bytes], Meta(min_length=RANGES_COUNT, max_length=RANGES_COUNT)]
@@ -49,8 +45,6 @@ class WatchUsers(Operation[UserChanges], tag=92, frozen=True):
 class WriteUsers(Operation[UsersWritten | None], tag=93, frozen=True):
     """Replace user records. If one differs from the expected value, do nothing and return None."""
 
-    feature: ClassVar[Feature] = Feature.USERS
-    is_write: ClassVar[bool] = True
     writes: list[UserWrite]
 
 

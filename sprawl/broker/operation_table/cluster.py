@@ -1,0 +1,114 @@
+"""The operations on consumer groups, schedules and users, and the reports of nodes."""
+
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operations.requests import groups, monitoring, schedules, users
+from sprawl.broker.operations.routing import BY_SLOT, COORDINATOR, Route
+from sprawl.delivery.groups.configs import GroupConfig
+from sprawl.delivery.groups.offsets import group_subscription_name, slot_of_group
+from sprawl.delivery.state.records import slot_of_subscription
+from sprawl.errors import NotAvailable
+from sprawl.features import Feature
+from sprawl.predictor.capacity.report import NodeReport
+from sprawl.security import rights
+from sprawl.security.audit import body_fields
+
+_BY_GROUP: Final = Route(lambda op, _: slot_of_group(op.group), is_delivery=True)
+_SCHEDULE_PATH: Final = "/v1/schedules/{schedule}"
+
+
+def _check_group_reader(it: Execution, op: groups.DescribeGroupConfig) -> None:
+    if not rights.may_describe_group_config(it.principal, op.group):
+        raise rights.forbidden(it.principal, f"see consumer group {op.group[:256]!r}")
+
+
+def _check_group_admin(it: Execution, op: groups.ConfigureGroup) -> None:
+    if not rights.may_configure_group(it.principal, op.group):
+        action = f"configure consumer group {op.group[:256]!r} without the admin right"
+        raise rights.forbidden(it.principal, action)
+
+
+def _group_config(
+    it: Execution, op: groups.DescribeGroupConfig | groups.ConfigureGroup
+) -> GroupConfig:
+    it.broker.delivery.require_local_slot(group_subscription_name(op.group))
+    return it.broker.groups.configs.get(op.group)
+
+
+async def _configure_group(it: Execution, op: groups.ConfigureGroup) -> GroupConfig:
+    updated = replace(_group_config(it, op), **op.changes)
+    it.broker.groups.configure(op.group, updated)
+    await it.broker.wait_durable()
+    return updated
+
+
+def _report_capacity(it: Execution, _: monitoring.ReportCapacity) -> NodeReport:
+    if it.broker.predictor is None:
+        raise NotAvailable("its predictor is off (SPRAWL_ENABLE_AI)")
+    return it.broker.predictor.capacity_report(it.broker.view.node_id)
+
+
+# A schedule's author and topic decide the other rights, so its handler checks them.
+_schedule: Final = partial(
+    Row[Any],
+    route=Route(lambda op, _: slot_of_subscription(op.name), is_delivery=True),
+    handler=lambda it, op: it.broker.schedules.execute(op, it.principal),
+    permission="authenticated",
+)
+_schedule_change: Final = partial(_schedule, is_write=True, permission="publish")
+_users: Final = partial(
+    Row[Any],
+    route=COORDINATOR,
+    handler=lambda it, op: it.broker.user_coordinator.execute(op),
+    feature=Feature.USERS,
+)
+
+ROWS: Final[tuple[Row[Any], ...]] = (
+    Row(
+        groups.ListGroups,
+        BY_SLOT._replace(is_delivery=True),
+        lambda it, op: it.broker.group_listing.local_page(it.principal, op),
+        permission="authenticated",
+        audit=Audit("list_groups", "GET", "/v1/consumer-groups"),
+    ),
+    Row(
+        groups.DescribeGroupConfig,
+        _BY_GROUP,
+        _group_config,
+        permission="authenticated",
+        check=_check_group_reader,
+        audit=Audit("get_group_config", "KAFKA", "DescribeConfigs"),
+    ),
+    Row(
+        groups.ConfigureGroup,
+        _BY_GROUP,
+        _configure_group,
+        is_write=True,
+        permission="authenticated",
+        check=_check_group_admin,
+        audit=Audit("configure_group", "KAFKA", "AlterConfigs"),
+        audit_fields=lambda op: {"group": op.group} | body_fields(op.changes),
+    ),
+    _schedule_change(schedules.PutSchedule, audit=Audit("put_schedule", "PUT", _SCHEDULE_PATH)),
+    _schedule_change(
+        schedules.DeleteSchedule, audit=Audit("delete_schedule", "DELETE", _SCHEDULE_PATH)
+    ),
+    _schedule(schedules.DescribeSchedule, audit=Audit("get_schedule", "GET", _SCHEDULE_PATH)),
+    _schedule(schedules.ListSchedules, route=Route(lambda op, _: op.slots[0], is_delivery=True)),
+    _users(users.GetUsersVersion),
+    _users(users.WatchUsers),
+    _users(users.WriteUsers, is_write=True),
+    Row(
+        monitoring.ListDiagnoses,
+        BY_SLOT,
+        lambda it, op: it.broker.diagnoses.local_page(it.principal, op.after),
+        feature=Feature.QUEUES,
+        permission="authenticated",
+    ),
+    Row(monitoring.ReportActivity, BY_SLOT, lambda it, op: it.broker.activity.report(op)),
+    Row(monitoring.ReportCapacity, None, _report_capacity, feature=Feature.CAPACITY_REPORTS),
+)

@@ -1,0 +1,190 @@
+"""The operations that publish, read, lease, settle and locate messages.
+
+The engine serves clients' publishes and reads, and most pulls and acks take a fast path.
+"""
+
+from functools import partial
+from typing import Any, Final
+
+import orjson
+
+from sprawl._native import slot_of
+from sprawl.broker.explain.delivery import DeliveryExplainer
+from sprawl.broker.messages.publish import publish_local, publish_records_local
+from sprawl.broker.messages.read import read_local
+from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operation_table.subscriptions import PATH, subscription_row
+from sprawl.broker.operation_table.topics import BY_PARTITION
+from sprawl.broker.operations.requests import idempotency_keys as keys
+from sprawl.broker.operations.requests import messages, subscriptions
+from sprawl.broker.operations.requests.subscriptions import AckCommand
+from sprawl.broker.operations.routing import BY_SLOT, BY_SUBSCRIPTION, BY_TOPIC, Route
+from sprawl.broker.subscriptions import access
+from sprawl.broker.subscriptions.pull import pull_bytes_max
+from sprawl.broker.subscriptions.pull_ids import pull_key
+from sprawl.delivery.rpc.messages import EXTENDING_VERBS
+from sprawl.features import Feature
+from sprawl.security import rights
+
+_BY_FIRST_QUERY: Final = Route(lambda op, _: op.queries[0][0].slot)
+
+
+def _check_auto_create(it: Execution, op: messages.PublishRecord | messages.PublishRecords) -> None:
+    rights.require_publish(it.principal, op.topic)
+    if it.broker.engine.topic_get(op.topic) is None:
+        rights.require_auto_create(it.principal, op.topic)
+
+
+def _check_message_change(it: Execution, op: Any) -> None:
+    access.require_change_messages(it.principal, it.broker.delivery, op.subscription)
+
+
+async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.PullResult:
+    pulls, has_acked = it.broker.pulls, bool(op.ack_ids)
+    live, options = pulls.open(
+        op.subscription,
+        "json",
+        op.worker,
+        messages_max=op.messages_max,
+        bytes_max=pull_bytes_max(op.bytes_max, it.principal),
+        lease_s=op.lease_s,
+    )
+    key = pull_key(op.pull_id, live, it.principal) if live.config.ack == "explicit" else None
+    results = b"[]"
+    if has_acked:
+        results = orjson.dumps(
+            await it.broker.acks.execute(live.name, AckCommand("ack", op.ack_ids))
+        )
+        op.ack_ids.clear()  # Release their memory before the wait.
+    if key is None:
+        batch = await pulls.pull(live, options, op.wait_s, has_acked=has_acked)
+    else:
+        batch = await it.broker.idempotent_pulls.pull(
+            live, options, op.wait_s, key, has_acked=has_acked
+        )
+    if batch and live.config.ack == "auto":
+        it.after_response = partial(pulls.confirm_sent, live, options)
+    return subscriptions.PullResult(batch, live.config.topics, results, options.is_prefetch)
+
+
+async def _settle(it: Execution, op: subscriptions.SettleMessages) -> list[str]:
+    if op.command.verb in EXTENDING_VERBS:
+        it.broker.pulls.record_extension(op.subscription, op.worker, op.command.seconds or 0)
+    return await it.broker.acks.execute(op.subscription, op.command)
+
+
+async def _explain(
+    it: Execution, op: subscriptions.ExplainDelivery
+) -> subscriptions.DeliveryStatus:
+    broker = it.broker
+    broker.delivery.require_local_slot(op.subscription)
+    live = broker.delivery.table.get(op.subscription)
+    explainer = DeliveryExplainer(
+        live,
+        broker.engine,
+        broker.disk_waits,
+        broker.operations,
+        broker.redrives,
+        broker.partitions,
+    )
+    return access.visible_status(
+        it.principal, broker.engine, await explainer.explain(op.message_id)
+    )
+
+
+async def _inspect_jobs(it: Execution, op: keys.InspectJobs) -> object:
+    it.broker.delivery.require_local_slot(op.subscription)
+    return await it.broker.key_checks.inspect_jobs(op)
+
+
+_publish: Final = partial(Row[Any], is_write=True, permission="publish", check=_check_auto_create)
+_change: Final = partial(
+    Row[Any],
+    route=BY_SUBSCRIPTION,
+    is_write=True,
+    permission="consume",
+    check=_check_message_change,
+)
+_find: Final = partial(
+    Row[Any],
+    route=_BY_FIRST_QUERY,
+    handler=lambda it, op: it.broker.time_lookup.serve(op),
+    feature=Feature.GROUP_DIAGNOSES,
+)
+_job_ids: Final = partial(Row[Any], feature=Feature.JOB_IDS)
+
+ROWS: Final[tuple[Row[Any], ...]] = (
+    _publish(
+        messages.PublishRecord,
+        Route(lambda op, engine: slot_of(op.topic, op.partition(engine) or 0)),
+        lambda it, op: publish_local(
+            it.broker.engine, it.broker.disk_waits, op, it.broker.view.now_ns()
+        ),
+    ),
+    _publish(
+        messages.PublishRecords,
+        BY_PARTITION,
+        lambda it, op: publish_records_local(
+            it.broker.engine, it.broker.disk_waits, op, it.broker.view.now_ns()
+        ),
+    ),
+    Row(
+        messages.ReadPartition,
+        BY_PARTITION,
+        lambda it, op: read_local(
+            it.broker.engine, it.broker.disk_waits, op, it.broker.view.now_ns
+        ),
+        permission="fetch",
+    ),
+    Row(
+        messages.PutReply,
+        BY_TOPIC,
+        lambda it, op: it.broker.replies.put(op.topic, op.reply_id, op.reply, op.author),
+        feature=Feature.REPLY_FORWARDING,
+        is_write=True,
+    ),
+    _find(messages.FindAppendTimes),
+    _find(messages.FindOffsets),
+    subscription_row(
+        subscriptions.PullMessages,
+        handler=_pull,
+        wait_s=lambda op: op.wait_s,
+        permission="consume",
+        audit=Audit("pull", "POST", f"{PATH}:pull"),
+    ),
+    subscription_row(
+        subscriptions.SettleMessages,
+        handler=_settle,
+        permission="consume",
+        audit=Audit("ack", "POST", f"{PATH}:ack"),
+    ),
+    _change(
+        subscriptions.RetryMessages,
+        handler=lambda it, op: it.broker.promotion.promote_retries(
+            it.broker.delivery.table.get(op.subscription)
+        ),
+        feature=Feature.SUBSCRIPTION_OPERATIONS,
+        audit=Audit("retry_messages", "POST", f"{PATH}:retry"),
+        audit_fields=lambda _: {},
+    ),
+    _change(
+        subscriptions.CancelDelivery,
+        handler=lambda it, op: it.broker.cancellation.cancel_as_owner(op),
+    ),
+    _change(
+        subscriptions.PromoteDelivery,
+        handler=lambda it, op: it.broker.promotion.promote_as_owner(op),
+    ),
+    Row(
+        subscriptions.ExplainDelivery,
+        BY_SUBSCRIPTION,
+        _explain,
+        permission="consume",
+        audit=Audit("explain_delivery", "GET", f"{PATH}/messages/{{id}}"),
+    ),
+    _job_ids(
+        keys.CheckKeys, Route(lambda op, _: op.slot), lambda it, op: it.broker.key_checks.serve(op)
+    ),
+    _job_ids(keys.FindSettledOffsets, BY_SLOT, lambda it, op: it.broker.settled_offsets.serve(op)),
+    _job_ids(keys.InspectJobs, BY_SUBSCRIPTION, _inspect_jobs),
+)

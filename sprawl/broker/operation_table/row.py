@@ -1,0 +1,58 @@
+"""The columns of the operation table."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Generic, NamedTuple
+
+from sprawl.broker.operation_table.permissions import Permission
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.routing import Request, Routing
+from sprawl.broker.services import BrokerServices
+from sprawl.security.acls import Operation
+from sprawl.security.principal import Principal
+
+
+@dataclass(slots=True)
+class Execution:
+    """One run of an operation, for a client or, without a ``caller``, for the node itself.
+
+    A handler sets the other fields. ``status`` is the HTTP status, which the audit record has too.
+    """
+
+    broker: BrokerServices
+    caller: Caller | None
+    status: int = 200
+    warnings: list[str] = field(default_factory=list)
+    after_response: Callable[[], None] | None = None
+
+    @property
+    def principal(self) -> Principal | None:
+        """The caller's identity, or None if it has all rights."""
+        return None if self.caller is None else self.caller.principal
+
+
+class Audit(NamedTuple):
+    """An operation's action in the audit log, and the route under which it is recorded."""
+
+    name: str
+    method: str
+    path: str
+
+
+@dataclass(frozen=True)
+class Row(Routing[Request], Generic[Request]):
+    """One operation. Its ``handler`` returns the result, or an awaitable of it."""
+
+    handler: Callable[[Execution, Request], object]
+    _: KW_ONLY
+    permission: Permission = "admin"
+    """The right on the request's topic or subscription. HTTP checks it before it reads the body."""
+    permission_parts: tuple[Operation, ...] = ()
+    """The parts of ``manage`` on a topic that may suffice. ``check`` decides which are needed."""
+    check: Callable[[Execution, Request], None] | None = None
+    """Raises NotAllowed if the request's other fields need a right that the caller lacks."""
+    is_host_only: bool = False
+    """Whether, with authentication off, the client must be on its node's host."""
+    audit: Audit | None = None
+    audit_fields: Callable[[Request], Mapping[str, object]] | None = None
+    """Makes the leader record a routed change. Without it, only an HTTP request is recorded."""

@@ -1,0 +1,232 @@
+"""The operations that create, change and delete subscriptions. A change is durable on return."""
+
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from sprawl.broker.diagnosis.workers import count_consumers
+from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operations.requests import subscriptions as requests
+from sprawl.broker.operations.routing import BY_SUBSCRIPTION
+from sprawl.broker.services import BrokerServices
+from sprawl.broker.subscriptions import access
+from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
+from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
+from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
+from sprawl.broker.subscriptions.default_start import default_start_of_put
+from sprawl.broker.topics.names import check_topic_name
+from sprawl.cluster.view import ClusterView
+from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
+from sprawl.delivery.state.redrive_topics import reject_redrive_topic
+from sprawl.errors import Conflict, NotAvailable, SprawlError
+from sprawl.features import Feature, describe_requirement, require_feature
+from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.security import rights
+from sprawl.security.audit import body_fields
+
+PATH: Final = "/v1/subscriptions/{name}"
+_Put = requests.PutSubscription | requests.PatchSubscription
+
+
+class ConcurrentEdit(Conflict):
+    """The settings that a patch was applied to have been replaced."""
+
+
+def _check_patch(it: Execution, op: requests.PatchSubscription) -> None:
+    # Otherwise a patch without effect would confirm a setting that the caller may not see.
+    if not op.changes.keys().isdisjoint(("push", "dead_letter")):
+        access.require_manage(it.principal, it.broker.delivery, op.subscription)
+
+
+def _require_put(it: Execution, op: _Put, config: SubscriptionConfig) -> None:
+    """Check what depends on the stored settings, which another request may change during a wait."""
+    broker, name = it.broker, op.subscription
+    if (
+        isinstance(op, requests.PatchSubscription)
+        and broker.delivery.table.get(name).config.document() != op.base
+    ):
+        detail = f"subscription {name} was changed meanwhile; apply the patch again"
+        raise ConcurrentEdit(detail, code="subscription_conflict")
+    access.require_put(
+        it.principal, broker.authenticator, broker.engine, broker.delivery, name, config
+    )
+
+
+async def validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
+    """Return the requested settings with their defaults, if the caller may store them."""
+    broker, name, fields, replaces = it.broker, op.subscription, op.fields, op.replaces
+    check_name(name)
+    config = read_config(name, fields)
+    if "dead_letter" in fields:
+        check_topic_name(config.dead_letter, location="/dead_letter")
+    reject_redrive_topic(config.dead_letter, location="/dead_letter")
+    live = broker.delivery.table.by_name.get(name)
+    stored = None if live is None else live.config
+    if "max_in_flight" not in fields:
+        config = with_default_in_flight(broker.view.cluster, config, None if replaces else stored)
+    if "from" not in fields:
+        start = await default_start_of_put(
+            broker.engine, it.principal, config, stored, replaces=replaces
+        )
+        config = replace(config, start=start)
+    _require_put(it, op, config)
+    _require_supported_options(broker.view.cluster, config)
+    if config.push is not None:
+        await broker.push.check(name, config.push)
+    if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
+        await _check_cursor(broker, config.start)
+    elif "from" in fields and config.start != broker.delivery.table.get(name).config.start:
+        reason = "it applies only to added topics; use seek to move the subscription"
+        it.warnings.append(f"field from was ignored: {reason}")
+    return config
+
+
+def _require_supported_options(cluster: ClusterView, config: SubscriptionConfig) -> None:
+    """Raise NotAvailable if a member that became the owner would not keep one of the options."""
+    if config.max_in_flight > SUBSCRIPTION_IN_FLIGHT_MAX:
+        what = f"a max_in_flight above {SUBSCRIPTION_IN_FLIGHT_MAX}"
+        require_feature(cluster, Feature.JOB_STATE, what)
+    concurrency = PUSH_CONCURRENCY_DEFAULT if config.push is None else config.push.concurrency
+    is_set = {
+        "fair": config.fair,
+        "max_in_flight_per_key": config.max_in_flight_per_key > 0,
+        "push.concurrency": concurrency != PUSH_CONCURRENCY_DEFAULT,
+    }
+    options = [name for name in is_set if is_set[name]]
+    if options and (older := cluster.members_without(Feature.QUEUES)):
+        raise NotAvailable(
+            f"{describe_requirement(Feature.QUEUES, ', '.join(options))}. "
+            f"Nodes to upgrade: {', '.join(sorted(older))}"
+        )
+
+
+async def _put(it: Execution, op: _Put) -> None:
+    delivery, name, replaces = it.broker.delivery, op.subscription, op.replaces
+    config = await validated_config(it, op)
+    if replaces:
+        it.warnings += await it.broker.loss_warnings.check_subscription(name, config)
+    known = delivery.table.by_name.get(name)
+    if replaces and known is not None and known.config.dead_letter != config.dead_letter:
+        # A dead letter that is being stored during the change could reach both topics.
+        with suppress(SprawlError):
+            await flush_dead_letters(delivery, name)
+    positions = None
+    if delivery.adds_topics_at_start(name, config, replaces=replaces):
+        positions = await delivery.positions.resolve(name, config, config.start)
+    _require_put(it, op, config)
+    creator = it.principal.name if it.principal else ""
+    outcome = delivery.put(name, config, replaces=replaces, positions=positions, creator=creator)
+    it.status = 201 if outcome == "created" else 200
+    it.broker.push.sync_subscription(name)
+    await it.broker.wait_propagated()
+
+
+async def _describe(
+    it: Execution, op: requests.DescribeSubscription
+) -> requests.SubscriptionDescription:
+    broker, live = it.broker, it.broker.delivery.table.get(op.subscription)
+    stats = await broker.delivery.stats(live)
+    return requests.SubscriptionDescription(
+        stats=stats,
+        dead_letter_depth=await broker.dead_letter_depth.measure(live),
+        diagnosis=await broker.diagnoses.diagnose(live, stats, it.principal),
+        config=access.visible_config(it.principal, live.name, live.config).document(),
+        is_paused=live.is_paused,
+        disconnected=live.disconnected,
+        consumers=count_consumers(broker.delivery.workers, live, stats),
+        # The status can quote the webhook's address.
+        endpoint=broker.push.circuit_status(live.name) if rights.is_admin(it.principal) else None,
+    )
+
+
+async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
+    it.broker.delivery.delete(op.subscription)
+    it.status = 204
+    it.broker.push.sync_subscription(op.subscription)
+    await it.broker.wait_propagated()
+
+
+async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
+    delivery, name = it.broker.delivery, op.subscription
+    if isinstance(op.start, str) and name in delivery:
+        await _check_cursor(it.broker, op.start)
+    await flush_dead_letters(delivery, name, op.start)
+    # The subscription may have been replaced during the waits.
+    access.require_manage(it.principal, delivery, name)
+    await seek_subscription(delivery, name, op.start)
+    await it.broker.wait_propagated()
+
+
+async def _check_cursor(broker: BrokerServices, start: str) -> None:
+    positions, now_ns = broker.delivery.positions, broker.view.now_ns()
+    await reject_diverged_cursor(broker.engine, broker.disk_waits, positions, start, now_ns)
+
+
+async def _pause(it: Execution, op: Any, *, is_paused: bool) -> None:
+    it.broker.delivery.pause(op.subscription, is_paused=is_paused)
+    await it.broker.wait_propagated()
+
+
+subscription_row: Final = partial(
+    Row[Any], route=BY_SUBSCRIPTION, feature=Feature.SUBSCRIPTION_OPERATIONS, is_write=True
+)
+_change: Final = partial(subscription_row, permission="manage", audit_fields=lambda _: {})
+
+ROWS: Final[tuple[Row[Any], ...]] = (
+    _change(
+        requests.PutSubscription,
+        handler=_put,
+        permission="consume",
+        audit=Audit("put_subscription", "PUT", PATH),
+        audit_fields=lambda op: (
+            ({"query.replace": "true"} if op.replaces else {}) | body_fields(op.fields)
+        ),
+    ),
+    _change(
+        requests.PatchSubscription,
+        handler=_put,
+        permission="consume",
+        check=_check_patch,
+        audit=Audit("patch_subscription", "PATCH", PATH),
+        audit_fields=lambda op: body_fields(op.changes),
+    ),
+    subscription_row(
+        requests.DescribeSubscription,
+        handler=_describe,
+        is_write=False,
+        permission="describe",
+        audit=Audit("get_subscription", "GET", PATH),
+    ),
+    _change(
+        requests.DeleteSubscription,
+        handler=_delete,
+        permission="own",
+        is_host_only=True,
+        audit=Audit("delete_subscription", "DELETE", PATH),
+    ),
+    _change(
+        requests.SeekSubscription,
+        handler=_seek,
+        audit=Audit("seek", "POST", f"{PATH}:seek"),
+        audit_fields=lambda op: body_fields(
+            {"from" if isinstance(op.start, str) else "offsets": op.start}
+        ),
+    ),
+    _change(
+        requests.PauseSubscription,
+        handler=partial(_pause, is_paused=True),
+        audit=Audit("pause", "POST", f"{PATH}:pause"),
+    ),
+    _change(
+        requests.ResumeSubscription,
+        handler=partial(_pause, is_paused=False),
+        audit=Audit("resume", "POST", f"{PATH}:resume"),
+    ),
+    Row(
+        requests.DescribeBacklog,
+        BY_SUBSCRIPTION,
+        lambda it, op: it.broker.loss_warnings.describe_backlog(op),
+        feature=Feature.TOPIC_BACKLOGS,
+    ),
+)

@@ -1,0 +1,142 @@
+"""The operations on topics and their quotas."""
+
+from typing import Any, Final
+
+from sprawl._native import slot_of
+from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.loss_warnings.service import log_topic_warnings
+from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operations.requests import topics as requests
+from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
+from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
+from sprawl.features import Feature
+from sprawl.security import rights
+from sprawl.security.acls import Operation
+from sprawl.security.audit import body_fields
+
+_PATH: Final = "/v1/topics/{topic}"
+
+
+def _partition_slot(op: Any, engine: Engine) -> int:
+    # The leader of partition 0 knows whether a topic that is unknown here exists.
+    known = engine.topic_get(op.topic) if op.partition else None
+    is_known = known is not None and op.partition < len(known["partitions"])
+    return slot_of(op.topic, op.partition if is_known else 0)
+
+
+BY_PARTITION: Final = Route(_partition_slot)
+
+
+def _check_describe(it: Execution, op: requests.DescribeTopic) -> None:
+    if not rights.may_describe_configs(it.principal, [op.topic]):
+        raise rights.forbidden(it.principal, f"describe {op.topic[:256]!r}")
+
+
+def _check_put(it: Execution, op: requests.PutTopic) -> None:
+    needed = rights.put_operations(_allowed_mode(it, op), op.config)
+    rights.require_topic_change(it.principal, op.topic, *needed)
+
+
+def _check_delete(it: Execution, op: requests.DeleteTopic | requests.PurgeTopic) -> None:
+    rights.require_topic_change(it.principal, op.topic, Operation.DELETE)
+
+
+def _allowed_mode(it: Execution, op: requests.PutTopic) -> requests.PutMode:
+    """Narrow ``any`` for a caller that has only some parts of the manage right."""
+    if op.mode != "any" or rights.may_manage(it.principal, op.topic):
+        return op.mode
+    return "create" if it.broker.engine.topic_get(op.topic) is None else "update"
+
+
+async def put_topic(it: Execution, op: requests.PutTopic) -> TopicInfo:
+    """Apply an authorized request, and return the topic with the details that HTTP shows."""
+    mode = _allowed_mode(it, op)
+    if mode != "create":
+        it.warnings += await it.broker.loss_warnings.check_topic(op.topic, op.config, it.principal)
+    topic, is_created = await it.broker.topics.put(op.topic, op.config, mode)
+    log_topic_warnings(op.topic, it.warnings)
+    it.status = 201 if is_created else 200
+    return topic
+
+
+async def _put(it: Execution, op: requests.PutTopic) -> requests.TopicDescription:
+    return describe_topic(await put_topic(it, op), it.broker.view.cluster)
+
+
+async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
+    it.status = 204
+    return await it.broker.topics.delete(op.topic, op.topic_id)
+
+
+async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
+    it.status = 200 if await it.broker.topics.purge(op.topic, op.below, op.topic_id) else 202
+
+
+ROWS: Final[tuple[Row[Any], ...]] = (
+    Row(
+        requests.DescribeTopic,
+        BY_PARTITION,
+        lambda it, op: describe_topic(
+            find_topic(it.broker.engine, op.topic), it.broker.view.cluster
+        ),
+        # Kafka clients poll for unknown topics, and every auto-creation starts with a miss.
+        allows_stale_errors=True,
+        permission="authenticated",
+        check=_check_describe,
+        audit=Audit("get_topic_config", "GET", _PATH),
+    ),
+    Row(
+        requests.ListTopics,
+        COORDINATOR,
+        lambda it, op: list_topics(it.broker.engine, op.page_token),
+    ),
+    Row(
+        requests.PutTopic,
+        BY_TOPIC,
+        _put,
+        is_write=True,
+        permission="manage",
+        permission_parts=(Operation.CREATE, Operation.ALTER, Operation.ALTER_CONFIGS),
+        check=_check_put,
+        audit=Audit("put_topic", "PUT", _PATH),
+        audit_fields=lambda op: (
+            ({} if op.mode == "any" else {"query.mode": op.mode}) | body_fields(op.config)
+        ),
+    ),
+    Row(
+        requests.DeleteTopic,
+        BY_TOPIC,
+        _delete,
+        is_write=True,
+        permission="manage",
+        permission_parts=(Operation.DELETE,),
+        check=_check_delete,
+        is_host_only=True,
+        audit=Audit("delete_topic", "DELETE", _PATH),
+        audit_fields=lambda _: {},
+    ),
+    Row(
+        requests.PurgeTopic,
+        BY_TOPIC,
+        _purge,
+        is_write=True,
+        permission="manage",
+        permission_parts=(Operation.DELETE,),
+        check=_check_delete,
+        is_host_only=True,
+        audit=Audit("purge_topic", "POST", f"{_PATH}:purge"),
+        audit_fields=lambda op: body_fields({"topic_id": op.topic_id, "below": op.below}),
+    ),
+    Row(
+        requests.ExchangeStoredBytes,
+        COORDINATOR,
+        lambda it, op: it.broker.topics.quotas.serve_exchange(op),
+        feature=Feature.TOPIC_QUOTAS,
+    ),
+    Row(
+        requests.ReservePartitions,
+        COORDINATOR,
+        lambda it, op: it.broker.topics.quotas.serve_reservation(op),
+        feature=Feature.TOPIC_QUOTAS,
+    ),
+)
