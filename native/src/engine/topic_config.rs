@@ -2,10 +2,13 @@
 use super::Engine;
 use crate::errors::to_py;
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
-use sprawl_core::log::{CleanupPolicy, Config, Feature, Level, Log, PutOutcome, TopicDefaults};
+use pyo3::types::{PyBool, PyDict, PyString};
+use sprawl_core::log::{
+    CleanupPolicy, Config, Feature, Level, Log, PutOutcome, TaggedSettings, TaggedValue, TopicDefaults,
+};
 use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
+use std::sync::Arc;
 
 #[pymethods]
 impl Engine {
@@ -78,6 +81,7 @@ impl Engine {
             was_compacted: old.may_have_compacted() && !cleanup_policy.compacts(),
             tombstone_retention_s: member(config, "tombstone_retention_s", old.tombstone_retention_s)?,
             min_compaction_lag_s: member(config, "min_compaction_lag_s", old.min_compaction_lag_s)?,
+            tagged: updated_tagged(config, &old)?,
             ..old.clone()
         };
         new.kafka = super::kafka_config::updated(config, &old, &new)?;
@@ -87,6 +91,38 @@ impl Engine {
             PutOutcome::Updated => Ok("updated"),
             PutOutcome::Same => Ok("same"),
         }
+    }
+}
+
+/// Applies the `tagged` member of an update, in which `None` removes a setting.
+fn updated_tagged(config: &Bound<'_, PyDict>, old: &Config) -> PyResult<Option<Arc<TaggedSettings>>> {
+    let Some(changes) = config.get_item("tagged")? else { return Ok(old.tagged.clone()) };
+    let mut settings = old.tagged.as_deref().cloned().unwrap_or_default();
+    for (name, value) in changes.cast_into::<PyDict>()? {
+        let name: String = name.extract()?;
+        if value.is_none() {
+            settings.0.remove(&name);
+        } else if value.is_instance_of::<PyBool>() {
+            settings.0.insert(name, TaggedValue::Boolean(value.extract()?));
+        } else if value.is_instance_of::<PyString>() {
+            settings.0.insert(name, TaggedValue::Text(value.extract()?));
+        } else {
+            settings.0.insert(name, TaggedValue::Integer(value.extract()?));
+        }
+    }
+    Ok((!settings.0.is_empty()).then(|| Arc::new(settings)))
+}
+
+/// Adds a tagged setting to a topic's `config`. A dot in its name separates an object from its field.
+fn set_tagged(members: &Bound<'_, PyDict>, name: &str, value: &TaggedValue) -> PyResult<()> {
+    if let Some((parent, field)) = name.split_once('.') {
+        let object = members.call_method1("setdefault", (parent, PyDict::new(members.py())))?;
+        return set_tagged(&object.cast_into::<PyDict>()?, field, value);
+    }
+    match value {
+        TaggedValue::Boolean(value) => members.set_item(name, value),
+        TaggedValue::Integer(value) => members.set_item(name, value),
+        TaggedValue::Text(value) => members.set_item(name, value),
     }
 }
 
@@ -167,6 +203,9 @@ pub fn to_dict<'py>(py: Python<'py>, config: &Config, log: &Log) -> PyResult<Bou
     }
     if let Some(kafka) = &config.kafka {
         members.set_item("kafka", super::kafka_config::to_dict(py, kafka)?)?;
+    }
+    for (name, value) in config.tagged.iter().flat_map(|tagged| &tagged.0) {
+        set_tagged(&members, name, value)?;
     }
     Ok(members)
 }

@@ -144,6 +144,9 @@ impl Log {
         if config.mirror.is_some() || config.uses_record_time {
             self.replication.features.require(Feature::MIRRORS, "a topic with mirror or time_basis")?;
         }
+        if config.tagged.is_some() {
+            self.replication.features.require(Feature::TAGGED_SETTINGS, "this topic setting")?;
+        }
         let config = &self.with_earlier_layouts(name, config, now_ns);
         self.storage.dedup.record_topic_config(config);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));

@@ -21,6 +21,7 @@ impl Feature {
     pub const STREAM_POSITIONS: Self = Self(11);
     pub const JOB_IDS: Self = Self(12);
     pub const JOB_STATE: Self = Self(12);
+    pub const TAGGED_SETTINGS: Self = Self(12);
 }
 
 /// The features that the cluster's oldest member allows.

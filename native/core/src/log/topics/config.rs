@@ -3,6 +3,7 @@
 use super::earlier_layouts::EarlierLayouts;
 use super::kafka_config::KafkaConfig;
 use super::mirror::Mirror;
+use super::tagged::TaggedSettings;
 use crate::limits::PARTITIONS_MAX;
 use crate::log::disk::durability_level::Level;
 use crate::partitioner::Partitioner;
@@ -104,6 +105,8 @@ pub struct Config {
     pub mirror: Option<Arc<Mirror>>,
     /// The settings that follow Kafka's topic configuration, or `None` if they are the default.
     pub kafka: Option<Arc<KafkaConfig>>,
+    /// The settings that have no field here, or `None` if they are the default.
+    pub tagged: Option<Arc<TaggedSettings>>,
     /// The earlier partition counts and partitioners, if any. The log maintains them.
     pub earlier_layouts: Option<Arc<EarlierLayouts>>,
 }
@@ -131,6 +134,7 @@ impl Default for Config {
             uses_record_time: false,
             mirror: None,
             kafka: None,
+            tagged: None,
             earlier_layouts: None,
         }
     }
@@ -223,5 +227,6 @@ pub fn check_config(config: &Config) -> Result<(), Problem> {
         }
     }
     config.mirror.as_deref().map_or(Ok(()), Mirror::check)?;
+    config.tagged.as_deref().map_or(Ok(()), TaggedSettings::check)?;
     config.kafka.as_deref().map_or(Ok(()), KafkaConfig::check)
 }

@@ -14,6 +14,7 @@ pub(super) mod new_record;
 pub(super) mod quota_table;
 pub(super) mod record;
 pub(super) mod record_kinds;
+pub(super) mod tagged;
 mod token_index;
 pub(super) mod ttl_history;
 

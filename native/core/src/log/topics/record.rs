@@ -4,9 +4,11 @@ use super::config::{check_config, CleanupPolicy, Config};
 use super::earlier_layouts::EarlierLayouts;
 use super::kafka_config::KafkaConfig;
 use super::mirror::Mirror;
+use super::tagged::TaggedSettings;
 use crate::limits::{TTL_HISTORY_MAX, TTL_S_MAX};
 use crate::log::disk::durability_level::Level;
 use crate::partitioner::Partitioner;
+use std::sync::Arc;
 
 /// Key length of a topic record. Other internal records must use different lengths.
 pub(crate) const TOPIC_KEY_LEN: usize = 8;
@@ -29,19 +31,14 @@ const RETENTION_ACKNOWLEDGED: u8 = 8;
 /// Flag: the earlier layouts follow the Kafka settings, if any.
 const HAS_EARLIER_LAYOUTS: u8 = 16;
 
+/// Flag: the tagged settings follow the earlier layouts, if any. This was the last unused flag.
+const HAS_TAGGED_SETTINGS: u8 = 32;
+
 /// Flag: the mirror setting directly precedes the name.
 const HAS_MIRROR: u8 = 64;
 
 /// Flag: the topic's time basis is the record timestamp.
 const USES_RECORD_TIME: u8 = 128;
-
-const KNOWN_FLAGS: u8 = HAS_PURGE
-    | HAS_KEY_SETTINGS
-    | HAS_KAFKA_SETTINGS
-    | RETENTION_ACKNOWLEDGED
-    | HAS_EARLIER_LAYOUTS
-    | HAS_MIRROR
-    | USES_RECORD_TIME;
 
 /// Size of the fixed fields, which precede the TTL history.
 const RECORD_LEN: usize = 4 + 4 + 4 + 8 * 8;
@@ -122,6 +119,10 @@ impl TopicRecord {
             out[3] |= HAS_EARLIER_LAYOUTS;
             earlier.encode(&mut out);
         }
+        if let Some(tagged) = &config.tagged {
+            out[3] |= HAS_TAGGED_SETTINGS;
+            tagged.encode(&mut out);
+        }
         if config.retention_acknowledged {
             out[3] |= RETENTION_ACKNOWLEDGED;
         }
@@ -148,7 +149,7 @@ impl TopicRecord {
     pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let id = u64::from_be_bytes(key.try_into().ok()?);
         let (bytes, rest) = value.split_first_chunk::<RECORD_LEN>()?;
-        if bytes[0] != VERSION || bytes[2] > 2 || bytes[3] & !KNOWN_FLAGS != 0 {
+        if bytes[0] != VERSION || bytes[2] > 2 {
             return None;
         }
         let (count, rest) = rest.split_first_chunk()?;
@@ -162,21 +163,11 @@ impl TopicRecord {
         } else {
             split_key_settings(rest)?
         };
-        let (kafka, rest) = if bytes[3] & HAS_KAFKA_SETTINGS == 0 {
-            (None, rest)
-        } else {
-            KafkaConfig::split(rest).map(|(kafka, rest)| (Some(kafka.into()), rest))?
-        };
-        let (earlier_layouts, rest) = if bytes[3] & HAS_EARLIER_LAYOUTS == 0 {
-            (None, rest)
-        } else {
-            EarlierLayouts::split(rest).map(|(earlier, rest)| (Some(earlier.into()), rest))?
-        };
-        let (mirror, name) = if bytes[3] & HAS_MIRROR == 0 {
-            (None, rest)
-        } else {
-            Mirror::split(rest).map(|(mirror, name)| (Some(mirror.into()), name))?
-        };
+        let (kafka, rest) = split_section(bytes[3] & HAS_KAFKA_SETTINGS, rest, KafkaConfig::split)?;
+        let (earlier_layouts, rest) =
+            split_section(bytes[3] & HAS_EARLIER_LAYOUTS, rest, EarlierLayouts::split)?;
+        let (tagged, rest) = split_section(bytes[3] & HAS_TAGGED_SETTINGS, rest, TaggedSettings::split)?;
+        let (mirror, name) = split_section(bytes[3] & HAS_MIRROR, rest, Mirror::split)?;
         crate::ids::valid_topic(name).ok()?;
         let level = match bytes[1] {
             0 => None,
@@ -204,6 +195,7 @@ impl TopicRecord {
             uses_record_time: bytes[3] & USES_RECORD_TIME != 0,
             mirror,
             kafka,
+            tagged,
             earlier_layouts,
             ..key_settings
         };
@@ -212,6 +204,18 @@ impl TopicRecord {
         let (created_ns, deleted_ns) = (signed(6), signed(7));
         Some(Self { id, name: name.into(), config, created_ns, deleted_ns, ttl_history })
     }
+}
+
+/// Decodes a section with `split` unless its `flag` is 0, and returns it with the bytes that follow.
+fn split_section<'a, T>(
+    flag: u8,
+    bytes: &'a [u8],
+    split: impl FnOnce(&'a [u8]) -> Option<(T, &'a [u8])>,
+) -> Option<(Option<Arc<T>>, &'a [u8])> {
+    if flag == 0 {
+        return Some((None, bytes));
+    }
+    split(bytes).map(|(section, rest)| (Some(section.into()), rest))
 }
 
 fn encode_key_settings(config: &Config) -> Vec<u8> {
@@ -260,6 +264,7 @@ fn decode_ttl_history(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::TaggedValue;
 
     #[test]
     fn topic_record_round_trips_and_rejects_invalid_bytes() {
@@ -278,7 +283,15 @@ mod tests {
             mirror: Some(
                 Mirror { cluster_id: "east".into(), topic_id: "é".into(), is_promoted: true }.into(),
             ),
-            kafka: Some(std::sync::Arc::new(KafkaConfig {
+            tagged: Some(Arc::new(TaggedSettings(
+                [
+                    ("flag".into(), TaggedValue::Boolean(true)),
+                    ("retention.number".into(), TaggedValue::Integer(-2)),
+                    ("text".into(), TaggedValue::Text("é".into())),
+                ]
+                .into(),
+            ))),
+            kafka: Some(Arc::new(KafkaConfig {
                 uses_append_time: true,
                 timestamp_after_max_ms: Some(0),
                 hints: [("segment.ms".into(), "1".into())].into(),
