@@ -617,7 +617,7 @@ impl Subscription {
     }
 
     fn follow_clock(&self) {
-        let lag_ns = self.engine.get().lock().edge.log.storage.clock.lag_ns;
+        let lag_ns = self.engine.get().lock().edge.log.storage.clock.behind_wall_ns;
         self.lock().subscription.set_clock_lag(lag_ns);
     }
 

@@ -94,7 +94,7 @@ fn stored<'py>(
     result.set_item("ttl_s", found.ttl_s)?;
     result.set_item("append_ns", found.append_ns)?;
     let pairs = found.headers.iter().map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default()));
-    result.set_item("due_ns", log.storage.clock.due_ns(pairs, found.append_ns))?;
+    result.set_item("due_ns", log.storage.clock.reported_due_ns(pairs, found.append_ns))?;
     Ok(Some(result.into_any()))
 }
 

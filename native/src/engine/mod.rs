@@ -121,7 +121,7 @@ impl Engine {
 
     fn set_clock_lead(&self, lead_ns: i64) {
         let clock = &mut self.lock().edge.log.storage.clock;
-        (clock.lead_ns, clock.lag_ns) = (lead_ns.max(0), lead_ns.saturating_neg().max(0));
+        (clock.ahead_of_wall_ns, clock.behind_wall_ns) = (lead_ns.max(0), lead_ns.saturating_neg().max(0));
     }
 
     fn has_ttls(&self) -> bool {

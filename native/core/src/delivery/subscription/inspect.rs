@@ -55,7 +55,7 @@ impl Subscription {
         let records = batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten();
         for record in records.filter(|record| record.offset as u64 >= from) {
             let (offset, due_ns) =
-                (record.offset as u64, log.storage.clock.due_ns(record.headers, append_ns));
+                (record.offset as u64, log.storage.clock.reported_due_ns(record.headers, append_ns));
             let found = source.progress.state_of(&self.policy, offset, key_hash(&record), due_ns, now_ns);
             let Some(state) = found.delivery_state() else { continue };
             let is_expired = ttl_s.is_some_and(|ttl_s| is_over(expiry_ns(record.ttl_s, ttl_s, append_ns)));

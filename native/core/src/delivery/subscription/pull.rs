@@ -80,7 +80,7 @@ impl Subscription {
         let mut pass = Pass::new((clock, encoded, keys), request, now_ns, out);
         self.apply_features(log);
         self.take_updates(log);
-        self.set_clock_lag(log.storage.clock.lag_ns);
+        self.set_clock_lag(log.storage.clock.behind_wall_ns);
         self.expire(now_ns);
         self.reads.cancel_deleted(log, &mut self.sources, &mut self.ready);
         self.release_suspect(log);

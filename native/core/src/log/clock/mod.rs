@@ -1,4 +1,13 @@
 //! The log's clock, which never moves backward, and conversions between time units.
+//!
+//! After a clock step, node time differs from the wall clock for a while. A delayed message then has
+//! three due times, all in node time. Otherwise they are equal.
+//!
+//! | Function | Corrected if node time is | Used for |
+//! |---|---|---|
+//! | [`delay::due_ns`] | never | Stored schedules, whose order must not change |
+//! | [`LogClock::reported_due_ns`] | ahead | Describing a message in the API |
+//! | [`LogClock::delivery_ns`] | ahead or behind | Deciding whether to deliver a message now |
 
 pub(super) mod downtime;
 
@@ -22,14 +31,19 @@ pub(crate) fn seconds(count: u64) -> i64 {
     i64::try_from(count.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX / 4)
 }
 
+/// Returns whether the value of a delay header is a time of the wall clock, rather than a duration.
+fn is_absolute(value: &[u8]) -> bool {
+    value.starts_with(AT_PREFIX.as_bytes())
+}
+
 /// Node time as the log has seen it.
 #[derive(Default)]
 pub struct LogClock {
     now_ns: i64,
-    /// How far node time is ahead of the wall clock, or 0. See [`LogClock::due_ns`].
-    pub lead_ns: i64,
-    /// How far node time is behind a confirmed wall clock, or 0. See [`LogClock::delivery_ns`].
-    pub lag_ns: i64,
+    /// How far node time is ahead of the wall clock, or 0.
+    pub ahead_of_wall_ns: i64,
+    /// How far node time is behind a wall clock that the cluster has confirmed, or 0.
+    pub behind_wall_ns: i64,
     /// Downtime intervals, which do not count toward data removal.
     pub downtime: Downtime,
     /// When this node last learned that an operator accepted a loss of messages, or 0.
@@ -58,19 +72,17 @@ impl LogClock {
         (end_ns.saturating_sub(noted_ns) >= seconds(skew_s_min)).then_some(noted_ns)
     }
 
-    /// Like [`delay::due_ns`], but later by as much as node time has run ahead of the wall clock.
-    ///
-    /// The result changes with [`LogClock::lead_ns`], so it must not order a persisted schedule.
-    pub fn due_ns<'a>(
+    /// Returns a record's due time as the API reports it, or `None` if it is not delayed.
+    pub fn reported_due_ns<'a>(
         &self,
         mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
         append_ns: i64,
     ) -> Option<i64> {
         let (_, value) = headers.find(|(name, value)| is_delay_header(name, value))?;
-        self.parse_due(value, append_ns).filter(|due_ns| *due_ns > append_ns)
+        self.parse_reported_due(value, append_ns).filter(|due_ns| *due_ns > append_ns)
     }
 
-    /// Like [`LogClock::due_ns`], but a delivery time is earlier by as much as node time lags.
+    /// Returns the node time from which a record may be delivered, or `None` if it is not delayed.
     pub fn delivery_ns<'a>(
         &self,
         mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
@@ -84,22 +96,24 @@ impl LogClock {
     #[inline]
     #[must_use]
     pub fn differs_from_wall_clock(&self) -> bool {
-        self.lead_ns != 0 || self.lag_ns != 0
+        self.ahead_of_wall_ns != 0 || self.behind_wall_ns != 0
     }
 
+    /// Converts the value of a delay header to a delivery time. Returns `None` if it is malformed.
     pub(super) fn parse_delivery(&self, value: &[u8], append_ns: i64) -> Option<i64> {
-        let lag_ns = if value.starts_with(AT_PREFIX.as_bytes()) { self.lag_ns } else { 0 };
-        Some(self.parse_due(value, append_ns)?.saturating_sub(lag_ns))
+        // A relative delay counts from the append time, which is equally far behind.
+        let earlier_by_ns = if is_absolute(value) { self.behind_wall_ns } else { 0 };
+        Some(self.parse_reported_due(value, append_ns)?.saturating_sub(earlier_by_ns))
     }
 
-    fn parse_due(&self, value: &[u8], append_ns: i64) -> Option<i64> {
+    fn parse_reported_due(&self, value: &[u8], append_ns: i64) -> Option<i64> {
         let due_ns = delay::parse(value, append_ns)?;
-        let mut lead_ns = self.lead_ns;
-        if lead_ns != 0 && !value.starts_with(AT_PREFIX.as_bytes()) {
+        let mut later_by_ns = self.ahead_of_wall_ns;
+        if later_by_ns != 0 && !is_absolute(value) {
             // Only a jump after the publish shortens a relative delay. Jumps are recorded as downtime.
-            lead_ns = lead_ns.min(self.downtime.kept_until(append_ns, due_ns) - due_ns);
+            later_by_ns = later_by_ns.min(self.downtime.kept_until(append_ns, due_ns) - due_ns);
         }
-        Some(due_ns.saturating_add(lead_ns))
+        Some(due_ns.saturating_add(later_by_ns))
     }
 
     /// Returns the latest time at which the log may have lost committed messages, or 0. A restore

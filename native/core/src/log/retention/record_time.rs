@@ -44,8 +44,10 @@ impl Log {
         }
         let age_ns = seconds(config.retention_age_s);
         let plain_ns = clock.now_ns().saturating_sub(age_ns);
-        let cutoff_ns =
-            clock.downtime.kept_since(clock.now_ns(), age_ns).min(plain_ns.saturating_sub(clock.lead_ns));
+        let cutoff_ns = clock
+            .downtime
+            .kept_since(clock.now_ns(), age_ns)
+            .min(plain_ns.saturating_sub(clock.ahead_of_wall_ns));
         let downtime_ns = clock.downtime.spans().iter().map(|(start_ns, end_ns)| end_ns - start_ns).sum();
         Some(TimestampCutoff {
             age_ms: millis(age_ns),

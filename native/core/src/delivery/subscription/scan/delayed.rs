@@ -33,7 +33,7 @@ impl Scan<'_> {
         if self.source.progress.is_promoted(offset) {
             return false;
         }
-        let wait_ns = if self.log.storage.clock.lag_ns > 0 {
+        let wait_ns = if self.log.storage.clock.behind_wall_ns > 0 {
             // A relative delay is released early, but does not depend on the wall clock.
             left_ns
         } else {
