@@ -44,6 +44,7 @@ from sprawl.limits import (
     DISK_PAGE_BYTES,
     WORKER_NICENESS,
 )
+from sprawl.native_types import ReadRequest
 from tests.support.ports import free_port
 
 MIB = 1 << 20
@@ -302,16 +303,8 @@ class BucketReader:
                 place = manifest.locate(topic_id, partition, offset, 0, 0, 0)
                 assert place is not None
                 data = self._get(manifest, *place)
-                assert manifest.page(
-                    place[0],
-                    data,
-                    topic_id,
-                    partition,
-                    offset,
-                    0,
-                    1000,
-                    DISK_PAGE_BYTES,
-                )
+                request = ReadRequest(topic_id, partition, offset, 0, last + 1, 1000)
+                assert manifest.page(place[0], data, request, DISK_PAGE_BYTES)
                 return
         raise AssertionError(f"no segment has offset {offset}")
 

@@ -36,6 +36,7 @@ from sprawl.native_types import (
     ReplicaPosition,
     ResizedBatch,
     TimestampScanStep,
+    UploadContext,
 )
 
 __version__: str
@@ -1741,7 +1742,11 @@ class Engine:
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:
-        """Create or update a topic. Raises InvalidRequest, Conflict or RateLimited."""
+        """Create or update a topic. Raises InvalidRequest, Conflict or RateLimited.
+
+        ``config`` has the fields of ``PUT /v1/topics/{topic}``, with 0 for unlimited. Omitted ones
+        keep their value. Its member ``tagged`` sets tagged settings by name, or removes them (None).
+        """
 
     def topic_get(self, name: str) -> TopicInfo | None:
         """Return a topic's configuration and partitions, or None if it does not exist."""
@@ -3157,31 +3162,18 @@ def are_buffers_equal(left: _Buffer, right: _Buffer) -> bool:
 def build_segments(
     parts: Sequence[_Buffer],
     topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
-    covered: Sequence[tuple[int, int]] = ...,
-    epoch: int = 0,
-    slots: Sequence[int] | None = None,
-    aborted: Sequence[tuple[int, int, int, int]] = ...,
-    start_offsets: Sequence[tuple[int, int, int]] = ...,
-    classes: Sequence[tuple[int, int]] = ...,
+    context: UploadContext = ...,
     yield_point: Callable[[], None] | None = None,
-    *,
-    compresses_lightly: bool = False,
 ) -> tuple[list[_Cover], list[tuple[bytes, Slice]]]:
     """Convert a window to Parquet and return its coverage and (manifest, file) pairs.
 
     ``parts`` holds envelopes in log order. ``topics`` must list each topic as (id, name, TTL
-    history); a name of None omits its records. ``covered`` gives the last uploaded sequence per
-    slot, up to which data is omitted. Coverage is (slot, highest epoch, first sequence, last
-    sequence), inclusive, and applies once all segments are durable. With ``slots``, the entries of
-    other slots are verified and omitted. Markers get no rows, nor do the transactional batches in
-    ``aborted``, which comes from ``Engine.aborted_batches``, nor the records below
-    ``start_offsets`` (topic id, partition, offset). ``classes`` has (topic id, retention class); a
-    class with at least 1 MiB gets its own files. ``yield_point`` is called between chunks of work.
-    With ``compresses_lightly``, values that would shrink by less than 30% are not compressed.
+    history); a name of None omits its records. Coverage is (slot, highest epoch, first sequence,
+    last sequence), inclusive, and applies once all segments are durable. Markers get no rows.
+    ``yield_point`` is called between chunks of work.
 
-    The output is deterministic, and keys depend on the leader ``epoch`` (0 if there was no earlier
-    leader). Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt envelope, an unlisted
-    topic or out-of-order offsets.
+    The output is deterministic. Releases the GIL from 64 KiB. Raises LogDamaged for a corrupt
+    envelope, an unlisted topic or out-of-order offsets.
     """
 
 @final
@@ -3307,22 +3299,12 @@ class SegmentManifest:
         """Return (start, length, end offset) of a partition's row groups from an offset and time."""
 
     def page(
-        self,
-        at: int,
-        data: bytes,
-        topic_id: int,
-        partition: int,
-        offset: int,
-        since_ns: int,
-        records_max: int,
-        bytes_max: int,
-        end: int | None = None,
+        self, at: int, data: bytes, request: ReadRequest, bytes_max: int
     ) -> tuple[bytes, int, int] | None:
         """Decode a page and return its envelopes, the offset to continue at, and the record count.
 
-        ``data`` is the range from ``locate``, starting at ``at``.
-        Stops after ``records_max`` records (0 for no limit) or about
-        ``bytes_max`` bytes, but not before the first record. Omits the offsets from ``end``.
+        ``data`` is the range from ``locate``, starting at ``at``. Stops after ``request.records``
+        records (0 for no limit) or about ``bytes_max`` bytes, but not before the first record.
         Releases the GIL. Raises LogDamaged if the bytes do not match the manifest.
         """
 

@@ -1,9 +1,11 @@
 """The named tuples that ``sprawl._native`` returns and accepts.
 
 ``native/src/named_tuples.rs`` declares the same fields, and importing the extension fails if they
-differ. They are not a wire or storage format, and orjson cannot encode them.
+differ (``native/src/segment.rs`` declares ``UploadContext``). They are not a wire or storage
+format, and orjson cannot encode them.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 
@@ -350,3 +352,22 @@ class TimestampScanStep(NamedTuple):
     largest: tuple[int, int]
     """The largest timestamp of a readable record and its first offset, or -1 for both."""
     is_corrupt: bool
+
+
+class UploadContext(NamedTuple):
+    """The leader epoch, upload progress, aborted transactions and retention for ``build_segments``."""
+
+    epoch: int = 0
+    """The leader epoch, which is part of the object keys. 0 if there was no earlier leader."""
+    covered: Sequence[tuple[int, int]] = ()
+    """The last uploaded sequence per slot. Entries up to it are omitted."""
+    slots: Sequence[int] | None = None
+    """If given, the entries of other slots are verified and omitted."""
+    aborted: Sequence[tuple[int, int, int, int]] = ()
+    """The result of ``Engine.aborted_batches``. These transactional batches get no rows."""
+    start_offsets: Sequence[tuple[int, int, int]] = ()
+    """Each is (topic id, partition, offset). Lower offsets get no rows."""
+    classes: Sequence[tuple[int, int]] = ()
+    """Each is (topic id, retention class). A class with at least 1 MiB gets its own files."""
+    compresses_lightly: bool = False
+    """Do not compress values that would shrink by less than 30%."""

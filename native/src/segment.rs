@@ -12,7 +12,7 @@ use sprawl_core::segment::{
 
 use crate::codec::released;
 use crate::errors::to_py;
-use crate::named_tuples::CloudSpan;
+use crate::named_tuples::{CloudSpan, ReadRequest};
 use crate::scheduling::call_yield_point;
 use crate::slice::{Slice, View};
 
@@ -62,16 +62,27 @@ pub fn from_range(range: CloudSpan) -> PartitionRange {
 type PyParts<'py> = Vec<Bound<'py, PyBytes>>;
 pub type PyTopic = (u64, Option<String>, Vec<(i64, u64)>);
 type PySegments<'py> = (Vec<PyCover>, Vec<(Bound<'py, PyBytes>, Slice)>);
-type PyRemoval = (u64, u16, u64, i64);
-type PyUsage = (Vec<(u32, u64, u64, u64)>, Vec<PyRemoval>);
+/// A row group's ordinal, its size in the file, and the log bytes of its live and its removed rows.
+type PyGroupUsage = (u32, u64, u64, u64);
 
-fn to_removals(removals: &[PyRemoval]) -> Removals {
-    removals
-        .iter()
-        .map(|&(id, partition, start_offset, expired_ns)| {
-            ((id, partition), Removal { start_offset, expired_ns })
-        })
-        .collect()
+/// The rows to remove from a partition. Python passes a tuple, which is also sent between nodes.
+#[derive(FromPyObject)]
+struct PartitionRemoval {
+    #[pyo3(item(0))]
+    topic_id: u64,
+    #[pyo3(item(1))]
+    partition: u16,
+    #[pyo3(item(2))]
+    start_offset: u64,
+    #[pyo3(item(3))]
+    expired_ns: i64,
+}
+
+fn to_removals(removals: &[PartitionRemoval]) -> Removals {
+    let to_entry = |&PartitionRemoval { topic_id, partition, start_offset, expired_ns }| {
+        ((topic_id, partition), Removal { start_offset, expired_ns })
+    };
+    removals.iter().map(to_entry).collect()
 }
 
 pub fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
@@ -81,45 +92,52 @@ pub fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
         .collect()
 }
 
+/// The owned form of [`UploadContext`], from the `UploadContext` of `sprawl/native_types.py`.
+#[derive(Default, FromPyObject)]
+struct PyUploadContext {
+    epoch: u64,
+    covered: Vec<(u16, u64)>,
+    slots: Option<Vec<u16>>,
+    aborted: Vec<(u64, u16, u64, u64)>,
+    start_offsets: Vec<(u64, u16, u64)>,
+    classes: Vec<(u64, u8)>,
+    compresses_lightly: bool,
+}
+
+impl PyUploadContext {
+    fn sort_and_borrow(&mut self) -> UploadContext<'_> {
+        self.covered.sort_unstable();
+        self.aborted.sort_unstable();
+        self.classes.sort_unstable();
+        if let Some(slots) = &mut self.slots {
+            slots.sort_unstable();
+        }
+        UploadContext {
+            epoch: self.epoch,
+            covered: &self.covered,
+            slots: self.slots.as_deref(),
+            aborted: &self.aborted,
+            start_offsets: &self.start_offsets,
+            classes: &self.classes,
+            compresses_lightly: self.compresses_lightly,
+        }
+    }
+}
+
 #[pyfunction]
-#[pyo3(signature = (
-    parts, topics, covered = Vec::new(), epoch = 0, slots = None, aborted = Vec::new(),
-    start_offsets = Vec::new(), classes = Vec::new(), yield_point = None, *, compresses_lightly = false,
-))]
-#[allow(clippy::too_many_arguments, reason = "a single call from Python")]
+#[pyo3(signature = (parts, topics, context = PyUploadContext::default(), yield_point = None))]
 fn build_segments(
     py: Python<'_>,
     parts: Vec<View>,
     topics: Vec<PyTopic>,
-    mut covered: Vec<(u16, u64)>,
-    epoch: u64,
-    mut slots: Option<Vec<u16>>,
-    mut aborted: Vec<(u64, u16, u64, u64)>,
-    start_offsets: Vec<(u64, u16, u64)>,
-    mut classes: Vec<(u64, u8)>,
+    mut context: PyUploadContext,
     yield_point: Option<Py<PyAny>>,
-    compresses_lightly: bool,
 ) -> PyResult<PySegments<'_>> {
     let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
     let total = slices.iter().map(|slice| slice.len()).sum();
-    let topics = to_topics(&topics);
-    covered.sort_unstable();
-    aborted.sort_unstable();
-    classes.sort_unstable();
-    if let Some(slots) = &mut slots {
-        slots.sort_unstable();
-    }
-    let under = UploadContext {
-        epoch,
-        covered: &covered,
-        slots: slots.as_deref(),
-        aborted: &aborted,
-        start_offsets: &start_offsets,
-        classes: &classes,
-        compresses_lightly,
-    };
+    let (topics, context) = (to_topics(&topics), context.sort_and_borrow());
     let pause = || call_yield_point(yield_point.as_ref());
-    let build = || segment::build_replicated(&slices, &topics, &under, &Bounds::default(), &pause);
+    let build = || segment::build_replicated(&slices, &topics, &context, &Bounds::default(), &pause);
     let built = released(py, total, build).map_err(to_py_error)?;
     let segments = built.segments.into_iter();
     let segments =
@@ -241,11 +259,22 @@ impl SegmentManifest {
         self.inner.empty_part(slot)
     }
 
-    fn usage(&self, mut removals: Vec<PyRemoval>) -> PyUsage {
-        let (usage, affected) = self.inner.usage(&to_removals(&removals));
-        removals.retain(|(id, partition, ..)| affected.binary_search(&(*id, *partition)).is_ok());
+    fn usage<'py>(
+        &self,
+        removals: Vec<Bound<'py, PyAny>>,
+    ) -> PyResult<(Vec<PyGroupUsage>, Vec<Bound<'py, PyAny>>)> {
+        let parsed: Vec<PartitionRemoval> =
+            removals.iter().map(|one| one.extract()).collect::<PyResult<_>>()?;
+        let (usage, affected) = self.inner.usage(&to_removals(&parsed));
+        let selects_rows =
+            |one: &PartitionRemoval| affected.binary_search(&(one.topic_id, one.partition)).is_ok();
+        let effective =
+            removals.into_iter().zip(&parsed).filter_map(|(given, one)| selects_rows(one).then_some(given));
         let groups = self.inner.groups.iter().zip(usage);
-        (groups.map(|(group, it)| (group.ordinal, group.length, it.live, it.removed)).collect(), removals)
+        Ok((
+            groups.map(|(group, it)| (group.ordinal, group.length, it.live, it.removed)).collect(),
+            effective.collect(),
+        ))
     }
 
     #[pyo3(signature = (data, topics, obsolete, key, removals = Vec::new()))]
@@ -256,7 +285,7 @@ impl SegmentManifest {
         topics: Vec<PyTopic>,
         obsolete: Vec<((u64, u16), PyBackedBytes)>,
         key: String,
-        removals: Vec<PyRemoval>,
+        removals: Vec<PartitionRemoval>,
     ) -> PyResult<(Vec<u8>, Vec<u8>)> {
         let rewritten = py.detach(|| {
             let mut offsets = segment::ObsoleteOffsets::new();
@@ -292,22 +321,16 @@ impl SegmentManifest {
         groups.into_iter().map(|(group, end)| (group.at, group.length, end)).collect()
     }
 
-    #[allow(clippy::too_many_arguments, reason = "a single call from Python")]
-    #[pyo3(signature = (at, data, topic_id, partition, offset, since_ns, records_max, bytes_max, end = None))]
     fn page<'py>(
         &self,
         py: Python<'py>,
         at: u64,
         data: PyBackedBytes,
-        topic_id: u64,
-        partition: u16,
-        offset: u64,
-        since_ns: i64,
-        records_max: usize,
+        request: ReadRequest,
         bytes_max: usize,
-        end: Option<u64>,
     ) -> PyResult<Option<(Bound<'py, PyBytes>, u64, usize)>> {
-        let seek = Seek { topic_id, partition, offset, since_ns, end: end.unwrap_or(u64::MAX) };
+        let ReadRequest { topic_id, partition, offset, since_ns, end, records } = request;
+        let (seek, records_max) = (Seek { topic_id, partition, offset, since_ns, end }, records as usize);
         let page = py.detach(|| segment::page(&self.inner, at, data, &seek, records_max, bytes_max));
         Ok(page.map_err(to_py_error)?.map(|page| (PyBytes::new(py, &page.envelopes), page.end, page.records)))
     }

@@ -3,6 +3,7 @@
 import random
 
 from sprawl._native import encode_batch, encode_envelope
+from sprawl.native_types import ReadRequest
 from tests.models import batch, envelope, ids
 
 TOPICS = {0x0123456789ABCDEF: "orders.eu", 7: "größe"}
@@ -123,3 +124,8 @@ def partitioned_window(records_by_partition, value_bytes=1024, number=0):
             )
         )
     return b"".join(log)
+
+
+def rows_from(topic_id, partition, offset, since_ns=0, records=0):
+    """Return the request for ``SegmentManifest.page`` that has no end offset."""
+    return ReadRequest(topic_id, partition, offset, since_ns, 2**64 - 1, records)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.slot_requests import PartitionEnds
 from sprawl.limits import MIB
-from sprawl.native_types import CloudSpan
+from sprawl.native_types import CloudSpan, ReadRequest
 
 ReadRange = Callable[[str, int, int], bytes]
 """Returns the bytes of a segment, given its key, a position and a length."""
@@ -27,7 +27,9 @@ def _count_rows(manifest: SegmentManifest, span: CloudSpan, read: ReadRange) -> 
     for at, length, group_end in manifest.row_groups(*span.partition_id, offset):
         data = read(manifest.key, at, length) if offset < end else b""
         while offset < min(end, group_end):
-            page = manifest.page(at, data, *span.partition_id, offset, 0, 0, 4 * MIB, end)
+            page = manifest.page(
+                at, data, ReadRequest(*span.partition_id, offset, 0, end, 0), 4 * MIB
+            )
             assert page is not None, "the offset is within the partition's range"
             _, offset, records = page
             count += records

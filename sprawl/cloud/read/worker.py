@@ -27,6 +27,7 @@ from sprawl.cloud.store.objects import Deadline, Store
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.errors import LogDamaged, ObjectNotFound, StoreUnreachable
 from sprawl.limits import COLD_CACHE_BYTES
+from sprawl.native_types import ReadRequest
 from sprawl.worker.work import Call, Handler, Response
 
 # msgspec can crash if two threads are the first to decode a type, so the types are prepared here.
@@ -93,17 +94,17 @@ class SegmentReadHandlers:
         page, size = PageResponse(0, 0, is_cached), 0
         parts: list[bytes] = []
         for group, download in zip(request.groups, downloads, strict=True):
+            wanted = ReadRequest(
+                request.topic_id,
+                request.partition,
+                offset=group.first,
+                since_ns=0 if parts else request.since_ns,
+                end=group.end,
+                records=request.records_max and request.records_max - page.records,
+            )
             try:
                 found = SegmentManifest(group.manifest_part).page(
-                    group.byte_range.start,
-                    download.result(),
-                    request.topic_id,
-                    request.partition,
-                    group.first,
-                    0 if parts else request.since_ns,
-                    request.records_max and request.records_max - page.records,
-                    request.bytes_max - size,
-                    group.end,
+                    group.byte_range.start, download.result(), wanted, request.bytes_max - size
                 )
             except (LogDamaged, ObjectNotFound):
                 if not parts:

@@ -25,6 +25,7 @@ from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged, ObjectNotFound
 from sprawl.limits import MANIFEST_PART_BYTES, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
 from sprawl.log.store.payloads import StoredRanges
+from sprawl.native_types import UploadContext
 from sprawl.worker.heap import HeapTrimmer
 from sprawl.worker.pacing import Pacer, native_yield_point
 from sprawl.worker.work import Call, Handler, Response
@@ -143,19 +144,18 @@ class SegmentBuildHandlers:
             if request.has_file_ranges
             else None
         )
+        context = UploadContext(
+            epoch=request.epoch,
+            covered=request.covered,
+            slots=request.slots,
+            aborted=aborted,
+            start_offsets=starts,
+            classes=classes,
+            compresses_lightly=request.compresses_lightly,
+        )
         with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
-            covers, built = build_segments(
-                [read_stored_ranges(stored) if stored else rest],
-                topics,
-                request.covered,
-                request.epoch,
-                request.slots,
-                aborted,
-                starts,
-                classes,
-                native_yield_point(),
-                compresses_lightly=request.compresses_lightly,
-            )
+            parts = [read_stored_ranges(stored) if stored else rest]
+            covers, built = build_segments(parts, topics, context, native_yield_point())
         objects: dict[str, _BuiltObject] = {}
         for encoded, data in built:
             manifest = SegmentManifest(encoded)

@@ -21,6 +21,7 @@ from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.errors import StartError, Unavailable
 from sprawl.features import Feature
 from sprawl.log.catalogue.updates import overwriting_updates
+from tests.models.segment import rows_from
 from tests.support.nodes.variants.merging import STEPS, after_step
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.stores import new_store
@@ -278,7 +279,7 @@ async def readable_rows(cloud, topic):
     for _, part in list(cloud.catalogue.manifest_parts(slot_of(topic, 0))):
         data = await cloud.recorder.prefix.get(part.key)
         for span in part.partitions:
-            count += part.page(0, data, *span.partition_id, 0, 0, 0, 1 << 20)[2]
+            count += part.page(0, data, rows_from(*span.partition_id, 0), 1 << 20)[2]
     return count
 
 

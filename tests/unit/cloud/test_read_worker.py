@@ -10,6 +10,7 @@ from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse, Row
 from sprawl.errors import LogDamaged
 from sprawl.native_types import ReadRequest
 from tests.models import segment
+from tests.models.segment import rows_from
 from tests.unit.cloud.worker_handlers import PREFIX, Work
 
 MIB = 1 << 20
@@ -51,8 +52,8 @@ class Segment:
 
     def decoded(self, offset: int, bytes_max: int) -> tuple[bytes, int, int] | None:
         data, footer_at = self.file.read_bytes(), self.manifest.footer_at
-        place = (*self.range.partition_id, offset, 0, 0, bytes_max)
-        return self.manifest.page(0, data[:footer_at], *place)
+        request = rows_from(*self.range.partition_id, offset)
+        return self.manifest.page(0, data[:footer_at], request, bytes_max)
 
 
 def test_sequential_pages_share_one_download(tmp_path: Path) -> None:

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from tests.models.segment import rows_from
+from sprawl.native_types import UploadContext
 from sprawl._native import (
     Page,
     SegmentManifest,
@@ -32,7 +34,7 @@ def build(
     parts: list[bytes], topics: Any, slots: list[int] | None = None
 ) -> tuple[list[tuple[int, int, int, int]], list[tuple[bytes, bytes]]]:
     """Call ``build_segments`` and copy its files to bytes."""
-    covers, built = build_segments(parts, topics, slots=slots)
+    covers, built = build_segments(parts, topics, UploadContext(slots=slots))
     return covers, [(manifest, bytes(data)) for manifest, data in built]
 
 
@@ -52,7 +54,7 @@ def read(manifest: SegmentManifest, data: bytes, topic_id: int) -> bytes:
     out, offset = b"", 0
     while found := manifest.locate(topic_id, 3, offset, 0, 1, 1):
         at, length = found
-        page = manifest.page(at, data[at : at + length], topic_id, 3, offset, 0, 0, 1 << 20)
+        page = manifest.page(at, data[at : at + length], rows_from(topic_id, 3, offset), 1 << 20)
         assert page is not None
         envelopes, end, _ = page
         assert (
@@ -120,7 +122,7 @@ def test_corruption_and_unknown_topics_are_rejected() -> None:
     damaged = bytearray(data[at : at + length])
     damaged[length // 2] ^= 1
     with pytest.raises(LogDamaged, match="fails its checksum"):
-        manifest.page(at, bytes(damaged), 7, 3, 0, 0, 0, 1)
+        manifest.page(at, bytes(damaged), rows_from(7, 3, 0), 1)
 
 
 def test_spans_group_records_by_expiry() -> None:
@@ -317,7 +319,7 @@ def test_short_and_null_values_span_pages(tmp_path: Path, null_every: int) -> No
         )
     _, [(described, data)] = build([log], segment.topics())
     manifest = SegmentManifest(described)
-    page = manifest.page(0, data, ORDERS, 3, 16_380, 0, 10, 1 << 20)
+    page = manifest.page(0, data, rows_from(ORDERS, 3, 16_380, records=10), 1 << 20)
     assert page is not None
     assert [record.value for *_, record in segment.records_of(page[0])] == values[16_380:16_390]
     file = tmp_path / "a.parquet"
@@ -335,7 +337,7 @@ def test_only_small_partitions_share_a_row_group():
         for partition, count in enumerate(sizes_kib):
             [(at, length, _)] = manifest.row_groups(7, partition, 0)
             by_group.setdefault(at, []).append(partition)
-            page = manifest.page(at, data[at : at + length], 7, partition, 0, 0, 0, 1 << 20)
+            page = manifest.page(at, data[at : at + length], rows_from(7, partition, 0), 1 << 20)
             assert page[1:] == (count, count)
         assert list(by_group.values()) == [[0, 1], [2], [3], [4, 5, 6], [7], [8]]
 
@@ -346,7 +348,7 @@ def test_a_merge_compresses_what_light_compression_left(letters_count, is_postpo
     records = [(None, random.randbytes(1_000).translate(letters), None, 0) for _ in range(300)]
     fields = {"slot": 1, "epoch": 0, "partition": 3, "sequence": 0, "topic_id": ORDERS}
     entry = encode_envelope(encode_batch(records), append_ns=APPEND_NS, records_count=300, **fields)
-    covers, [(encoded, data)] = build_segments([entry], segment.topics(), compresses_lightly=True)
+    covers, [(encoded, data)] = build_segments([entry], segment.topics(), UploadContext(compresses_lightly=True))
     light = SegmentManifest(encoded)
     merge = SegmentMerge([light], segment.topics(), {}, "f" * 32, 1, covers, 1 << 26)
     chunks = [bytes(data)[at : at + size] for _, at, size in merge.downloads(0)]

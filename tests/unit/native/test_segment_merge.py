@@ -7,6 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.models.segment import rows_from
+from sprawl.native_types import UploadContext
 from sprawl._native import (
     SegmentManifest,
     SegmentMerge,
@@ -56,7 +58,7 @@ def build_inputs(windows, start_offset=0):
                 )
             )
             ends[topic_id], sequence = offset + len(ttls), sequence + 1
-        _, built = build_segments(entries, TOPICS, start_offsets=[(9, 0, start_offset)])
+        _, built = build_segments(entries, TOPICS, UploadContext(start_offsets=[(9, 0, start_offset)]))
         inputs += [(SegmentManifest(encoded), bytes(data)) for encoded, data in built]
     return inputs
 
@@ -81,7 +83,7 @@ def describe(segments, topic_id):
                 offsets += [(n, span.expiry_ns) for n in range(span.first, span.last + 1)]
                 log_bytes += span.log_bytes
             offset = 0
-            while page := part.page(0, data, topic_id, 0, offset, 0, 0, 1 << 20):
+            while page := part.page(0, data, rows_from(topic_id, 0, offset), 1 << 20):
                 entries, offset, _ = page
                 while entries:
                     length = int.from_bytes(entries[:4], "little")

@@ -6,6 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.models.segment import rows_from
+from sprawl.native_types import UploadContext
 from sprawl._native import SegmentManifest, build_segments, encode_batch, encode_envelope
 from sprawl.clock import SECOND_NS
 from tests.models import segment
@@ -41,7 +43,7 @@ def stored_offsets(manifest, data, partition):
     found, offset = [], 0
     for part in map(SegmentManifest, dict(manifest.slots(360))[partition]):
         assert part.partition(9, partition).first == offset
-        while page := part.page(0, data, 9, partition, offset, 0, 0, 1000):
+        while page := part.page(0, data, rows_from(9, partition, offset), 1000):
             entries, offset, _ = page
             while entries:
                 length = int.from_bytes(entries[:4], "little")
@@ -60,7 +62,7 @@ def stored_offsets(manifest, data, partition):
 def test_only_removed_rows_are_omitted(batches, first, steps):
     ttls = [ttl for batch in batches for ttl in batch]
     _, [(encoded, file)] = build_segments(
-        list(entries_of(batches)), TOPICS, start_offsets=[(9, 0, first)]
+        list(entries_of(batches)), TOPICS, UploadContext(start_offsets=[(9, 0, first)])
     )
     manifest, data, live = SegmentManifest(encoded), bytes(file), list(range(first, len(ttls)))
     assert stored_offsets(manifest, data, 0) == (live, len(ttls))

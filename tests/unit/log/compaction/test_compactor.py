@@ -15,6 +15,7 @@ from sprawl.clock import SystemClock
 from sprawl.log.catalogue.manifest_records import next_revision_key, slot_records
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore
+from tests.models.segment import rows_from
 from tests.support.storage.local import NOW, Storage, directory, steps
 from tests.unit.log.publishing import offsets_after, publish
 
@@ -125,7 +126,7 @@ def test_a_follower_applies_a_revision_with_more_pieces_and_row_groups(directory
     assert len(ranges) > 1
     for one in ranges:
         page, _, _ = SegmentManifest(one.manifest_part).page(
-            0, data, 9, 0, one.first, 0, 0, 1 << 30
+            0, data, rows_from(9, 0, one.first), 1 << 30
         )
         at = 0
         while at < len(page):

@@ -25,6 +25,7 @@ from sprawl.log.store.index_store import IndexStore
 from sprawl.log.store.log_store import LogStore
 from sprawl.native_types import CloudSpan, ReadRequest
 from tests.models import envelope
+from tests.models.segment import rows_from
 
 NOW = 1_700_000_000 * 1_000_000_000
 SECOND = 1_000_000_000
@@ -144,7 +145,7 @@ class World:
             if found := manifest.locate(*place, 1, 1):
                 at, length = found
                 held = data[at : at + length]
-                page = manifest.page(at, held, *place, 0, 1 << 20)
+                page = manifest.page(at, held, rows_from(*place), 1 << 20)
                 assert page is not None
                 return Page(want, page[1], [page[0]] * self.copies, [], is_from_peer=True)
         parts = []
