@@ -14,7 +14,7 @@ from typing import Final
 from msgspec import structs
 
 from sprawl._native import Replicas
-from sprawl.cluster.addresses import format_address
+from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.alone import mark_alone
 from sprawl.cluster.backup_rpc import BackupRpc
 from sprawl.cluster.balance import Balancing
@@ -75,17 +75,15 @@ class Cluster:
         runtime: NodeRuntime,
         listener: Listener,
     ) -> None:
-        engine, log, describe_data = data.engine, data.log, data.describe
-        clock, now_ns, spawn, on_fatal = runtime.clock, runtime.now_ns, runtime.spawn, runtime.fail
         self._node: Final = node
         self._sockets: Final = sockets
         self._trust = trust
-        self._clock: Final = clock
-        self._spawn: Final = spawn
+        self._clock: Final = runtime.clock
+        self._spawn: Final = runtime.spawn
         self._on_view: Final = runtime.publish_view
-        self._on_fatal: Final = on_fatal
-        self._log: Final = log
-        self._replicas: Final = Replicas(engine)
+        self._on_fatal: Final = runtime.fail
+        self._log: Final = data.log
+        self._replicas: Final = Replicas(data.engine)
         self._rng: Final = Random(os.urandom(32))  # noqa: S311 # for jitter and command ids
         self._lifecycle: Final = Lifecycle()
         # Nodes that must become replicas before this node first reports ready.
@@ -93,154 +91,12 @@ class Cluster:
         # Runs the registration or, with a stale data directory, the resync.
         self._membership_task: asyncio.Task[None] | None = None
 
-        # Transport, consensus and routing.
-        forwarding = self._new_forwarding(listener)
-        links = self._new_links(forwarding)
-        peers = Peers(node.node_id, links)
-        raft = RaftGroup(
-            node,
-            links,
-            log,
-            clock=clock,
-            rng=self._rng,
-            now_ns=now_ns,
-            on_change=self._apply_state,
-            on_fatal=on_fatal,
-        )
-        self._links: Final = links
-        self._peers: Final = peers
-        self._raft: Final = raft
-        self._router: Final = Router(engine, forwarding, links, raft, peers)
-        self.read_barrier: Final = ReadBarrier(raft)
-        self._discovery: Final = Discovery(
-            node, links, raft, log, clock=clock, spawn=spawn, describe_data=describe_data
-        )
-        self._quorum: Final = QuorumGate(
-            engine,
-            links,
-            raft,
-            self._router,
-            log,
-            formation=self._discovery.formation,
-            is_registered=self._is_registered,
-        )
-
-        # Joining and identity checks.
-        self._split_brain: Final = SplitBrainGuard(
-            node,
-            links,
-            raft,
-            self._discovery,
-            spawn=spawn,
-            is_standalone=self._is_standalone,
-            describe_data=describe_data,
-            on_fatal=on_fatal,
-        )
-        self._duplicate_id: Final = DuplicateIdGuard(
-            node.member, links, raft, peers, self._lifecycle, spawn=spawn, on_fatal=on_fatal
-        )
-        self._resync: Final = Resync(node, links, raft, restart=runtime.restart, on_fatal=on_fatal)
-        self._registration: Final = Registration(
-            node,
-            links,
-            raft,
-            peers,
-            spawn=spawn,
-            on_registered=self._on_registered,
-            on_stale=self._on_stale_directory,
-            is_stale=lambda: bool(self._resync.reason),
-            on_fatal=on_fatal,
-        )
-
-        # Storage.
-        self._replication: Replication | None = None
-        self._balancing: Balancing | None = None
-        self._monitor: Final = PeerMonitor(
-            links,
-            state=lambda: raft.state,
-            gossip=lambda: peers.gossip,
-            load=lambda: self._with_health(runtime.load()),
-            now_ns=now_ns,
-            rng=self._rng,
-            on_update=self._on_loads,
-        )
-        self.has_clock_fault: Final = self._monitor.has_clock_fault
-        self._tiering: Final = TieringRpc(
-            node.node_id,
-            links,
-            lambda: raft.state,
-            data.cloud,
-            has_disk=log is not None and not log.is_volatile,
-            has_booted=self._is_registered,
-        )
-        self._copies: Final = SlotCopies(
-            node.node_id,
-            links,
-            lambda: raft.state,
-            log,
-            has_booted=self._is_registered,
-            is_sound=lambda: log is not None and not (log.is_corrupt or log.is_lost),
-            installing=lambda: self._replication.incomplete_slots if self._replication else (),
-        )
-        if log is not None:
-            self._replication = Replication(
-                node.node_id,
-                log,
-                links,
-                now_ns=now_ns,
-                routes=self._router,
-                propose_command=raft.propose,
-                spawn=spawn,
-                transfer_raft_leadership=self._transfer_raft_leadership,
-                spreads_leaders=node.spreads_leaders,
-            )
-            self._balancing = Balancing(
-                self._replication,
-                loads=self._active_rates,
-                table=lambda: raft.state.table,
-                clock=clock,
-            )
-
-        # Requests from operators and peers.
-        if self._replication is not None:
-            self._copies.pause_repairs = self._replication.pause_repairs
-            self._replication.log_repair.restart = runtime.restart
-        self._drainer: Final = Drainer(node.node_id, links, raft, self._quorum, self._replication)
-        self.admin: Final = Admin(
-            links,
-            raft,
-            data,
-            monitor=self._monitor,
-            copies=self._copies,
-            drainer=self._drainer,
-            balancing=self._balancing,
-            remover=Remover(
-                node.member,
-                links,
-                raft,
-                log,
-                copies=self._copies,
-                is_removed=self._registration.is_removed,
-            ),
-            finalizer=Finalizer(
-                node, links, raft, monitor=self._monitor, is_registered=self._is_registered
-            ),
-        )
-        joins = JoinHandler(
-            node,
-            links,
-            raft,
-            peers,
-            self._lifecycle,
-            discovery=self._discovery,
-            split_brain=self._split_brain,
-            monitor=self._monitor,
-            data=data,
-        )
-        links.on_message(Channel.RAFT, self._on_raft_message)
-        links.on_message(Channel.FORWARD, forwarding.receive)
-        links.on_request(Channel.JOIN, joins.handle)
-        links.on_request(Channel.TABLE, self.admin.handle)
+        # Each step uses only the components of earlier steps. Events that travel the other way go
+        # through the methods under "Events" and "Callbacks", which run only after `start`.
+        self._build_transport(data, runtime, listener)
+        self._build_joining(data, runtime)
+        self._build_replication(data, runtime)
+        self._build_request_handlers(data)
 
     async def start(self) -> None:
         """Resume, join or bootstrap a cluster, and wait until this node is one of its members.
@@ -387,42 +243,197 @@ class Cluster:
             raise no_cluster_error()
         return self._tiering
 
-    # --- Startup ---
+    # --- Construction ---
 
-    def _new_forwarding(self, listener: Listener) -> Forwarding:
-        forwarding = Forwarding(
-            self._node.node_id,
-            lambda node_id, body: self._links.send(node_id, Channel.FORWARD, body),
-            listener.factory,
-            hurry=lambda node_id: self._links.flush(node_id),  # noqa: PLW0108 # created later
-            table_epoch=lambda: self._router.table_epoch,
-            accepts_overdraft=lambda node_id: self._router.accepts_overdraft(node_id),  # noqa: PLW0108
-        )
-        listener.use_forwarder(forwarding.open)
-        return forwarding
-
-    def _new_links(self, forwarding: Forwarding) -> Links:
+    def _build_transport(self, data: LocalData, runtime: NodeRuntime, listener: Listener) -> None:
+        """Create the links, the Raft group and the routing of requests."""
         node = self._node
-        # The lambdas refer to components that are created after the links.
-        return Links(
+        self._links = Links(
             Identity(node.node_id, node.boot_count, (node.host, node.port)),
             self._trust,
             LinkEvents(
                 on_up=self._on_link_up,
                 on_down=self._on_link_down,
-                on_credit=forwarding.credited,
+                on_credit=self._on_link_credit,
                 on_not_listening=lambda _: self._reapply_raft_state(),
-                on_id_conflict=lambda *args: self._duplicate_id.on_rejected(*args),  # noqa: PLW0108
-                on_foreign_dial=lambda address: self._split_brain.on_caller(address),  # noqa: PLW0108
+                on_id_conflict=self._on_id_conflict,
+                on_foreign_dial=self._on_foreign_dial,
                 on_heartbeat=self._on_heartbeat,
                 on_overdue=self._update_raft_liveness,
                 on_unresponsive=self._reapply_raft_state,
-                on_suspect=lambda node_id: self._peers.suspect(node_id),  # noqa: PLW0108
+                on_suspect=self._on_suspect,
             ),
             spawn=self._spawn,
             rng=self._rng,
-            is_removed=lambda node_id: self._peers.is_removed(node_id),  # noqa: PLW0108
+            is_removed=self._is_removed,
         )
+        links = self._links
+        self._peers = Peers(node.node_id, links)
+        self._raft = RaftGroup(
+            node,
+            links,
+            self._log,
+            clock=self._clock,
+            rng=self._rng,
+            now_ns=runtime.now_ns,
+            on_change=self._apply_state,
+            on_fatal=self._on_fatal,
+        )
+        self.read_barrier = ReadBarrier(self._raft)
+        self._forwarding = Forwarding(
+            node.node_id,
+            lambda node_id, body: links.send(node_id, Channel.FORWARD, body),
+            listener.factory,
+            hurry=links.flush,
+            table_epoch=self._table_epoch,
+            accepts_overdraft=self._accepts_overdraft,
+        )
+        self._router = Router(data.engine, self._forwarding, links, self._raft, self._peers)
+        listener.use_forwarder(self._forwarding.open)
+        links.on_message(Channel.RAFT, self._on_raft_message)
+        links.on_message(Channel.FORWARD, self._forwarding.receive)
+
+    def _build_joining(self, data: LocalData, runtime: NodeRuntime) -> None:
+        """Create the components that find a cluster, register with it and check identities."""
+        node, links, raft, peers = self._node, self._links, self._raft, self._peers
+        spawn, on_fatal = self._spawn, self._on_fatal
+        self._discovery = Discovery(
+            node,
+            links,
+            raft,
+            self._log,
+            clock=self._clock,
+            spawn=spawn,
+            describe_data=data.describe,
+        )
+        self._quorum = QuorumGate(
+            data.engine,
+            links,
+            raft,
+            self._router,
+            self._log,
+            formation=self._discovery.formation,
+            is_registered=self._is_registered,
+        )
+        self._split_brain = SplitBrainGuard(
+            node,
+            links,
+            raft,
+            self._discovery,
+            spawn=spawn,
+            is_standalone=self._is_standalone,
+            describe_data=data.describe,
+            on_fatal=on_fatal,
+        )
+        self._duplicate_id = DuplicateIdGuard(
+            node.member, links, raft, peers, self._lifecycle, spawn=spawn, on_fatal=on_fatal
+        )
+        self._resync = Resync(node, links, raft, restart=runtime.restart, on_fatal=on_fatal)
+        self._registration = Registration(
+            node,
+            links,
+            raft,
+            peers,
+            spawn=spawn,
+            on_registered=self._on_registered,
+            on_stale=self._on_stale_directory,
+            is_stale=lambda: bool(self._resync.reason),
+            on_fatal=on_fatal,
+        )
+
+    def _build_replication(self, data: LocalData, runtime: NodeRuntime) -> None:
+        """Create the components that copy and move data. A node without a log has only some."""
+        node, links, raft, log = self._node, self._links, self._raft, self._log
+        self._replication: Replication | None = None
+        self._balancing: Balancing | None = None
+        self._monitor = PeerMonitor(
+            links,
+            state=lambda: raft.state,
+            gossip=lambda: self._peers.gossip,
+            load=lambda: self._with_health(runtime.load()),
+            now_ns=runtime.now_ns,
+            rng=self._rng,
+            on_update=self._on_loads,
+        )
+        self.has_clock_fault = self._monitor.has_clock_fault
+        self._tiering = TieringRpc(
+            node.node_id,
+            links,
+            lambda: raft.state,
+            data.cloud,
+            has_disk=log is not None and not log.is_volatile,
+            has_booted=self._is_registered,
+        )
+        self._copies = SlotCopies(
+            node.node_id,
+            links,
+            lambda: raft.state,
+            log,
+            has_booted=self._is_registered,
+            is_sound=lambda: log is not None and not (log.is_corrupt or log.is_lost),
+            installing=self._incomplete_slots,
+        )
+        if log is None:
+            return
+        self._replication = Replication(
+            node.node_id,
+            log,
+            links,
+            now_ns=runtime.now_ns,
+            routes=self._router,
+            propose_command=raft.propose,
+            spawn=self._spawn,
+            transfer_raft_leadership=self._transfer_raft_leadership,
+            spreads_leaders=node.spreads_leaders,
+        )
+        self._replication.log_repair.restart = runtime.restart
+        self._copies.pause_repairs = self._replication.pause_repairs
+        self._balancing = Balancing(
+            self._replication,
+            loads=self._active_rates,
+            table=lambda: raft.state.table,
+            clock=self._clock,
+        )
+
+    def _build_request_handlers(self, data: LocalData) -> None:
+        """Create the handlers of admin requests and of joining nodes."""
+        node, links, raft, monitor = self._node, self._links, self._raft, self._monitor
+        self._drainer = Drainer(node.node_id, links, raft, self._quorum, self._replication)
+        self.admin = Admin(
+            links,
+            raft,
+            data,
+            monitor=monitor,
+            copies=self._copies,
+            drainer=self._drainer,
+            balancing=self._balancing,
+            remover=Remover(
+                node.member,
+                links,
+                raft,
+                self._log,
+                copies=self._copies,
+                is_removed=self._registration.is_removed,
+            ),
+            finalizer=Finalizer(
+                node, links, raft, monitor=monitor, is_registered=self._is_registered
+            ),
+        )
+        joins = JoinHandler(
+            node,
+            links,
+            raft,
+            self._peers,
+            self._lifecycle,
+            discovery=self._discovery,
+            split_brain=self._split_brain,
+            monitor=monitor,
+            data=data,
+        )
+        links.on_request(Channel.JOIN, joins.handle)
+        links.on_request(Channel.TABLE, self.admin.handle)
+
+    # --- Startup ---
 
     def _new_gossip(self, cluster_id: str) -> Gossip:
         node = self._node
@@ -503,6 +514,18 @@ class Cluster:
             self._replication.avoid_leaders(self._monitor.without_bucket)
         self._router.update_latencies(loads)
 
+    def _table_epoch(self) -> int:
+        return self._router.table_epoch
+
+    def _accepts_overdraft(self, node_id: str) -> bool:
+        return self._router.accepts_overdraft(node_id)
+
+    def _incomplete_slots(self) -> Collection[int]:
+        return () if self._replication is None else self._replication.incomplete_slots
+
+    def _is_removed(self, node_id: str) -> bool:
+        return self._peers.is_removed(node_id)
+
     def _is_registered(self) -> bool:
         return self._registration.is_registered
 
@@ -546,6 +569,18 @@ class Cluster:
         if self._replication is not None:
             self._replication.peer_disconnected(node_id)
         self._reapply_raft_state()
+
+    def _on_link_credit(self, node_id: str) -> None:
+        self._forwarding.credited(node_id)
+
+    def _on_id_conflict(self, node_id: str, duration_s: float) -> None:
+        self._duplicate_id.on_rejected(node_id, duration_s)
+
+    def _on_foreign_dial(self, address: Address) -> None:
+        self._split_brain.on_caller(address)
+
+    def _on_suspect(self, node_id: str) -> None:
+        self._peers.suspect(node_id)
 
     def _on_heartbeat(self, is_late: bool) -> None:
         self._raft.check_progress(is_late)
