@@ -1148,8 +1148,6 @@ JANITOR_DELETES_MAX: Final = 16
 JANITOR_LATE_S: Final = 300
 # Interval between the passes that rewrite segments without their removed messages.
 CLOUD_RECLAIM_INTERVAL_S: Final = 60
-# Concurrent requests of a merge or a cleanup.
-CLOUD_MAINTENANCE_REQUESTS_MAX: Final = 16
 CLOUD_MERGE_INTERVAL_S: Final = 60
 # The wait for late uploads before the last merge of a day.
 CLOUD_MERGE_DELAY_S: Final = 7_200

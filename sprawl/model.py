@@ -1,5 +1,6 @@
 """Basic types and pure functions shared by several subsystems."""
 
+import math
 from collections.abc import Iterable
 from enum import IntEnum
 from itertools import compress
@@ -12,6 +13,9 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 
 COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""
+
+TENANT_PROBLEMS: Final = frozenset({"credential_expiring", "quota_nearly_reached"})
+"""The health problems that affect one user or team. They do not make the cluster unhealthy."""
 
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
@@ -92,3 +96,16 @@ def start_of(number: int) -> int:
 def short_id(node_id: str) -> str:
     """Return the abbreviated node ID used in logs and other output."""
     return node_id[:SHORT_ID_CHARS]
+
+
+def merge_ranges(
+    ranges: Iterable[tuple[int, int]], length_max: float = math.inf
+) -> list[tuple[int, int]]:
+    """Sort ``(start, end)`` ranges, and merge those that touch or overlap, up to ``length_max``."""
+    merged: list[tuple[int, int]] = []
+    for start, end in sorted(ranges):
+        if merged and start <= merged[-1][1] and end - merged[-1][0] <= length_max:
+            merged[-1] = merged[-1][0], max(end, merged[-1][1])
+        else:
+            merged.append((start, end))
+    return merged

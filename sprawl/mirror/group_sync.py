@@ -2,11 +2,12 @@
 
 from collections.abc import Mapping
 
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError
 from sprawl.mirror.kafka_cluster import Group
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition
-from sprawl.mirror.target import Target, map_concurrently
+from sprawl.mirror.target import Target
 
 
 class GroupSync:

@@ -4,12 +4,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import Conflict
 from sprawl.mirror.copier import Copier, check_clock
 from sprawl.mirror.expiry import describe_expired, find_expired, find_lagging_groups
 from sprawl.mirror.kafka_cluster import Group, KafkaCluster
 from sprawl.mirror.selection import Partition, Selection
-from sprawl.mirror.target import Target, map_concurrently
+from sprawl.mirror.target import Target
 from sprawl.mirror.topic_plan import plan_topics
 
 _POLL_S: Final = 0.5

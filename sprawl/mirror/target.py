@@ -1,8 +1,7 @@
 """The HTTP requests that a mirror sends to the target cluster."""
 
-import asyncio
 import random
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from itertools import groupby
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
@@ -21,12 +20,10 @@ from sprawl.mirror.selection import Partition
 
 Fields = dict[str, Any]
 _Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 _IMPORT_HEADERS: Final = (("Content-Type", "application/vnd.sprawl.import+msgpack"),)
 # Long enough for a failover.
 _RETRY: Final = Retry(tries_max=100, timeout_s=30, backoff_ms_max=1000)
-_CONCURRENT_REQUESTS_MAX: Final = 8
 
 
 class Target:
@@ -121,19 +118,6 @@ class Target:
 def is_promoted(topic: TopicDetails) -> bool:
     """Return whether a topic was a mirror and is now writable."""
     return bool((topic.config.get("mirror") or {}).get("promoted"))
-
-
-async def map_concurrently(
-    request: Callable[[_Item], Awaitable[_Result]], items: Iterable[_Item]
-) -> list[_Result]:
-    """Run a request for each item, a few at a time."""
-    limit = asyncio.Semaphore(_CONCURRENT_REQUESTS_MAX)
-
-    async def run(item: _Item) -> _Result:
-        async with limit:
-            return await request(item)
-
-    return await asyncio.gather(*map(run, items))
 
 
 def _topic_path(name: str) -> str:

@@ -4,13 +4,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sprawl.client.topics import TopicDetails
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, parse_config
 from sprawl.kafka.admin.topic_configs import overrides_of, to_settings
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import PARTITIONS_MAX, PAYLOAD_BYTES_MAX
 from sprawl.mirror.kafka_cluster import Configs, KafkaCluster, Topic
-from sprawl.mirror.target import Fields, Target, is_promoted, map_concurrently
+from sprawl.mirror.target import Fields, Target, is_promoted
 
 # Always set, because the target may have its own default retention.
 _RETENTION: Final = frozenset({"retention.ms", "retention.bytes"})

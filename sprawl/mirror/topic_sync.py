@@ -6,12 +6,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sprawl.client.topics import PartitionDetails
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError
 from sprawl.mirror.kafka_cluster import KafkaCluster, Topic
 from sprawl.mirror.pipeline import Pipeline, Transfer
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
-from sprawl.mirror.target import Fields, Target, map_concurrently
+from sprawl.mirror.target import Fields, Target
 from sprawl.mirror.topic_plan import TopicPlan, plan_topics
 
 _COPY_AGAIN: Final = "delete the target's topic to copy it again"

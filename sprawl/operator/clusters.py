@@ -7,6 +7,7 @@ import aiohttp
 from lightkube import ApiError
 
 from sprawl.limits import REPLICAS_WANTED_COUNT
+from sprawl.model import TENANT_PROBLEMS
 from sprawl.operator import credentials, manifests, upgrades
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import (
@@ -168,8 +169,7 @@ async def _change_member(nodes: NodeApi, state: State, node_id: str, verb: str) 
 
 
 def _health(state: State) -> tuple[Condition, Condition]:
-    # These affect one user or team, not the cluster.
-    codes = state.problems - {"credential_expiring", "quota_nearly_reached"}
+    codes = state.problems - TENANT_PROBLEMS
     problems = ", ".join(sorted(codes)) if state.views else "no node responds"
     return (
         Condition("Available", True, "Serving", "every slot has a leader")

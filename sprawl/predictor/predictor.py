@@ -43,7 +43,7 @@ from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, SECOND, Samples
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.slots import SlotForecasts
-from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_models, write_atomically
+from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_models, write_file
 from sprawl.predictor.topics import TopicRates
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Response
@@ -237,7 +237,7 @@ class Predictor:
         """Write the load history to disk. Consecutive failures are logged once."""
         try:
             for name, data in ((SAMPLES, self.samples.data()), (SLOTS, self.slots.data())):
-                await asyncio.to_thread(write_atomically, self._folder / name, data)
+                await asyncio.to_thread(write_file, self._folder / name, data)
         except OSError as error:
             if self._last_save_ok:
                 _log.warning("Failed to save the load history: %s", error)

@@ -15,7 +15,7 @@ from sprawl.errors import DiskFull, ModelDamaged
 from sprawl.limits import PREDICTOR_MODEL_BYTES_MAX
 from sprawl.predictor.models import Floats
 from sprawl.predictor.onnx_model import INPUT, OUTPUTS, validate_model
-from sprawl.predictor.storage import write_atomically
+from sprawl.predictor.storage import write_file
 
 
 class LoadedModel:
@@ -67,6 +67,6 @@ def save(path: Path, data: bytes) -> None:
     """Replace a model file atomically. Raises DiskFull on any write error."""
     assert len(data) <= PREDICTOR_MODEL_BYTES_MAX
     try:
-        write_atomically(path, data)
+        write_file(path, data)
     except OSError as error:
         raise DiskFull(f"the model {path} cannot be written: {error.strerror}") from error

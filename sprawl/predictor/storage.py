@@ -1,10 +1,9 @@
 """Store samples and models in the data directory. These functions block; call them in a thread."""
 
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.predictor.resources import RESOURCES
 
 SAMPLES: Final = "samples"
@@ -13,24 +12,10 @@ SLOTS: Final = "slots"
 """Name of the per-slot load history file."""
 
 
-def write_atomically(path: Path, data: bytes) -> None:
-    """Replace a file atomically by fsync and rename, creating its directory if needed.
-
-    Raises OSError if the write fails, leaving the old file intact.
-    """
-    temporary = path.with_suffix(".new")
+def write_file(path: Path, data: bytes) -> None:
+    """Replace a file atomically, creating its directory if needed. Raises OSError."""
     path.parent.mkdir(exist_ok=True)
-    try:
-        with temporary.open("wb") as file:
-            file.write(data)
-            file.flush()
-            portable.fsync(file.fileno())
-        temporary.replace(path)
-    except OSError:
-        # Remove the partial file, because the disk may be full.
-        with suppress(OSError):
-            temporary.unlink()
-        raise
+    write_atomically(path, data)
 
 
 def read_if_exists(path: Path) -> bytes | None:

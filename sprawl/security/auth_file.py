@@ -6,12 +6,12 @@ on the file's directory, because replacing the file would discard a lock on the 
 
 import fcntl
 import os
-import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
+from sprawl.atomic_files import write_atomically
 from sprawl.errors import Conflict, InvalidRequest, NotFound, SettingsError
 from sprawl.limits import MIB
 from sprawl.portable import fsync
@@ -93,19 +93,7 @@ def revoke_token(path: Path, name: str) -> None:
 
 def replace_private(path: Path, data: bytes) -> None:
     """Atomically replace ``path`` with a file of mode 0600 and the same owner. Raises OSError."""
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            # After an edit with sudo, the node's user must still be able to read the file.
-            with suppress(FileNotFoundError):
-                if (previous := path.stat()).st_uid != os.geteuid():
-                    os.fchown(descriptor, previous.st_uid, previous.st_gid)
-            file.write(data)
-            file.flush()
-            fsync(descriptor)
-        Path(name).replace(path)
-    finally:
-        Path(name).unlink(missing_ok=True)
+    write_atomically(path, data, mode=0o600, is_shared=True)
 
 
 def _add_rule(path: Path, rule: Rule) -> None:

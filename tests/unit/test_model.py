@@ -2,7 +2,14 @@
 
 from uuid import UUID
 
-from sprawl.model import first_start, is_same_directory, node_id_of, short_id, start_of
+from sprawl.model import (
+    first_start,
+    is_same_directory,
+    merge_ranges,
+    node_id_of,
+    short_id,
+    start_of,
+)
 
 
 def test_a_node_id_is_a_version_4_uuid_of_the_bytes_given() -> None:
@@ -18,3 +25,9 @@ def test_starts_are_numbered_from_one_and_no_two_directories_share_a_number() ->
     assert later > first + 900_000
     assert is_same_directory(first, first + 900_000) and not is_same_directory(first, later)
     assert first_start(9_000_000_000_000_000_000) < 2**63, "peers receive only 63 bits"
+
+
+def test_ranges_merge_if_they_touch_or_overlap_within_the_length_limit() -> None:
+    ranges = [(9, 12), (0, 4), (1, 2), (4, 6), (11, 13)]
+    assert merge_ranges(ranges) == [(0, 6), (9, 13)]
+    assert merge_ranges(ranges, length_max=4) == [(0, 4), (4, 6), (9, 13)]

@@ -21,7 +21,6 @@ from sprawl.cloud.commit.slot_leaders import SlotsUnavailable
 from sprawl.cloud.commit.slot_requests import Expire
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import Listed
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     RECEIPTS_PREFIX,
     build_name,
@@ -34,6 +33,7 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Days
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.features import Feature
 from sprawl.limits import JANITOR_DELETES_MAX, JANITOR_INTERVAL_S

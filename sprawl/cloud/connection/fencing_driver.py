@@ -20,7 +20,6 @@ from sprawl.cloud.fencing.history import put_history
 from sprawl.cloud.fencing.ownership import POLL_S
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.stats import NON_ATOMIC_FENCING
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     CONDITIONAL_PUT_KEY,
     DATA_PREFIX,
@@ -30,6 +29,7 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.catalogue.bucket_identity import OwnerRecord
 

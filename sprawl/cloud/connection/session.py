@@ -27,7 +27,6 @@ from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.bucket_reader import parse_manifest_key
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     MANIFESTS_PREFIX,
     TOPICS_PREFIX,
@@ -38,6 +37,7 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.cloud.store.merge_record import decode_merge_record
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import (
     LogDamaged,
     ObjectNotFound,

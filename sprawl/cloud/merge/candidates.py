@@ -17,13 +17,13 @@ from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import ListSegments
 from sprawl.cloud.merge.selection import Build, describe_build
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     INVENTORY_PREFIX,
     build_name,
     first_part,
     object_day,
 )
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.checkpoint.records import last_deleted_sequence

@@ -15,7 +15,6 @@ from typing import Final
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import Append
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
     MANIFESTS_PREFIX,
@@ -29,6 +28,7 @@ from sprawl.cloud.store.layout import (
     trash_key,
 )
 from sprawl.cloud.store.merge_record import MergeRecord, decode_merge_record
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import MANIFEST_BATCH_BYTES, REVISION_SLOT_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import (
@@ -154,17 +154,18 @@ class MergeCommitter:
         referenced = await recorder.inventory.referenced(days, epoch)
         remaining = _of_builds(referenced, record.input_builds)
         await recorder.confirm_leadership(epoch)
-        is_committed = bool(_of_builds(referenced, {record.build})) or (
-            (bool(stale_keys) or remaining == set(record.inputs)) and await self._publish(record)
-        )
+        if _of_builds(referenced, {record.build}):
+            is_committed = True  # A slot references an output, so it cannot be discarded.
+        elif stale_keys or remaining == set(record.inputs):
+            # This is the commit point.
+            is_committed = await self._publish(record)
+        else:
+            is_committed = False  # An input has changed.
+
         if is_committed:
             if remaining or stale_keys:
                 inputs = inputs or await map_concurrently(self._download_input_manifest, remaining)
-                outputs = await map_concurrently(self._prefix.manifest, record.outputs)
-                keys_by_slot = await asyncio.to_thread(_keys_by_slot, inputs)
-                for slot, keys in stale_keys.items():
-                    keys_by_slot.setdefault(slot, []).extend(keys)
-                await self.install(keys_by_slot, outputs, epoch)
+                await self._replace_inputs(record, inputs, stale_keys, epoch)
             await self._update_inventory(record, epoch)
             await self._trash_builds(record.inputs)
             await self._delete_staged(record)
@@ -176,6 +177,19 @@ class MergeCommitter:
         await self._ownership.acquire(unmark={object_name(record.key)})
         return is_committed
 
+    async def _replace_inputs(
+        self,
+        record: MergeRecord,
+        inputs: Sequence[SegmentManifest],
+        stale_keys: Mapping[int, list[str]],
+        epoch: int | None,
+    ) -> None:
+        outputs = await map_concurrently(self._prefix.manifest, record.outputs)
+        keys_by_slot = await asyncio.to_thread(_keys_by_slot, inputs)
+        for slot, keys in stale_keys.items():
+            keys_by_slot.setdefault(slot, []).extend(keys)
+        await self.install(keys_by_slot, outputs, epoch)
+
     async def _publish(self, record: MergeRecord) -> bool:
         """Copy the outputs out of the trash. Return False if one has expired there."""
         path, remote = self._prefix.path, self._prefix.remote
@@ -185,12 +199,12 @@ class MergeCommitter:
                 path + trash_key(key), path + key, may_clone=True
             )
 
-        return (
-            all(await map_concurrently(publish, record.outputs, _SEGMENT_COPIES_MAX))
-            and all(await map_concurrently(publish, map(manifest_key, record.outputs)))
-            # From here on, a restore takes the outputs instead of the inputs.
-            and await publish(topics_key(record.outputs[0]))
-        )
+        if not all(await map_concurrently(publish, record.outputs, _SEGMENT_COPIES_MAX)):
+            return False
+        if not all(await map_concurrently(publish, map(manifest_key, record.outputs))):
+            return False
+        # From here on, a restore takes the outputs instead of the inputs.
+        return await publish(topics_key(record.outputs[0]))
 
     async def _download_input_manifest(self, key: str) -> SegmentManifest:
         try:

@@ -19,7 +19,6 @@ from sprawl.cloud.commit.slot_requests import DescribeParts, SlotParts
 from sprawl.cloud.merge.committer import MergeCommitter
 from sprawl.cloud.merge.staging import stage_trimmed
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
     MANIFESTS_PREFIX,
@@ -33,6 +32,7 @@ from sprawl.cloud.store.layout import (
     part_number,
 )
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
 from sprawl.log.catalogue.manifest_records import original_key
 

@@ -16,7 +16,6 @@ from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.merge.messages import PlanRequest, WriteRequest
 from sprawl.cloud.merge.selection import Build, first_output_part
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import (
     new_merged_build_name,
     pack_values,
@@ -31,6 +30,7 @@ from sprawl.cloud.store.transaction_index import (
     decode_index,
     encode_index,
 )
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectDamaged, Unavailable
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, MIB
 

@@ -6,9 +6,9 @@ from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.cloud.store.client import RemoteStore
-from sprawl.cloud.store.concurrency import map_concurrently
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, TOPICS_PREFIX, manifest_key
 from sprawl.cloud.store.objects import ObjectInfo
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import ObjectDamaged, ObjectNotFound
 from sprawl.limits import OBJECTS_PAGE_MAX
 

@@ -151,9 +151,9 @@ def restore_states(
         [commit for commits in offset_history.values() for commit in commits],
     )
     if keeps_partial_transactions:
-        totals.hidden.ranges, totals.hidden.is_exhaustive = {}, False
+        totals.hidden.ranges, totals.hidden.proves_atomicity = {}, False
     found.hidden_records = totals.hidden.records_count
-    found.transactions_atomic = totals.hidden.is_exhaustive and not skipped
+    found.transactions_atomic = totals.hidden.proves_atomicity and not skipped
     for hidden_states in totals.hidden.states():
         states.put(hidden_states)
     _restore_metadata(bucket, states, totals, topics, found, fault)

@@ -39,7 +39,7 @@ def rewind_offsets(
     ``at_point`` has the records of the metadata object, whose history was selected for that point.
     """
     records = {key: value for key, value in newest.items() if not is_history_key(key)}
-    if not hidden.point_ns:
+    if (point_ns := hidden.recovery_point_ns) is None:
         return records, 0
     history, rewound_count = read_offset_history(at_point), 0
     for offset_id in history.keys() | read_offset_history(newest).keys():
@@ -49,7 +49,7 @@ def rewind_offsets(
             current := {kind: records.pop(key) for kind, key in keys.items() if key in records}
         ):
             continue  # A deleted offset stays deleted.
-        late = [one for one in history.get(offset_id, ()) if one.marker_ns > hidden.point_ns]
+        late = [one for one in history.get(offset_id, ()) if one.marker_ns > point_ns]
         if late and hidden.has_earlier_marker(late[0]):
             del late[0]
         stored = {kind: at_point[key] for kind, key in keys.items() if key in at_point}

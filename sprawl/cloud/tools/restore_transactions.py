@@ -15,6 +15,7 @@ from sprawl.cloud.store.transaction_index import (
     BuildTransactions,
     PartitionCommit,
 )
+from sprawl.model import merge_ranges
 
 
 class OffsetCommit(NamedTuple):
@@ -37,9 +38,10 @@ class PartialTransactions:
     ranges: dict[tuple[int, int], list[tuple[int, int]]] = field(default_factory=dict)
     """Ascending offset ranges, by topic id and partition."""
     slots: dict[tuple[int, int], int] = field(default_factory=dict)
-    is_exhaustive: bool = False
+    proves_atomicity: bool = False
     """Whether all other transactions are known to be complete."""
-    point_ns: int = 0
+    recovery_point_ns: int | None = None
+    """None if the bucket has no recovery point. No row is hidden then."""
     last_marker_ns: dict[tuple[int, int], int] = field(default_factory=dict)
     """The last marker up to the point, for each producer id and epoch that also has a later one."""
 
@@ -70,22 +72,22 @@ def find_partial_transactions(
     offset_commits: Sequence[OffsetCommit] = (),
 ) -> PartialTransactions:
     """Check the recent builds. ``point_ns`` is 0 if the metadata has no recovery point."""
-    result = PartialTransactions(
-        is_exhaustive=bool(point_ns or not offset_commits), point_ns=point_ns
-    )
-    late: list[PartitionCommit] = []
-    builds = []
     since_ns = point_ns - INDEX_LIFETIME_NS
     recent = [build for build, newest_ns in newest_ns_by_build.items() if newest_ns >= since_ns]
     recent.sort(key=newest_ns_by_build.__getitem__, reverse=True)
+    if not point_ns:
+        # No transaction can be proved complete, so the restore is atomic only if there is none.
+        has_commits = (index is None or index.commits for index in read_indexes(recent))
+        return PartialTransactions(proves_atomicity=not offset_commits and not any(has_commits))
+
+    result = PartialTransactions(proves_atomicity=True, recovery_point_ns=point_ns)
+    late: list[PartitionCommit] = []
+    builds = []
     for build, index in zip(recent, read_indexes(recent), strict=True):
-        if not (point_ns or result.is_exhaustive):
-            break
-        if index is None or (index.commits and not point_ns):
-            result.is_exhaustive = False
-            continue
-        late += (one for one in index.commits if one.marker_ns > point_ns)
-        if index.commits:
+        if index is None:
+            result.proves_atomicity = False  # The transactions of this build are unknown.
+        elif index.commits:
+            late += (one for one in index.commits if one.marker_ns > point_ns)
             builds.append(build)
     all_late: list[_Commit] = [*late, *(one for one in offset_commits if one.marker_ns > point_ns)]
     # A second pass keeps only the late commits in memory.
@@ -97,7 +99,7 @@ def find_partial_transactions(
             partition = commit.topic_id, commit.partition
             result.slots[partition] = commit.slot
             result.ranges.setdefault(partition, []).extend(commit.ranges)
-    result.ranges = {key: _merge_ranges(ranges) for key, ranges in result.ranges.items()}
+    result.ranges = {key: merge_ranges(ranges) for key, ranges in result.ranges.items()}
     return result
 
 
@@ -110,13 +112,3 @@ def _find_last_markers(
         if last_marker_ns.get(producer, point_ns) < one.marker_ns <= point_ns:
             last_marker_ns[producer] = one.marker_ns
     return last_marker_ns
-
-
-def _merge_ranges(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    merged: list[tuple[int, int]] = []
-    for start, end in sorted(ranges):
-        if merged and start <= merged[-1][1]:
-            merged[-1] = merged[-1][0], max(end, merged[-1][1])
-        else:
-            merged.append((start, end))
-    return merged

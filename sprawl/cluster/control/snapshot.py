@@ -5,7 +5,6 @@ StartError and is never treated as an empty state.
 """
 
 import errno
-import os
 import struct
 from pathlib import Path
 from typing import Final
@@ -14,7 +13,7 @@ import msgspec
 import xxhash
 from msgspec import Struct
 
-from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.errors import DiskFailed, DiskFull, StartError
 from sprawl.limits import CONTROL_SNAPSHOT_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
@@ -84,14 +83,8 @@ def load_snapshot(folder: Path) -> Snapshot | None:
 def store_snapshot(folder: Path, data: bytes) -> None:
     """Durably replace the snapshot file. On DiskFull or DiskFailed the old file remains."""
     assert len(data) <= CONTROL_SNAPSHOT_BYTES_MAX, "the state is bounded"
-    fresh = folder / (SNAPSHOT_NAME + ".new")
     try:
-        flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC
-        with os.fdopen(os.open(fresh, flags, 0o600), "wb") as file:
-            file.write(data)
-            file.flush()
-            portable.fsync(file.fileno())
-        fresh.replace(folder / SNAPSHOT_NAME)
+        write_atomically(folder / SNAPSHOT_NAME, data, mode=0o600)
         sync_folder(folder)
     except OSError as error:
         reason = f"cannot write the Raft snapshot: {error.strerror or error}"

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import structs
 
-from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.clock import Clock
 from sprawl.cluster.alone import JOIN_RESPONSE_NAME, is_alone
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
@@ -167,12 +167,7 @@ class RaftGroup:
         forget_cluster(self._node.directory)
         folder = self._node.raft_directory
         folder.mkdir(mode=0o700)
-        temporary = folder / f"{JOIN_RESPONSE_NAME}.new"
-        with temporary.open("wb") as file:
-            file.write(encode(response))
-            file.flush()
-            portable.fsync(file.fileno())
-        temporary.replace(folder / JOIN_RESPONSE_NAME)
+        write_atomically(folder / JOIN_RESPONSE_NAME, encode(response))
         sync_folder(folder)
         sync_folder(self._node.directory)
 

@@ -52,7 +52,7 @@ from sprawl.log.store.index_store import Section
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, PayloadStore, Range
 from sprawl.log.store.summary_store import summary_prefix
-from sprawl.model import ALL_SLOTS
+from sprawl.model import ALL_SLOTS, merge_ranges
 from sprawl.native_types import ResizedBatch
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -417,10 +417,4 @@ def _read_kept(payloads: PayloadStore, ranges: Sequence[Range]) -> Iterator[LogB
 
 def merge_adjacent(ranges: Iterable[Range]) -> list[Range]:
     """Sort ranges and merge adjacent ones, up to ``LOG_SCAN_BYTES`` each."""
-    merged: list[Range] = []
-    for start, end in sorted(ranges):
-        if merged and merged[-1][1] == start and end - merged[-1][0] <= LOG_SCAN_BYTES:
-            merged[-1] = merged[-1][0], end
-        else:
-            merged.append((start, end))
-    return merged
+    return merge_ranges(ranges, LOG_SCAN_BYTES)

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.clock import SystemClock
 from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
@@ -228,14 +228,9 @@ def _new_cluster_id() -> str:
 
 def write_identity(path: Path, identity: Identity) -> None:
     """Replace ``node.json`` atomically and durably."""
-    fresh = path / TEMPORARY_NAME
-    with fresh.open("w", encoding="utf-8") as stream:
-        fields = _stored_fields(identity)
-        json.dump(fields | {"check": _checksum(fields)}, stream, separators=(",", ":"))
-        stream.write("\n")
-        stream.flush()
-        portable.fsync(stream.fileno())
-    fresh.replace(path / NODE_NAME)
+    fields = _stored_fields(identity)
+    text = json.dumps(fields | {"check": _checksum(fields)}, separators=(",", ":"))
+    write_atomically(path / NODE_NAME, f"{text}\n".encode())
     sync_folder(path)
 
 

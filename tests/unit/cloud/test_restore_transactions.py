@@ -60,7 +60,7 @@ def test_transactions_are_whole_or_hidden():
         hidden = find_partial_transactions(
             dict.fromkeys(indexes, 0), partial(map, indexes.get), min(lost)
         )
-        assert hidden.is_exhaustive
+        assert hidden.proves_atomicity
         for rows, ended_ns in transactions:
             (is_restored,) = {
                 offset < ends[at] and not hidden.contains((TOPIC, at), offset)
@@ -70,7 +70,7 @@ def test_transactions_are_whole_or_hidden():
 
 
 @pytest.mark.parametrize(
-    ("index", "point_ns", "is_exhaustive"),
+    ("index", "point_ns", "proves_atomicity"),
     [
         (None, 5, False),
         (None, 10**18, True),
@@ -78,9 +78,9 @@ def test_transactions_are_whole_or_hidden():
         (BuildTransactions([PartitionCommit(TOPIC, 0, 0, 1, 0, 0, 9, [(0, 1)])]), 0, False),
     ],
 )
-def test_nothing_is_hidden_without_an_index_or_a_recovery_point(index, point_ns, is_exhaustive):
+def test_nothing_is_hidden_without_an_index_or_a_recovery_point(index, point_ns, proves_atomicity):
     hidden = find_partial_transactions({"build": 9}, lambda builds: [index] * len(builds), point_ns)
-    assert (hidden.records_count, hidden.is_exhaustive) == (0, is_exhaustive)
+    assert (hidden.records_count, hidden.proves_atomicity) == (0, proves_atomicity)
 
 
 def test_a_large_index_spans_many_keys_and_needs_all_of_them():

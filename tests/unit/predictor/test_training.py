@@ -267,7 +267,7 @@ def test_model_with_external_data_is_rejected(tmp_path: Path) -> None:
 def test_failed_save_preserves_the_previous_model(tmp_path: Path) -> None:
     path = tmp_path / "predict" / "cpu.onnx"
     save(path, b"first")
-    (tmp_path / "predict" / "cpu.new").mkdir()
+    (tmp_path / "predict" / "cpu.onnx.new").mkdir()
     with pytest.raises(DiskFull):
         save(path, b"second")
     assert path.read_bytes() == b"first"

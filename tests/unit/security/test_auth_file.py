@@ -10,7 +10,6 @@ import pytest
 
 from sprawl.cli.ctl.app import main
 from sprawl.errors import SettingsError
-from sprawl.security import auth_file
 from sprawl.security.auth_file import create_token, read_rules, revoke_token
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rules import Rule, hash_token, parse_rules, rules_digest
@@ -187,7 +186,7 @@ def test_a_failed_write_keeps_the_old_file(file, token, monkeypatch):
         raise OSError(28, "No space left on device")
 
     file.write_text(LINE)
-    monkeypatch.setattr(auth_file, "fsync", fail)
+    monkeypatch.setattr("sprawl.portable.fsync", fail)
     status, out, err = token("create x --admin")
     assert status and not out and "No space left" in err
     assert file.read_text() == LINE and list(file.parent.iterdir()) == [file]

@@ -24,9 +24,10 @@ from sprawl.cli.ctl.common.options import (
     yes_options,
 )
 from sprawl.cli.ctl.common.runner import run
+from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.mirror.selection import Selection
-from sprawl.mirror.target import Target, is_promoted, map_concurrently
+from sprawl.mirror.target import Target, is_promoted
 from sprawl.text import clean_value
 
 if TYPE_CHECKING:

@@ -5,7 +5,6 @@ A context may hold a token, so its file is readable only by its owner and errors
 
 import os
 import re
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +13,7 @@ from typing import Annotated, Final
 import click
 import msgspec
 
-from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.output import print_stderr
 from sprawl.decoding import prepared
@@ -134,15 +133,7 @@ def _write_private(path: Path, data: bytes) -> None:
     with _file_errors("write", path):
         for directory in (_config_directory(), path.parent):
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor, temporary = tempfile.mkstemp(dir=path.parent, suffix=".tmp")
-        try:
-            with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor
-                file.write(data + b"\n")
-                file.flush()
-                portable.fsync(descriptor)
-            Path(temporary).replace(path)
-        finally:
-            Path(temporary).unlink(missing_ok=True)
+        write_atomically(path, data + b"\n", mode=0o600, is_shared=True)
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.messages.line_parsers import InputError
 from sprawl.decoding import prepared
 
@@ -130,12 +131,8 @@ class CheckpointStore:
 
     def save(self, checkpoint: Checkpoint) -> None:
         """Replace the checkpoint atomically and durably."""
-        temporary = self._path(self._topic_id) / f"{_FILE_NAME}.tmp"
-        with temporary.open("wb") as file:
-            file.write(msgspec.msgpack.encode(checkpoint))
-            file.flush()
-            portable.fsync(file.fileno())
-        temporary.replace(temporary.with_name(_FILE_NAME))
+        path = self._path(self._topic_id) / _FILE_NAME
+        write_atomically(path, msgspec.msgpack.encode(checkpoint))
         for descriptor in self._locks:
             portable.fsync(descriptor)
 

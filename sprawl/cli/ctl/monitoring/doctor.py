@@ -24,6 +24,7 @@ from sprawl.cli.ctl.monitoring.consumer_warnings import (
 from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
 from sprawl.client import Client
 from sprawl.errors import Conflict, NotFound, SprawlError
+from sprawl.model import TENANT_PROBLEMS
 from sprawl.units import approximate_duration
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
@@ -32,17 +33,9 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
 # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
 # ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
-# ``auth_files_differ`` fails the separate ``rules`` check, and an expiry may be intended.
-# One team's quota must not block maintenance.
-_ADVISORY_CODES: Final = frozenset(
-    {
-        "uploads_blocked",
-        "disk_filling",
-        "cloud_tier_pending",
-        "auth_files_differ",
-        "credential_expiring",
-        "quota_nearly_reached",
-    }
+# ``auth_files_differ`` fails the separate ``rules`` check.
+_ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
+    ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ")
 )
 _UPGRADE_NOTES: Final = {
     "in_progress": "not every node is known to run the new version; see sprawlctl cluster",

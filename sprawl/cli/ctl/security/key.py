@@ -5,8 +5,7 @@ These commands work on local files and never discard a private key.
 
 import fcntl
 import os
-import shutil
-import tempfile
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 import click
 
 from sprawl import portable
+from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import output_option
 from sprawl.text import clean_path
@@ -118,16 +118,7 @@ def _add_key(private: Path, public: Path, previous_pem: bytes) -> out.Row:
 
 def _replace_file(path: Path, data: bytes, mode: int) -> None:
     """Write a file atomically. An existing file keeps its owner and permissions."""
-    with tempfile.TemporaryDirectory(dir=path.parent) as folder:
-        staged = Path(folder, path.name)
-        staged.touch(mode)
-        with staged.open("wb") as file:
-            if path.exists():
-                shutil.copymode(path, staged)
-                os.chown(staged, path.stat().st_uid, path.stat().st_gid)
-            file.write(data)
-            file.flush()
-            portable.fsync(file.fileno())
-        staged.replace(path)
+    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else mode
+    write_atomically(path, data, mode=mode, is_shared=True)
     with _open_directory(path.parent) as directory:
         portable.fsync(directory)

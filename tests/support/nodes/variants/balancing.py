@@ -14,7 +14,7 @@ from typing import Final
 from sprawl import limits
 from sprawl.cli.node import main
 from sprawl.predictor.predictor import Predictor
-from sprawl.predictor.storage import write_atomically
+from sprawl.predictor.storage import write_file
 from tests.support.nodes.variants.predictor_cpu import time_predictor
 from tests.support.nodes.variants.timers import set_constant, tolerate_stalls
 
@@ -26,7 +26,7 @@ _REPORT_FILE: Final = "cpu-seconds"
 def load_history(pid: int, data_dir: Path, files: dict[str, bytes]) -> None:
     """Give a running node these predictor files, as if it had recorded them."""
     for name, data in files.items():
-        write_atomically(data_dir / "predict" / name, data)
+        write_file(data_dir / "predict" / name, data)
     os.kill(pid, _RELOAD_SIGNAL)
 
 

@@ -1,11 +1,11 @@
-"""Run many bucket requests from the node, a bounded number at a time."""
+"""Run many requests, a bounded number at a time."""
 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
+from typing import Final, TypeVar
 
-from sprawl.limits import CLOUD_MAINTENANCE_REQUESTS_MAX
+_REQUESTS_MAX: Final = 16
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -14,7 +14,7 @@ R = TypeVar("R")
 async def map_concurrently(
     request: Callable[[T], Awaitable[R]],
     items: Iterable[T],
-    limit: int = CLOUD_MAINTENANCE_REQUESTS_MAX,
+    limit: int = _REQUESTS_MAX,
 ) -> list[R]:
     """Return the result of ``request`` for each item, in order.
 
