@@ -27,7 +27,7 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | A worker's buffers | ``_worker_source``, ``_prefetch`` |
 | Handlers | ``job_runner``, ``handler_threads`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters`` |
-| Result types | ``explain``, ``cancellation``, ``_jobs`` |
+| Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |
 | Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |

@@ -3,6 +3,7 @@
 import msgspec
 
 from sprawl.client.caller import Caller
+from sprawl.client.effects import Result, with_dry_run
 from sprawl.client.urls import path_segment
 
 
@@ -13,7 +14,7 @@ class SubscriptionCancellation(msgspec.Struct, frozen=True):
     result: str
 
 
-class Cancellation(msgspec.Struct, frozen=True):
+class Cancellation(Result, frozen=True):
     """The result of cancelling a message. It is true if ``cancelled`` is.
 
     Attributes:
@@ -29,10 +30,15 @@ class Cancellation(msgspec.Struct, frozen=True):
 
 
 async def cancel_message(
-    caller: Caller, message_id: str, subscription: str | None, topic: str | None = None
+    caller: Caller,
+    message_id: str,
+    subscription: str | None,
+    topic: str | None = None,
+    *,
+    dry_run: bool = False,
 ) -> Cancellation:
     """Withdraw a message from one subscription, or with None from all."""
     target = f"/v1/messages/{path_segment(message_id, 'message id')}:cancel"
     given = {"subscription": subscription, "topic": topic}
     body = {name: value for name, value in given.items() if value is not None} or None
-    return await caller.call_json("POST", target, body, Cancellation)
+    return await caller.call_json("POST", with_dry_run(target, dry_run), body, Cancellation)

@@ -577,7 +577,12 @@ class Client:
         return await explain_message(self._caller, message_id, subscription, topic)
 
     async def cancel(
-        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
+        self,
+        message_id: str,
+        *,
+        subscription: str | None = None,
+        topic: str | None = None,
+        dry_run: bool = False,
     ) -> Cancellation:
         """Withdraw a delayed or waiting message from its subscriptions.
 
@@ -585,6 +590,7 @@ class Client:
             message_id: The id from its receipt, or its idempotency key, which can then be reused.
             subscription: Withdraw it only from this subscription.
             topic: Match the id only in this topic.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
 
         Returns:
             The result in each subscription. It is false if it was too late for any of them.
@@ -594,7 +600,7 @@ class Client:
             NotFound: The message or the subscription does not exist.
             Expired: The message is no longer stored.
         """
-        return await cancel_message(self._caller, message_id, subscription, topic)
+        return await cancel_message(self._caller, message_id, subscription, topic, dry_run=dry_run)
 
     async def promote(
         self, message_id: str, *, subscription: str | None = None, topic: str | None = None

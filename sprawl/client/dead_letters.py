@@ -9,12 +9,12 @@ from urllib.parse import urlencode
 import msgspec
 
 from sprawl.client.caller import Caller
+from sprawl.client.effects import Result, decode_result
 from sprawl.client.http import Request
 from sprawl.client.message import Message, Wire, members_of
 from sprawl.client.subscriptions import path_of
 from sprawl.client.validation import encode_json
-from sprawl.decoding import prepared
-from sprawl.errors import BadAnswer, Conflict
+from sprawl.errors import Conflict
 
 _T = TypeVar("_T")
 _POLL_S: Final = 0.25
@@ -43,7 +43,7 @@ class JobOptions(TypedDict, total=False):
     rate: float
 
 
-class DeadLetterJob(msgspec.Struct, frozen=True):
+class DeadLetterJob(Result, frozen=True):
     """The progress of a redrive or purge, which runs on the server.
 
     Attributes:
@@ -115,9 +115,20 @@ class DeadLetters:
         """
         return await self._start_job("redrive", options, wait=wait)
 
-    async def purge(self, *, wait: bool = True, **options: Unpack[JobOptions]) -> DeadLetterJob:
-        """Discard dead letters permanently. Arguments and result are as for ``redrive``."""
-        return await self._start_job("purge-dead-letters", options, wait=wait)
+    async def purge(
+        self, *, wait: bool = True, dry_run: bool = False, **options: Unpack[JobOptions]
+    ) -> DeadLetterJob:
+        """Discard dead letters permanently. The other arguments are as for ``redrive``.
+
+        With ``dry_run``, no job starts: the result has an empty ``id``, and only its ``effects`` and
+        the sum of their ``messages`` are meaningful. This requires version 0.6.0.
+        """
+        if not dry_run:
+            return await self._start_job("purge-dead-letters", options, wait=wait)
+        request = self._job_request("purge-dead-letters?dry_run=true", options)
+        effects = (await self._call(request, Result)).effects
+        messages = sum(effect.messages or 0 for effect in effects)
+        return DeadLetterJob("", "purge", "done", messages, 0, 0, "", dry_run=True, effects=effects)
 
     async def status(self) -> DeadLetterJob:
         """Return the latest redrive or purge. Raises ``NotFound`` if there was none."""
@@ -136,20 +147,18 @@ class DeadLetters:
         return latest
 
     async def _start_job(self, verb: str, options: JobOptions, *, wait: bool) -> DeadLetterJob:
-        conditions = dict(options)
-        limits = {name: conditions.pop(name) for name in ("limit", "rate") if name in conditions}
-        body = encode_json({"id": secrets.token_hex(8), "filter": conditions, **limits})
-        headers = (("Content-Type", "application/json"),)
-        job = await self._call(
-            Request("POST", f"{self._path}:{verb}", headers, body), DeadLetterJob
-        )
+        job = await self._call(self._job_request(verb, options), DeadLetterJob)
         while wait and job.state == "running":
             job = await self.poll(job)
         return job
 
+    def _job_request(self, verb: str, options: JobOptions) -> Request:
+        conditions = dict(options)
+        limits = {name: conditions.pop(name) for name in ("limit", "rate") if name in conditions}
+        body = encode_json({"id": secrets.token_hex(8), "filter": conditions, **limits})
+        return Request(
+            "POST", f"{self._path}:{verb}", (("Content-Type", "application/json"),), body
+        )
+
     async def _call(self, request: Request, model: type[_T]) -> _T:
-        response = await self._caller.call_alone(request)
-        try:
-            return msgspec.json.decode(response.body, type=prepared(model))
-        except msgspec.DecodeError as error:
-            raise BadAnswer(f"invalid dead-letter response: {error}") from error
+        return decode_result(await self._caller.call_alone(request), model, "dead-letter")

@@ -1,5 +1,6 @@
 """Schedule administration. Every request is idempotent and retried on failure."""
 
+import builtins
 from collections.abc import AsyncIterator, Mapping
 from datetime import tzinfo
 from typing import Any, Literal, TypedDict, Unpack
@@ -9,6 +10,7 @@ import msgspec
 from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
+from sprawl.client.effects import Effect, delete_resource
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json, to_bytes
@@ -147,16 +149,20 @@ class Schedules:
                 return
             query["page_token"] = page.next_page_token
 
-    async def delete(self, name: str) -> None:
+    async def delete(self, name: str, *, dry_run: bool = False) -> builtins.list[Effect] | None:
         """Delete a schedule. The messages that it has published are not affected.
 
         Args:
             name: Schedule name.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+
+        Returns:
+            The effects, or None if the node is older than 0.6.0 or its first response was lost.
 
         Raises:
             NotFound: The schedule does not exist.
         """
-        await self._caller.delete(_path(name))
+        return await delete_resource(self._caller.call_alone, _path(name), dry_run)
 
 
 def _path(name: str) -> str:

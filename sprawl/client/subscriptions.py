@@ -1,6 +1,8 @@
 """Subscription administration. Every request is idempotent and retried on failure."""
 
+import builtins
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any, Final, Literal, TypedDict, Unpack
 
 import msgspec
@@ -9,11 +11,12 @@ from sprawl.client._jobs import Diagnosis, MessagePage, MessageSummary, StateCou
 from sprawl.client._values import encode_query, plain_text
 from sprawl.client.caller import Caller
 from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.effects import Effect, Result, decode_result, delete_resource, with_dry_run
 from sprawl.client.http import Request, Response
 from sprawl.client.retry import Retry
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json
-from sprawl.errors import BadAnswer, NotAllowed, NotFound, SprawlError
+from sprawl.errors import NotAllowed, SprawlError
 
 PUSH_RESET: Final = dict.fromkeys(("url", "secret_ref", "headers", "concurrency"))
 """The patch that resets every field of a webhook."""
@@ -102,7 +105,7 @@ class SubscriptionPartition(msgspec.Struct, frozen=True):
     oldest_unacked: str | None = None
 
 
-class SubscriptionDetails(msgspec.Struct, frozen=True):
+class SubscriptionDetails(Result, frozen=True):
     """A subscription's configuration, progress and counters.
 
     Attributes:
@@ -144,7 +147,7 @@ class SubscriptionDetails(msgspec.Struct, frozen=True):
     blocked: int = 0
     dropped: int = 0
     disconnected: int = 0
-    estimated: list[str] = []
+    estimated: list[str] = []  # noqa: RUF012 - msgspec copies it
     partitions_count: int = 0
     delayed: int = 0
     dead_letter_depth: int | None = None
@@ -165,10 +168,6 @@ class _Page(msgspec.Struct, frozen=True):
     next_page_token: str | None = None
 
 
-_DETAILS = msgspec.json.Decoder(SubscriptionDetails)
-_PAGE = msgspec.json.Decoder(_Page)
-
-
 class Subscriptions:
     """Subscription administration, returned by ``Client.subscriptions``."""
 
@@ -186,6 +185,7 @@ class Subscriptions:
         *,
         topics: Sequence[str],
         replace: bool = False,
+        dry_run: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> SubscriptionDetails:
         """Create a subscription, or confirm that an identical one exists.
@@ -194,6 +194,8 @@ class Subscriptions:
             name: Subscription name.
             topics: Topic names or patterns.
             replace: Overwrite the settings of an existing subscription.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+                If the subscription does not exist, the other fields of the result are empty.
             **options: See ``SubscriptionOptions``.
 
         Returns:
@@ -202,13 +204,16 @@ class Subscriptions:
         Raises:
             Conflict: It exists with different settings and ``replace`` is false.
         """
-        return await self._put(name, {"topics": topics, **encode_options(options)}, replace)
+        return await self._put(
+            name, {"topics": topics, **encode_options(options)}, replace, dry_run
+        )
 
     async def edit(
         self,
         name: str,
         *,
         topics: Sequence[str] | None = None,
+        dry_run: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> SubscriptionDetails:
         """Change the given settings of a subscription and keep the others.
@@ -218,6 +223,7 @@ class Subscriptions:
         Args:
             name: Subscription name.
             topics: Replaces the list of topics and patterns.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
             **options: See ``SubscriptionOptions``. ``from_`` applies only to added topics.
 
         Returns:
@@ -232,14 +238,17 @@ class Subscriptions:
             fields["topics"] = topics
         if isinstance(push := fields.get("push"), Mapping):
             fields["push"] = {**PUSH_RESET, **push}
-        return await self.patch(name, fields)
+        return await self.patch(name, fields, dry_run=dry_run)
 
-    async def patch(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
+    async def patch(
+        self, name: str, fields: Mapping[str, Any], *, dry_run: bool = False
+    ) -> SubscriptionDetails:
         """Edit a subscription with the fields of the HTTP API's ``PATCH``.
 
         Args:
             name: Subscription name.
             fields: The new values. None restores a default, and ``push`` keeps its omitted fields.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
 
         Returns:
             The subscription's configuration and progress.
@@ -250,12 +259,16 @@ class Subscriptions:
         """
         headers = (("Content-Type", "application/json"),)
         request = Request(
-            "PATCH", path_of(name), headers, encode_json(dict(fields)), is_idempotent=True
+            "PATCH",
+            with_dry_run(path_of(name), dry_run),
+            headers,
+            encode_json(dict(fields)),
+            is_idempotent=True,
         )
         try:
             return _decode_details(await self._call(request))
         except SprawlError as error:
-            if error.code != "method_not_allowed":
+            if dry_run or error.code != "method_not_allowed":
                 raise
         return await self._read_and_replace(name, fields)
 
@@ -293,7 +306,9 @@ class Subscriptions:
             )
         return await self._put(name, members, replace=True)
 
-    async def _put(self, name: str, members: dict[str, Any], replace: bool) -> SubscriptionDetails:
+    async def _put(
+        self, name: str, members: dict[str, Any], replace: bool, dry_run: bool = False
+    ) -> SubscriptionDetails:
         # Earlier versions of the node reject these fields, so their defaults are omitted.
         for field in ("max_rate", "fair", "max_in_flight_per_key"):
             if members.get(field) == 0:
@@ -301,7 +316,14 @@ class Subscriptions:
         headers = (("Content-Type", "application/json"),)
         body = encode_json(members)
         target = f"{path_of(name)}?replace=true" if replace else path_of(name)
-        return _decode_details(await self._call(Request("PUT", target, headers, body)))
+        response = await self._call(Request("PUT", with_dry_run(target, dry_run), headers, body))
+        if dry_run and "config" not in decode_result(response, dict, "subscription"):
+            effects = decode_result(response, Result, "subscription").effects
+            config = SubscriptionConfig([], "", "", 0, 0, [], 0, "", "")
+            return SubscriptionDetails(
+                name, False, config, 0, 0, 0, 0, [], dry_run=True, effects=effects
+            )
+        return _decode_details(response)
 
     async def get(self, name: str) -> SubscriptionDetails:
         """Describe a subscription.
@@ -330,11 +352,9 @@ class Subscriptions:
         while True:
             query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
             target = f"/v1/subscriptions?{encode_query(query)}" if query else "/v1/subscriptions"
-            response = await self._call(Request("GET", target))
-            try:
-                page = _PAGE.decode(response.body)
-            except msgspec.DecodeError as error:
-                raise BadAnswer(f"invalid subscription list response: {error}") from error
+            page = decode_result(
+                await self._call(Request("GET", target)), _Page, "subscription list"
+            )
             for subscription in page.subscriptions:
                 yield subscription
             if not page.next_page_token:
@@ -380,25 +400,24 @@ class Subscriptions:
         """
         return await self._caller.call_json("GET", f"{path_of(name)}/workers", None, WorkerList)
 
-    async def delete(self, name: str) -> None:
+    async def delete(self, name: str, *, dry_run: bool = False) -> builtins.list[Effect] | None:
         """Delete a subscription. Its topics are not affected.
 
         Args:
             name: Subscription name.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+
+        Returns:
+            The effects, or None if the node is older than 0.6.0 or its first response was lost.
 
         Raises:
             NotFound: The subscription does not exist.
         """
-        try:
-            with self._caller.seeks.revoking(name):
-                await self._call(Request("DELETE", path_of(name)))
-        except NotFound as error:
-            # With an unknown outcome, an earlier attempt deleted it and the response was lost.
-            if error.outcome == "none":
-                raise
+        with nullcontext() if dry_run else self._caller.seeks.revoking(name):
+            return await delete_resource(self._call, path_of(name), dry_run)
 
     async def seek(
-        self, name: str, from_: str | Mapping[tuple[str, int], int]
+        self, name: str, from_: str | Mapping[tuple[str, int], int], *, dry_run: bool = False
     ) -> SubscriptionDetails:
         """Move a subscription's position, revoking leases in the affected partitions.
 
@@ -408,6 +427,7 @@ class Subscriptions:
             name: Subscription name.
             from_: A position as in ``Client.read``, or offsets by (topic, partition). Offsets and
                 cursors move only the partitions that they name.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
 
         Returns:
             The subscription's configuration and progress.
@@ -423,8 +443,9 @@ class Subscriptions:
                 "offsets": [{"topic": t, "partition": p, "offset": o} for (t, p), o in places]
             }
         body = encode_json(members)
-        with self._caller.seeks.revoking(name):
-            response = await self._call(Request("POST", f"{path_of(name)}:seek", headers, body))
+        target = with_dry_run(f"{path_of(name)}:seek", dry_run)
+        with nullcontext() if dry_run else self._caller.seeks.revoking(name):
+            response = await self._call(Request("POST", target, headers, body))
         return _decode_details(response)
 
     async def pause(self, name: str) -> SubscriptionDetails:
@@ -489,7 +510,4 @@ def path_of(name: str) -> str:
 
 
 def _decode_details(response: Response) -> SubscriptionDetails:
-    try:
-        return _DETAILS.decode(response.body)
-    except msgspec.DecodeError as error:
-        raise BadAnswer(f"invalid subscription response: {error}") from error
+    return decode_result(response, SubscriptionDetails, "subscription")

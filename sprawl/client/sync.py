@@ -13,15 +13,12 @@ from typing import Any, Self, Unpack
 from msgspec import UNSET
 
 from sprawl.client import bounds
-from sprawl.client._jobs import Promotion
 from sprawl.client._values import TextLike
 from sprawl.client.background import BackgroundLoop
-from sprawl.client.cancellation import Cancellation
 from sprawl.client.client import Client as AsyncClient
 from sprawl.client.credentials import DEFAULT_URL, FilePath, options_from_env
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.encryption import Encryption
-from sprawl.client.explain import Explanation
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
@@ -31,12 +28,13 @@ from sprawl.client.reader import Reader as AsyncReader
 from sprawl.client.subscription import Subscription as AsyncSubscription
 from sprawl.client.subscriptions import SubscriptionOptions
 from sprawl.client.sync_dead_letters import DeadLetters
+from sprawl.client.sync_methods import blocking, blocking_iterator
 from sprawl.client.sync_producer import Delivery, Producer
 from sprawl.client.sync_publisher import BlockingPublisher
 from sprawl.client.sync_schedules import Schedules
 from sprawl.client.sync_subscription import LeasedMessage, Subscription, Subscriptions
 from sprawl.client.token_source import Token
-from sprawl.client.topics import TopicDetails, TopicSummary
+from sprawl.client.topics import TopicDetails
 from sprawl.client.topics import Topics as AsyncTopics
 from sprawl.client.transaction import BlockingTransaction as Transaction
 from sprawl.client.worker import BlockingWorker, Handler, WorkerTopics
@@ -115,7 +113,7 @@ class Client:
         return self._client
 
     def __setstate__(self, client: AsyncClient) -> None:
-        self._client = client
+        self._client = self._api = client
         self._loop = BackgroundLoop(client)
         self._publisher = BlockingPublisher(client._publisher, self._loop)  # noqa: SLF001
         self._tracing = client._tracing  # noqa: SLF001
@@ -208,61 +206,6 @@ class Client:
             self._loop.call(spans.keyed.check())
         with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
             return spans.record_receipt(span, send(traced_headers))
-
-    def request(
-        self,
-        topic: str,
-        data: bytes | str | None = None,
-        *,
-        json: object = UNSET,
-        key: bytes | TextLike | None = None,
-        headers: Mapping[str, TextLike | bytes] | None = None,
-        content_type: str | None = None,
-        ttl_s: WholeSeconds | None = None,
-        timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
-    ) -> Any:
-        """Publish a message, and return what a worker's handler returns for it.
-
-        See ``sprawl.client.Client.request`` for the arguments and errors.
-        """
-        return self._loop.call(
-            self._client.request(
-                topic,
-                data,
-                json=json,
-                key=key,
-                headers=headers,
-                content_type=content_type,
-                ttl_s=ttl_s,
-                timeout_s=timeout_s,
-            )
-        )
-
-    def publish_batch(
-        self,
-        topic: str,
-        messages: Sequence[bytes | str | Outgoing],
-        *,
-        durability: str | None = None,
-    ) -> list[Receipt]:
-        """Publish several messages and wait for all of their results.
-
-        Order is preserved within each partition. The batch is not atomic.
-
-        Args:
-            topic: Topic name.
-            messages: Payloads, or ``Outgoing`` objects for messages with metadata.
-            durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
-
-        Returns:
-            One receipt per message, in order.
-
-        Raises:
-            TypeError: ``messages`` is a single message or contains a wrong type. Nothing is sent.
-            SprawlError: The first failure. Its ``members["results"]`` lists each message's receipt
-                or error.
-        """
-        return self._loop.call(self._client.publish_batch(topic, messages, durability=durability))
 
     def transaction(self, *, idempotency_key: TextLike | None = None) -> Transaction:
         """Create a transaction, which stores messages in any topics together or not at all.
@@ -449,43 +392,6 @@ class Client:
         """Return the API that lists, redrives and purges a subscription's dead letters."""
         return DeadLetters(self._loop, self._client.dead_letters(subscription))
 
-    def explain(
-        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
-    ) -> Explanation:
-        """Find out where a message is stored and what each subscription has done with it.
-
-        Args:
-            message_id: The id from its receipt, or its idempotency key.
-            subscription: Explain only this subscription.
-            topic: Match the id only in this topic.
-
-        Returns:
-            The message's tier, replicas, expiry and delivery states.
-
-        Raises:
-            NotFound: The message or the subscription does not exist.
-            Expired: The message is no longer stored.
-        """
-        return self._loop.call(
-            self._client.explain(message_id, subscription=subscription, topic=topic)
-        )
-
-    def cancel(
-        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
-    ) -> Cancellation:
-        """Withdraw a delayed or waiting message. See ``sprawl.client.Client.cancel``."""
-        return self._loop.call(
-            self._client.cancel(message_id, subscription=subscription, topic=topic)
-        )
-
-    def promote(
-        self, message_id: str, *, subscription: str | None = None, topic: str | None = None
-    ) -> Promotion:
-        """Make a delayed or retrying message due now. See ``sprawl.client.Client.promote``."""
-        return self._loop.call(
-            self._client.promote(message_id, subscription=subscription, topic=topic)
-        )
-
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""
         return Schedules(self._loop, self._client.schedules())
@@ -497,63 +403,6 @@ class Client:
     def topics(self) -> "Topics":
         """Return the topic administration API."""
         return Topics(self._loop, self._client.topics())
-
-    def get(self, path: str) -> object:
-        """Send a ``GET`` request to any JSON route.
-
-        Args:
-            path: Encoded path and query, such as ``/v1/node``.
-
-        Returns:
-            The decoded response.
-
-        Raises:
-            SprawlError: The request failed or the response is not JSON.
-        """
-        return self._loop.call(self._client.get(path))
-
-    def delete(self, path: str) -> None:
-        """Send a ``DELETE`` request to any route.
-
-        Args:
-            path: Encoded path and query.
-
-        Raises:
-            SprawlError: The request failed.
-        """
-        self._loop.call(self._client.delete(path))
-
-    def post(self, path: str, body: object = None) -> object:
-        """Send a ``POST`` request to a JSON route that is safe to retry.
-
-        A publish or a transaction under ``/v1`` gets an idempotency key.
-
-        Args:
-            path: Encoded path and query.
-            body: Value to send as JSON, or None for an empty body.
-
-        Returns:
-            The decoded response.
-
-        Raises:
-            SprawlError: The request failed or the response is not JSON.
-        """
-        return self._loop.call(self._client.post(path, body))
-
-    def put(self, path: str, body: object = None) -> object:
-        """Send a ``PUT`` request to any JSON route.
-
-        Args:
-            path: Encoded path and query.
-            body: Value to send as JSON, or None for an empty body.
-
-        Returns:
-            The decoded response.
-
-        Raises:
-            SprawlError: The request failed or the response is not JSON.
-        """
-        return self._loop.call(self._client.put(path, body))
 
     def close(self) -> None:
         """Close the client with its producers, readers, subscriptions and connections.
@@ -568,6 +417,16 @@ class Client:
         finally:
             self._publisher.close()
         self._loop.stop()
+
+    request = blocking(AsyncClient.request)
+    publish_batch = blocking(AsyncClient.publish_batch)
+    explain = blocking(AsyncClient.explain)
+    cancel = blocking(AsyncClient.cancel)
+    promote = blocking(AsyncClient.promote)
+    get = blocking(AsyncClient.get)
+    delete = blocking(AsyncClient.delete)
+    post = blocking(AsyncClient.post)
+    put = blocking(AsyncClient.put)
 
 
 class Reader:
@@ -631,7 +490,7 @@ class Topics:
 
     def __init__(self, loop: BackgroundLoop, topics: AsyncTopics) -> None:
         self._loop = loop
-        self._topics = topics
+        self._api = topics
 
     def put(self, name: str, **config: Any) -> TopicDetails:
         """Create a topic, or update the given settings of an existing one.
@@ -646,80 +505,10 @@ class Topics:
         Raises:
             Conflict: A setting cannot be changed to the given value.
         """
-        return self._loop.call(self._topics.put(name, **config))
+        return self._loop.call(self._api.put(name, **config))
 
-    def get(self, name: str) -> TopicDetails:
-        """Describe a topic.
-
-        Args:
-            name: Topic name.
-
-        Returns:
-            The topic's name, configuration and partitions.
-
-        Raises:
-            NotFound: The topic does not exist.
-        """
-        return self._loop.call(self._topics.get(name))
-
-    def list(self, prefix: str = "", *, deleted: bool = False) -> Iterator[TopicSummary]:
-        """List topics, fetching pages as needed.
-
-        Args:
-            prefix: Include only names that start with this.
-            deleted: List recoverable deleted topics instead of live ones.
-
-        Yields:
-            Topics in a stable order.
-        """
-        return self._loop.each(self._topics.list(prefix, deleted=deleted))
-
-    def delete(self, name: str) -> None:
-        """Delete a topic. ``undelete`` can restore it for a limited time.
-
-        Args:
-            name: Topic name.
-
-        Raises:
-            NotFound: The topic does not exist.
-        """
-        self._loop.call(self._topics.delete(name))
-
-    def purge(
-        self, name: str, *, deleted: bool = False, topic_id: str | None = None
-    ) -> TopicDetails:
-        """Remove all messages of a topic, keeping its settings, offsets and subscriptions.
-
-        If the topic was deleted, this frees its space, and it can no longer be undeleted.
-
-        Args:
-            name: Topic name.
-            deleted: Purge the deleted topics of this name, even if a topic has the name again.
-            topic_id: Purge only the topic with this id.
-
-        Returns:
-            The topic after the purge. A large topic may take longer to become empty.
-
-        Raises:
-            NotFound: The topic does not exist.
-        """
-        return self._loop.call(self._topics.purge(name, deleted=deleted, topic_id=topic_id))
-
-    def undelete(
-        self, name: str, *, topic_id: str | None = None, rename: bool = False
-    ) -> TopicDetails:
-        """Restore a deleted topic.
-
-        Args:
-            name: Topic name.
-            topic_id: Selects one of several deleted topics with this name.
-            rename: Restore under a new name if the original one is in use.
-
-        Returns:
-            The topic's name, configuration and partitions.
-
-        Raises:
-            NotFound: No such topic is recoverable.
-            Conflict: The name is in use and ``rename`` is false.
-        """
-        return self._loop.call(self._topics.undelete(name, topic_id=topic_id, rename=rename))
+    get = blocking(AsyncTopics.get)
+    list = blocking_iterator(AsyncTopics.list)
+    delete = blocking(AsyncTopics.delete)
+    purge = blocking(AsyncTopics.purge)
+    undelete = blocking(AsyncTopics.undelete)

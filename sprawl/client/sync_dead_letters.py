@@ -1,12 +1,8 @@
-"""The blocking form of ``sprawl.client.dead_letters``, which documents the arguments."""
-
-from collections.abc import Iterator
-from typing import Unpack
+"""The blocking form of ``sprawl.client.dead_letters``."""
 
 from sprawl.client.background import BackgroundLoop
-from sprawl.client.dead_letters import DeadLetterJob, JobOptions
 from sprawl.client.dead_letters import DeadLetters as AsyncDeadLetters
-from sprawl.client.message import Message
+from sprawl.client.sync_methods import blocking, blocking_iterator
 
 
 class DeadLetters:
@@ -14,28 +10,11 @@ class DeadLetters:
 
     def __init__(self, loop: BackgroundLoop, letters: AsyncDeadLetters) -> None:
         self._loop = loop
-        self._letters = letters
+        self._api = letters
 
-    def list(self, from_: str = "earliest") -> Iterator[Message]:
-        """List the dead letters that were neither redriven nor purged."""
-        return self._loop.each(self._letters.list(from_))
-
-    def redrive(self, *, wait: bool = True, **options: Unpack[JobOptions]) -> DeadLetterJob:
-        """Deliver dead letters again, to this subscription only and with fresh attempts."""
-        return self._loop.call(self._letters.redrive(wait=wait, **options))
-
-    def purge(self, *, wait: bool = True, **options: Unpack[JobOptions]) -> DeadLetterJob:
-        """Discard dead letters permanently."""
-        return self._loop.call(self._letters.purge(wait=wait, **options))
-
-    def status(self) -> DeadLetterJob:
-        """Return the latest redrive or purge."""
-        return self._loop.call(self._letters.status())
-
-    def cancel(self) -> DeadLetterJob:
-        """Stop the latest job and return it."""
-        return self._loop.call(self._letters.cancel())
-
-    def poll(self, job: DeadLetterJob) -> DeadLetterJob:
-        """Wait briefly and return a job's new progress."""
-        return self._loop.call(self._letters.poll(job))
+    list = blocking_iterator(AsyncDeadLetters.list)
+    redrive = blocking(AsyncDeadLetters.redrive)
+    purge = blocking(AsyncDeadLetters.purge)
+    status = blocking(AsyncDeadLetters.status)
+    cancel = blocking(AsyncDeadLetters.cancel)
+    poll = blocking(AsyncDeadLetters.poll)

@@ -4,26 +4,21 @@ The background loop extends leases, so a handler may block its own thread.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from operator import attrgetter
 from types import TracebackType
-from typing import Any, Final, Self, Unpack
+from typing import Final, Self
 
 from sprawl.client import bounds
-from sprawl.client._jobs import MessageSummary, WorkerList
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.background import BackgroundLoop, LoopCaller
 from sprawl.client.durations import Seconds
 from sprawl.client.lease import LeasedMessage as AsyncLeasedMessage
 from sprawl.client.message import Message
 from sprawl.client.subscription import Subscription as AsyncSubscription
-from sprawl.client.subscriptions import (
-    SubscriptionDetails,
-    SubscriptionOptions,
-    SubscriptionSummary,
-)
 from sprawl.client.subscriptions import Subscriptions as AsyncSubscriptions
+from sprawl.client.sync_methods import blocking, blocking_iterator
 
 
 class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
@@ -198,181 +193,17 @@ class Subscriptions:
 
     def __init__(self, loop: BackgroundLoop, subscriptions: AsyncSubscriptions) -> None:
         self._loop = loop
-        self._subscriptions = subscriptions
+        self._api = subscriptions
 
-    def put(
-        self,
-        name: str,
-        *,
-        topics: Sequence[str],
-        replace: bool = False,
-        **options: Unpack[SubscriptionOptions],
-    ) -> SubscriptionDetails:
-        """Create a subscription, or confirm that an identical one exists.
-
-        Args:
-            name: Subscription name.
-            topics: Topic names or patterns.
-            replace: Overwrite the settings of an existing subscription.
-            **options: See ``SubscriptionOptions``.
-
-        Returns:
-            The subscription's configuration and progress.
-
-        Raises:
-            Conflict: It exists with different settings and ``replace`` is false.
-        """
-        put = self._subscriptions.put(name, topics=topics, replace=replace, **options)
-        return self._loop.call(put)
-
-    def edit(
-        self,
-        name: str,
-        *,
-        topics: Sequence[str] | None = None,
-        **options: Unpack[SubscriptionOptions],
-    ) -> SubscriptionDetails:
-        """Change the given settings of a subscription and keep the others.
-
-        See ``sprawl.client.subscriptions.Subscriptions.edit``.
-        """
-        return self._loop.call(self._subscriptions.edit(name, topics=topics, **options))
-
-    def patch(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
-        """Edit a subscription with the fields of the HTTP API's ``PATCH``.
-
-        Args:
-            name: Subscription name.
-            fields: The new values. None restores a default, and ``push`` keeps its omitted fields.
-
-        Returns:
-            The subscription's configuration and progress.
-
-        Raises:
-            NotFound: The subscription does not exist.
-            NotAllowed: The caller may not change it.
-        """
-        return self._loop.call(self._subscriptions.patch(name, fields))
-
-    def check_patch(self, name: str, fields: Mapping[str, Any]) -> Sequence[str]:
-        """Return how a ``patch`` could discard unacknowledged messages, without applying it.
-
-        Args:
-            name: Subscription name.
-            fields: As for ``patch``.
-
-        Returns:
-            The warnings. A node before 0.5.0 has none.
-        """
-        return self._loop.call(self._subscriptions.check_patch(name, fields))
-
-    def get(self, name: str) -> SubscriptionDetails:
-        """Describe a subscription.
-
-        Args:
-            name: Subscription name.
-
-        Returns:
-            The subscription's configuration and progress.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        return self._loop.call(self._subscriptions.get(name))
-
-    def list(self, prefix: str = "") -> Iterator[SubscriptionSummary]:
-        """List subscriptions, fetching pages as needed.
-
-        Args:
-            prefix: Include only names that start with this.
-
-        Yields:
-            Subscriptions in name order.
-        """
-        return self._loop.each(self._subscriptions.list(prefix))
-
-    def messages(self, name: str, *, state: str | None = None) -> Iterator[MessageSummary]:
-        """List a subscription's unsettled messages without leasing them, fetching pages as needed.
-
-        Args:
-            name: Subscription name.
-            state: Only ``waiting``, ``delayed``, ``blocked``, ``leased`` or ``dead_lettered`` ones.
-
-        Yields:
-            Messages by partition and offset.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        return self._loop.each(self._subscriptions.messages(name, state=state))
-
-    def workers(self, name: str) -> WorkerList:
-        """List a subscription's workers.
-
-        Args:
-            name: Subscription name.
-
-        Returns:
-            The workers, each with the messages that it holds.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        return self._loop.call(self._subscriptions.workers(name))
-
-    def delete(self, name: str) -> None:
-        """Delete a subscription. Its topics are not affected.
-
-        Args:
-            name: Subscription name.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        self._loop.call(self._subscriptions.delete(name))
-
-    def seek(self, name: str, from_: str | Mapping[tuple[str, int], int]) -> SubscriptionDetails:
-        """Move a subscription's position, revoking leases in the affected partitions.
-
-        This client's consumers of the subscription release their prefetched messages.
-
-        Args:
-            name: Subscription name.
-            from_: A position as in ``Client.read``, or offsets by (topic, partition). Offsets and
-                cursors move only the partitions that they name.
-
-        Returns:
-            The subscription's configuration and progress.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        return self._loop.call(self._subscriptions.seek(name, from_))
-
-    def pause(self, name: str) -> SubscriptionDetails:
-        """Suspend delivery until ``resume`` is called.
-
-        Args:
-            name: Subscription name.
-
-        Returns:
-            The subscription's configuration and progress.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        return self._loop.call(self._subscriptions.pause(name))
-
-    def resume(self, name: str) -> SubscriptionDetails:
-        """Resume delivery.
-
-        Args:
-            name: Subscription name.
-
-        Returns:
-            The subscription's configuration and progress.
-
-        Raises:
-            NotFound: The subscription does not exist.
-        """
-        return self._loop.call(self._subscriptions.resume(name))
+    put = blocking(AsyncSubscriptions.put)
+    edit = blocking(AsyncSubscriptions.edit)
+    patch = blocking(AsyncSubscriptions.patch)
+    check_patch = blocking(AsyncSubscriptions.check_patch)
+    get = blocking(AsyncSubscriptions.get)
+    list = blocking_iterator(AsyncSubscriptions.list)
+    messages = blocking_iterator(AsyncSubscriptions.messages)
+    workers = blocking(AsyncSubscriptions.workers)
+    delete = blocking(AsyncSubscriptions.delete)
+    seek = blocking(AsyncSubscriptions.seek)
+    pause = blocking(AsyncSubscriptions.pause)
+    resume = blocking(AsyncSubscriptions.resume)

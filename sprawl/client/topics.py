@@ -1,6 +1,8 @@
 """Topic administration. Every request is idempotent and retried on failure."""
 
+import builtins
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any, Literal
 
 import msgspec
@@ -8,11 +10,11 @@ import msgspec
 from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
+from sprawl.client.effects import Effect, Result, decode_result, delete_resource, with_dry_run
 from sprawl.client.http import Request, Response
 from sprawl.client.partitions import Partitions
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json
-from sprawl.errors import BadAnswer, NotFound
 
 
 class PartitionDetails(msgspec.Struct, frozen=True):
@@ -30,7 +32,7 @@ class PartitionDetails(msgspec.Struct, frozen=True):
     epoch: int = 0
 
 
-class TopicDetails(msgspec.Struct, frozen=True):
+class TopicDetails(Result, frozen=True):
     """A topic with its configuration and partitions.
 
     Attributes:
@@ -40,11 +42,11 @@ class TopicDetails(msgspec.Struct, frozen=True):
     name: str
     partitions: list[PartitionDetails]
     topic_id: str = ""
-    config: dict[str, Any] = {}
+    config: dict[str, Any] = {}  # noqa: RUF012 - msgspec copies it
     created: str | None = None
     messages: int = 0
     bytes: int = 0
-    warnings: list[str] = []
+    warnings: list[str] = []  # noqa: RUF012 - msgspec copies it
 
 
 class TopicSummary(msgspec.Struct, frozen=True):
@@ -64,10 +66,6 @@ class TopicSummary(msgspec.Struct, frozen=True):
 class _Page(msgspec.Struct, frozen=True):
     topics: list[TopicSummary]
     next_page_token: str | None = None
-
-
-_DETAILS_DECODER = msgspec.json.Decoder(TopicDetails)
-_PAGE_DECODER = msgspec.json.Decoder(_Page)
 
 
 class Topics:
@@ -96,6 +94,7 @@ class Topics:
         tombstone_retention_s: WholeSeconds | None = None,
         min_compaction_lag_s: WholeSeconds | None = None,
         partitioner: Literal["xxh3", "murmur2"] | None = None,
+        time_basis: Literal["append", "record"] | None = None,
         dry_run: bool = False,
     ) -> TopicDetails:
         """Create a topic, or update the given settings of an existing one.
@@ -103,7 +102,7 @@ class Topics:
         Args:
             name: Topic name.
             partitions: Number of partitions. It can only increase.
-            replicas: Replication factor.
+            replicas: Has no effect. The size of the cluster decides.
             retention_age_s: Retention limit by age.
             retention_bytes: Retention limit by size.
             retention_count: Retention limit by message count.
@@ -117,7 +116,9 @@ class Topics:
             tombstone_retention_s: Time for which a tombstone outlives its key's older messages.
             min_compaction_lag_s: Minimum age at which a message is compacted.
             partitioner: Key hash. ``murmur2`` matches Kafka's Java client.
-            dry_run: Only return the unchanged topic with the ``warnings`` of this update.
+            time_basis: Whether age limits and start times use the time of the ``append``, or the
+                timestamp of the ``record``.
+            dry_run: Only return the unchanged topic with this update's ``warnings`` and ``effects``.
 
         Returns:
             The topic's name, configuration and partitions.
@@ -144,13 +145,13 @@ class Topics:
             "tombstone_retention_s": to_whole_seconds(tombstone_retention_s),
             "min_compaction_lag_s": to_whole_seconds(min_compaction_lag_s),
             "partitioner": partitioner,
+            "time_basis": time_basis,
         }
         body = encode_json({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)
-        target = _path(name) + ("?dry_run=true" if dry_run else "")
-        return _decode_details(
-            await self._call_and_invalidate_cache(name, Request("PUT", target, headers, body))
-        )
+        request = Request("PUT", with_dry_run(_path(name), dry_run), headers, body)
+        call = self._call if dry_run else partial(self._call_and_invalidate_cache, name)
+        return _decode_details(await call(request))
 
     async def get(self, name: str) -> TopicDetails:
         """Describe a topic.
@@ -182,35 +183,36 @@ class Topics:
             if deleted:
                 query["deleted"] = "true"
             target = f"/v1/topics?{encode_query(query)}" if query else "/v1/topics"
-            response = await self._call(Request("GET", target))
-            try:
-                page = _PAGE_DECODER.decode(response.body)
-            except msgspec.DecodeError as error:
-                raise BadAnswer(f"invalid topic list response: {error}") from error
+            page = decode_result(await self._call(Request("GET", target)), _Page, "topic list")
             for topic in page.topics:
                 yield topic
             if not page.next_page_token:
                 return
             token = page.next_page_token
 
-    async def delete(self, name: str) -> None:
+    async def delete(self, name: str, *, dry_run: bool = False) -> builtins.list[Effect] | None:
         """Delete a topic. ``undelete`` can restore it for a limited time.
 
         Args:
             name: Topic name.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+
+        Returns:
+            The effects, or None if the node is older than 0.6.0 or its first response was lost.
 
         Raises:
             NotFound: The topic does not exist.
         """
-        try:
-            await self._call_and_invalidate_cache(name, Request("DELETE", _path(name)))
-        except NotFound as error:
-            # With an unknown outcome, an earlier attempt deleted it and the response was lost.
-            if error.outcome == "none":
-                raise
+        call = self._call if dry_run else partial(self._call_and_invalidate_cache, name)
+        return await delete_resource(call, _path(name), dry_run)
 
     async def purge(
-        self, name: str, *, deleted: bool = False, topic_id: str | None = None
+        self,
+        name: str,
+        *,
+        deleted: bool = False,
+        topic_id: str | None = None,
+        dry_run: bool = False,
     ) -> TopicDetails:
         """Remove all messages of a topic, keeping its settings, offsets and subscriptions.
 
@@ -220,6 +222,7 @@ class Topics:
             name: Topic name.
             deleted: Purge the deleted topics of this name, even if a topic has the name again.
             topic_id: Purge only the topic with this id.
+            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
 
         Returns:
             The topic after the purge. A large topic may take longer to become empty.
@@ -229,7 +232,7 @@ class Topics:
         """
         options = {k: v for k, v in (("deleted", deleted), ("topic_id", topic_id)) if v}
         body, headers = encode_json(options), (("Content-Type", "application/json"),)
-        request = Request("POST", f"{_path(name)}:purge", headers, body)
+        request = Request("POST", with_dry_run(f"{_path(name)}:purge", dry_run), headers, body)
         return _decode_details(await self._call(request))
 
     async def undelete(
@@ -270,7 +273,4 @@ def _path(name: str) -> str:
 
 
 def _decode_details(response: Response) -> TopicDetails:
-    try:
-        return _DETAILS_DECODER.decode(response.body)
-    except msgspec.DecodeError as error:
-        raise BadAnswer(f"invalid topic response: {error}") from error
+    return decode_result(response, TopicDetails, "topic")

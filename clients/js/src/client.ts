@@ -39,11 +39,23 @@ export interface ClientOptions {
   encryption?: Encryption;
 }
 
+/** One consequence of a request. `kind` is a word such as `delete` or `skip`, and `text` describes it. */
+export interface Effect {
+  kind: string;
+  resource: string;
+  text: string;
+  name?: string | null;
+  messages?: number | null;
+}
+
 /** The result of `Client.cancel`. `cancelled` is false if it was too late for a subscription. */
 export interface Cancellation {
   id: string;
   cancelled: boolean;
   subscriptions: { name: string; result: "cancelled" | "leased" | "settled" }[];
+  dry_run?: boolean;
+  /** What the request did or would do. A node before 0.6.0 omits it. */
+  effects?: Effect[];
 }
 
 /** The result of `Client.promote`. `promoted` is false if the job was delayed in no subscription. */
@@ -163,13 +175,18 @@ export class Client {
 
   /**
    * Withdraws a delayed or waiting message from its subscriptions, or from the given one. If `id` is
-   * an idempotency key that several topics have, name the `topic` or the `subscription`.
+   * an idempotency key that several topics have, name the `topic` or the `subscription`. With
+   * `dryRun`, which requires version 0.6.0, it only reports the effects.
    */
-  async cancel(id: string, options: { subscription?: string; topic?: string } = {}): Promise<Cancellation> {
-    return this.call("POST", `/v1/messages/${segment(id, "message id")}:cancel`, options);
+  async cancel(
+    id: string,
+    options: { subscription?: string; topic?: string; dryRun?: boolean } = {},
+  ): Promise<Cancellation> {
+    const { dryRun, ...body } = { ...options };
+    return this.call("POST", `/v1/messages/${segment(id, "message id")}:cancel${dryRun ? "?dry_run=true" : ""}`, body);
   }
 
-  /** Makes a delayed or retrying job due now. The options are those of `cancel`. */
+  /** Makes a delayed or retrying job due now. `subscription` and `topic` are as for `cancel`. */
   async promote(id: string, options: { subscription?: string; topic?: string } = {}): Promise<Promotion> {
     checkOptions("promote", options, ["subscription", "topic"]);
     return this.call("POST", `/v1/messages/${segment(id, "message id")}:promote`, options);

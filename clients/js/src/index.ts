@@ -1,7 +1,7 @@
 /// <reference lib="es2022.error" preserve="true" />
 /** The JavaScript client for Sprawl. Node.js loads `node.ts` instead, which has the same API. */
 export { Client } from "./client.js";
-export type { Cancellation, ClientOptions, Promotion } from "./client.js";
+export type { Cancellation, ClientOptions, Effect, Promotion } from "./client.js";
 export { SprawlError } from "./errors.js";
 export type { Problem } from "./errors.js";
 export type { Job } from "./job.js";

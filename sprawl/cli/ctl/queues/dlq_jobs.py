@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.options import Choice, confirm, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.messages.message import fetch_message
@@ -83,7 +84,7 @@ def status(subscription: str, nodes: tuple[str, ...], output: str) -> None:
     """Show the latest redrive or purge of SUBSCRIPTION."""
 
     async def work(client: Client) -> None:
-        out.record(msgspec.to_builtins(await client.dead_letters(subscription).status()), output)
+        out.record(document_of(await client.dead_letters(subscription).status()), output)
 
     run_with(nodes, work)
 
@@ -96,7 +97,7 @@ def cancel(subscription: str, nodes: tuple[str, ...], output: str) -> None:
     """Stop the running redrive or purge of SUBSCRIPTION."""
 
     async def work(client: Client) -> None:
-        out.record(msgspec.to_builtins(await client.dead_letters(subscription).cancel()), output)
+        out.record(document_of(await client.dead_letters(subscription).cancel()), output)
 
     run_with(nodes, work)
 
@@ -131,7 +132,7 @@ def _run_job(
         start = letters.purge if action == "purge" else letters.redrive
         job = await start(wait=False, **options)
         job = job if no_wait else await _wait_for_job(letters, job)
-        out.record(msgspec.to_builtins(job), output)
+        out.record(document_of(job), output)
         if job.state in {"failed", "cancelled"}:
             raise click.ClickException(f"{action} did not finish: {job.error or job.state}")
 

@@ -2,9 +2,8 @@
 
 from typing import Any, Final
 
-import msgspec
-
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.client.subscriptions import SubscriptionDetails
 
@@ -18,7 +17,7 @@ _PARTITION_LABELS: Final = {"in_flight": "leased"}
 
 def print_subscription(details: SubscriptionDetails, output: str) -> None:
     """Print a subscription's settings and counters, followed by its diagnosis."""
-    row = msgspec.to_builtins(details)
+    row = document_of(details)
     if output != "table":
         out.record(row, output)
         return
