@@ -1,6 +1,10 @@
-"""Generate the lists in ``docs/reference``. With ``--check``, only name the outdated ones."""
+"""Generate the lists in ``docs`` and the settings of the custom resources.
+
+With ``--check``, only name the outdated files.
+"""
 
 import inspect
+import json
 import re
 import sys
 from collections import Counter
@@ -8,9 +12,13 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import click
+import msgspec
 
 from sprawl import errors, limits
 from sprawl.cli.ctl.app import root
+from sprawl.configs.setting import Object, Setting
+from sprawl.configs.subscription import SUBSCRIPTION_SETTINGS
+from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.jobs.supervisor import Supervisor
 from sprawl.metrics.labeled import job_families, labeled_families, mirror_families, quota_families
@@ -18,7 +26,6 @@ from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, fami
 from sprawl.settings.table import IGNORED, TABLE
 
 ROOT = Path(__file__).resolve().parent.parent
-FOLDER = ROOT / "docs"
 
 # The flags of a command-line option, and its help text.
 Option = tuple[str, str]
@@ -290,22 +297,102 @@ def metrics() -> str:
     )
 
 
+def replace_between(path: str, before: str, after: str, text: str) -> str:
+    """Return a file with ``text`` between the first match of two regular expressions."""
+    source = (ROOT / path).read_text(encoding="utf-8")
+    found = re.search(f"{before}(.*?){after}", source, re.DOTALL)
+    if found is None:
+        sys.exit(f"{path} has no section that starts with {before!r}; restore it")
+    return source[: found.start(1)] + text + source[found.end(1) :]
+
+
+def valid_values(setting: Setting) -> str:
+    if setting.base_type not in (int, float):
+        return ", ".join(map(code, setting.choices)) or setting.unit
+    low, high = setting.bounds
+    span = f"{low:,} to {high:,}" if high < limits.TTL_S_MAX else ""
+    return f"{span} {setting.unit}".strip()
+
+
+def guide_table(page: str, heading: str, settings: tuple[Setting, ...]) -> str:
+    """Replace the table under a heading. An object with a link is described on that page."""
+    linked = {one.name for one in settings if isinstance(one.type, Object) and one.link}
+    rows = []
+    for one in settings:
+        if one.parent in linked or (isinstance(one.type, Object) and not one.link):
+            continue
+        default = "" if one.default is None else msgspec.json.encode(one.default).decode()
+        link = f" ([details]({one.link.removeprefix(page)}))" if one.link else ""
+        kafka = f"; Kafka's {code(one.kafka)}" if one.kafka else ""
+        meaning = one.help + kafka + link
+        rows.append((code(one.name), code(default.strip('"')), valid_values(one), meaning))
+    text = table(("Field", "Default", "Values", "Meaning"), rows)
+    return replace_between(f"docs/{page}", rf"## {heading}\n.*?(?=\| Field)", r"\n(?!\|)", text)
+
+
+CRDS = "deploy/helm/sprawl/crds"
+# Mistakes that the API server can reject before the operator sends them to a node.
+RESOURCE_RULES: dict[str, dict[str, object]] = {
+    "topics": {
+        "minItems": 1,
+        "items": {
+            "type": "string",
+            "maxLength": limits.TOPIC_BYTES_MAX,
+            "pattern": r"^(([-A-Za-z0-9_~]+|\*)\.)*([-A-Za-z0-9_~]+|\*|>)$",
+        },
+    },
+    "from": {"description": "The start position. Changing it does not seek."},
+    "push": {"required": ["url"]},
+}
+
+
+def resource_fields(settings: tuple[Setting, ...], parent: str = "") -> Iterator[str]:
+    """Yield the lines of YAML for the settings in an object. ``api_config`` reverses the names."""
+    for one in settings:
+        if one.parent != parent or "resource" in one.omitted_from:
+            continue
+        words = re.sub(r"_s$", "_seconds", one.field)
+        name = re.sub(r"_(.)", lambda match: match[1].upper(), words)
+        rules = RESOURCE_RULES.get(one.name, {})
+        if isinstance(one.type, Object):
+            yield f"{name}:"
+            yield from (f"  {k}: {json.dumps(v)}" for k, v in ({"type": "object"} | rules).items())
+            yield "  properties:"
+            yield from (f"    {line}" for line in resource_fields(settings, one.name))
+        else:
+            schema = {"type": "string", **msgspec.json.schema(one.type)}
+            yield f"{name}: {json.dumps(schema | {'description': f'{one.help}.'} | rules)}"
+
+
+def custom_resource(plural: str, settings: tuple[Setting, ...]) -> str:
+    text = "".join(f"{' ' * 16}{line}\n" for line in resource_fields(settings))
+    return replace_between(f"{CRDS}/{plural}.yaml", "# Generated[^\n]*\n", " {12}status:", text)
+
+
 PAGES: dict[str, Callable[[], str]] = {
-    "reference/settings.md": settings,
-    "reference/errors.md": registry,
-    "reference/limits.md": bounds,
-    "reference/endpoints.md": endpoints,
-    "reference/cli.md": cli,
-    "reference/metrics.md": metrics,
+    "docs/reference/settings.md": settings,
+    "docs/reference/errors.md": registry,
+    "docs/reference/limits.md": bounds,
+    "docs/reference/endpoints.md": endpoints,
+    "docs/reference/cli.md": cli,
+    "docs/reference/metrics.md": metrics,
+    "docs/topics.md": lambda: guide_table("topics.md", "All settings", TOPIC_SETTINGS),
+    "docs/work-queues.md": lambda: guide_table(
+        "work-queues.md", "All options", SUBSCRIPTION_SETTINGS
+    ),
+    f"{CRDS}/sprawltopics.yaml": lambda: custom_resource("sprawltopics", TOPIC_SETTINGS),
+    f"{CRDS}/sprawlsubscriptions.yaml": lambda: custom_resource(
+        "sprawlsubscriptions", SUBSCRIPTION_SETTINGS
+    ),
 }
 
 stale = []
 for page, write in PAGES.items():
-    path = FOLDER / page
+    path = ROOT / page
     text = write()
     if path.exists() and path.read_text(encoding="utf-8") == text:
         continue
-    stale.append(f"docs/{page}")
+    stale.append(page)
     if "--check" not in sys.argv:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")

@@ -8,8 +8,11 @@ from urllib.parse import quote
 
 import aiohttp
 
+from sprawl.configs.setting import offered_by
+from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.config import PushConfig, read_config
 from sprawl.errors import InvalidRequest
+from sprawl.limits import SUBSCRIPTION_LEASES_DEFAULT
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import GROUP, Cluster, Json, ReconcileError, is_deleted
 from sprawl.operator.node_api import NodeApi, NodeError
@@ -123,7 +126,12 @@ def api_config(spec: Json) -> Json:
 def _matches(resource: Json, live: Json) -> bool:
     wanted = api_config(resource["spec"])
     if _is_topic(resource):
-        return _contains(live, wanted)
+        # A node omits some settings while they have their defaults.
+        given = (one for one in offered_by("resource", TOPIC_SETTINGS) if one.is_in(wanted))
+        return all(one.read(live, one.default) == one.read(wanted) for one in given)
+    if live.get("max_in_flight") == SUBSCRIPTION_LEASES_DEFAULT and live["on_full"] == "block":
+        # The default of an upgraded cluster is higher than that of `read_config`.
+        wanted.setdefault("max_in_flight", SUBSCRIPTION_LEASES_DEFAULT)
     try:
         wanted = read_config(_name(resource), wanted).document()
     except InvalidRequest as error:
@@ -131,16 +139,6 @@ def _matches(resource: Json, live: Json) -> bool:
     # The start position applies only at creation.
     keys = {*wanted, *_OPTIONAL_FIELDS} - {"from"}
     return all(live.get(key) == wanted.get(key) for key in keys)
-
-
-def _contains(live: Json, wanted: Json) -> bool:
-    """Compare the fields in ``wanted``. The API reports a limit of 0 as null."""
-    return all(
-        _contains(live.get(key) or {}, value)
-        if isinstance(value, dict)
-        else (live.get(key) or 0) == value
-        for key, value in wanted.items()
-    )
 
 
 def _is_topic(resource: Json) -> bool:

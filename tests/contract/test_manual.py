@@ -6,7 +6,8 @@ import uuid
 
 import msgspec
 
-from sprawl.edge.schemas.requests import Retention, SubscriptionConfig, TopicConfig
+from sprawl.configs.topic import TOPIC_SETTINGS
+from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from tests.support.programs.shell import ROOT
 
 PAGES = sorted(
@@ -86,14 +87,12 @@ def test_changelog_lists_every_release():
 
 def test_topic_settings_table_has_every_field_and_its_default(http):
     documented = _first_columns("docs/topics.md", "All settings")
-    nested = {f"retention.{name}" for name in _field_names(Retention)}
+    nested = {one.name for one in TOPIC_SETTINGS if one.parent == "retention"}
     assert documented.keys() == _field_names(TopicConfig) - {"retention"} | nested
 
     config = http.put(f"/v1/topics/defaults-{uuid.uuid4().hex}", json={}).json()["config"]
-    # The response omits `acknowledged` and `time_basis` while they have their defaults.
-    config.setdefault("time_basis", "append")
-    retention = {"acknowledged": False} | config["retention"]
-    config |= {f"retention.{name}": value for name, value in retention.items()}
+    # The response omits some settings while they have their defaults.
+    config = {one.name: one.read(config, one.default) for one in TOPIC_SETTINGS}
     defaults = {name: value for name, value in documented.items() if value}
     assert defaults == {name: json.dumps(config[name]).strip('"') for name in defaults}
 

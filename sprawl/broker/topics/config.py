@@ -12,11 +12,10 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.stats import partition_keys
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, Unavailable
-
-Durability = Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"]
-"""All durability levels. ``Engine.levels`` lists those that this node supports."""
+from sprawl.features import require_feature
 
 
 def put_topic(
@@ -56,7 +55,7 @@ def put_topic(
             location="/durability",
             retry_after_s=1,
         )
-    return engine.topic_put(name, _without_nulls(config))
+    return engine.topic_put(name, _engine_config(engine, config))
 
 
 def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, object]) -> None:
@@ -75,16 +74,23 @@ def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, objec
         )
 
 
-def _without_nulls(config: Mapping[str, object]) -> dict[str, object]:
-    """Replace null retention limits with 0, the engine's value for unlimited."""
-    retention = config.get("retention")
-    if retention is None:
-        return dict(config)
-    assert isinstance(retention, Mapping)
-    return {
-        **config,
-        "retention": {name: 0 if value is None else value for name, value in retention.items()},
-    }
+def _engine_config(engine: Engine, config: Mapping[str, object]) -> dict[str, object]:
+    """Convert a request to the argument of ``Engine.topic_put``. Raises NotAvailable.
+
+    The engine takes the tagged settings in a separate member, where None restores the default.
+    """
+    tagged = {}
+    for setting in TOPIC_SETTINGS:
+        if setting.tagged is not None and setting.is_in(config):
+            value = setting.read(config, setting.default)
+            if value != setting.default:
+                require_feature(engine, setting.tagged, f"the topic setting {setting.name}")
+            tagged[setting.name] = None if value == setting.default else value
+    converted = {**config, "tagged": tagged} if tagged else dict(config)
+    if isinstance(retention := config.get("retention"), Mapping):
+        # The engine uses 0 for unlimited.
+        converted["retention"] = {name: 0 if v is None else v for name, v in retention.items()}
+    return converted
 
 
 def requests_compaction(config: Mapping[str, object]) -> bool:

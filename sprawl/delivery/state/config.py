@@ -42,21 +42,9 @@ class PushConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionConfig:
-    """The settings of a subscription. Durations are in seconds.
+    """The settings of a subscription, which ``sprawl.configs.subscription`` describes.
 
-    - ``start``: initial position in existing topics, in the syntax of a read's ``from``.
-    - ``ack``: ``explicit`` (by the consumer), ``auto`` (after sending) or ``none`` (before sending,
-      so at most once).
-    - ``retry``: delay after each successive nack. The last entry repeats.
-    - ``max_attempts``: deliveries before dead-lettering; 0 means unlimited.
-    - ``idle_expiry_s``: delete the subscription after this long without consumers; 0 means never.
-    - ``headers``: deliver only messages that have all of these headers.
-    - ``push``: a webhook that is the only consumer and must respond within ``lease_s``.
-    - ``on_full``: what happens at ``max_in_flight`` and to stalled consumers.
-    - ``hold_retention``: keep unsettled messages regardless of topic retention.
-    - ``max_rate``: deliveries per second over all consumers; 0 means unlimited.
-    - ``fair``: the keys of a partition take turns, instead of following offset order.
-    - ``max_in_flight_per_key``: leases per key and partition; 0 means unlimited.
+    ``start`` is the field ``from``, and ``headers`` is ``filter.headers``.
     """
 
     topics: tuple[str, ...]

@@ -5,75 +5,25 @@ effect also become settings. If the HTTP API changes such a setting later, the s
 precedence over the stored text.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from sprawl.configs.setting import Setting
+from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.features import Feature
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, LONG_MAX, list_items, parse_config
 from sprawl.kafka.admin.placement import replicas_count
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
-from sprawl.limits import PAYLOAD_BYTES_MAX, TTL_S_MAX
 
-_BYTES_MAX: Final = (1 << 53) - 1
 _TIMESTAMP_BEFORE_MAX_CONFIG: Final = "message.timestamp.before.max.ms"
 _TIMESTAMP_AFTER_MAX_CONFIG: Final = "message.timestamp.after.max.ms"
 _MIN_LAG: Final = "min.compaction.lag.ms"
 _MAX_LAG: Final = "max.compaction.lag.ms"
 
-
-class _Setting(NamedTuple):
-    # The field of the HTTP API. A dot separates it from the object that contains it.
-    field: str
-    from_text: Callable[[str], object]
-    to_text: Callable[[Any], object] = str
-
-
-def _parse_ms_as_seconds(text: str) -> int:
-    # Round up, so that nothing is removed earlier than requested.
-    return min(-(-int(text) // 1000), TTL_S_MAX)
-
-
-def _seconds_to_ms(seconds: int) -> int:
-    return seconds * 1000
-
-
-def _parse_optional_limit(text: str) -> int | None:
-    return None if int(text) == LONG_MAX else int(text)
-
-
-# For retention, Kafka uses -1 for no limit and 0 for "keep nothing". Sprawl uses 0 for no limit.
-_SETTINGS: Final = {
-    "cleanup.policy": _Setting(
-        "cleanup_policy", lambda text: ",".join(sorted(list_items(text))) or "delete"
-    ),
-    "retention.ms": _Setting(
-        "retention.age_s",
-        lambda text: 0 if int(text) < 0 else max(1, _parse_ms_as_seconds(text)),
-        lambda seconds: seconds * 1000 or -1,
-    ),
-    "retention.bytes": _Setting(
-        "retention.bytes",
-        lambda text: 0 if int(text) < 0 else min(max(1, int(text)), _BYTES_MAX),
-        lambda size: size or -1,
-    ),
-    "delete.retention.ms": _Setting("tombstone_retention_s", _parse_ms_as_seconds, _seconds_to_ms),
-    _MIN_LAG: _Setting("min_compaction_lag_s", _parse_ms_as_seconds, _seconds_to_ms),
-    _MAX_LAG: _Setting(
-        "kafka.max_compaction_lag_s",
-        lambda text: _parse_optional_limit(text) and _parse_ms_as_seconds(text),
-        _seconds_to_ms,
-    ),
-    "max.message.bytes": _Setting(
-        "max_message_bytes", lambda text: min(max(1, int(text)), PAYLOAD_BYTES_MAX)
-    ),
-    "message.timestamp.type": _Setting("kafka.timestamp_type", str),
-    _TIMESTAMP_BEFORE_MAX_CONFIG: _Setting("kafka.timestamp_before_max_ms", _parse_optional_limit),
-    _TIMESTAMP_AFTER_MAX_CONFIG: _Setting("kafka.timestamp_after_max_ms", _parse_optional_limit),
-    "min.insync.replicas": _Setting("kafka.min_insync_replicas", int),
-}
+_SETTINGS: Final = {one.kafka: one for one in TOPIC_SETTINGS if one.kafka}
 _DEFAULTS: Final = {name: str(DEFINITIONS[name].default) for name in _SETTINGS}
 
 # The hints that 0.2.0 accepts with any value, without storing them.
@@ -92,14 +42,12 @@ def overrides_of(settings: Fields) -> dict[str, str]:
             overrides[name] = parse_config(name, text)
     expected, defaults = _configs_to_settings(overrides), _configs_to_settings({})
     for name, setting in _SETTINGS.items():
-        parent, _, field = setting.field.rpartition(".")
-        stored = (settings.get(parent, {}) if parent else settings).get(field)
-        if (stored := defaults[name] if stored is None else stored) == expected[name]:
+        if (stored := setting.read(settings, defaults[name])) == expected[name]:
             continue
         if stored == defaults[name]:
             overrides.pop(name, None)
         else:
-            overrides[name] = str(setting.to_text(stored))
+            overrides[name] = _to_text(setting, stored)
     return overrides
 
 
@@ -119,8 +67,7 @@ def to_settings(overrides: Mapping[str, str], changes: Mapping[str, str | None])
     hints = {name: text for name, text in changes.items() if name in DEFINITIONS}
     body: Fields = {"kafka": {"hints": hints | {name: merged.get(name) for name in touched}}}
     for name in touched:
-        parent, _, field = _SETTINGS[name].field.rpartition(".")
-        (body.setdefault(parent, {}) if parent else body)[field] = new[name]
+        _SETTINGS[name].write(body, new[name])
     if "retention.bytes" in touched:
         body["kafka"]["retention_bytes_is_minimum"] = bool(new["retention.bytes"])
     if "max.message.bytes" in touched:
@@ -142,7 +89,7 @@ def settings_during_upgrade(body: Fields, replicas: int) -> Fields:
         is_satisfied = text in (None, DEFINITIONS[name].default) or (
             name == "min.insync.replicas" and int(text) <= replicas // 2 + 1
         )
-        is_stored = name in _SETTINGS and not _SETTINGS[name].field.startswith("kafka.")
+        is_stored = name in _SETTINGS and _SETTINGS[name].parent != "kafka"
         if not (is_satisfied or is_stored or name.startswith(_HINTS_OF_0_2)):
             detail = (
                 f"{name}={text[:64]} is not available while a node runs 0.2.0; upgrade it first"
@@ -163,4 +110,31 @@ def _configs_to_settings(overrides: Mapping[str, str]) -> dict[str, object]:
     if not texts["cleanup.policy"]:
         # A topic without a policy keeps everything.
         texts |= {"retention.ms": "-1", "retention.bytes": "-1"}
-    return {name: setting.from_text(texts[name]) for name, setting in _SETTINGS.items()}
+    return {name: _from_text(setting, texts[name]) for name, setting in _SETTINGS.items()}
+
+
+def _from_text(setting: Setting, text: str) -> object:
+    """Convert a config's canonical text to the nearest valid value of its setting."""
+    if setting.name == "cleanup_policy":
+        return ",".join(sorted(list_items(text))) or "delete"
+    if setting.base_type is not int:
+        return text == "true" if setting.type is bool else text
+    value, (minimum, maximum) = int(text), setting.bounds
+    if value == LONG_MAX and setting.default is None:
+        return None
+    if setting.is_zero_unlimited:
+        # Kafka uses -1 for no limit, and 0 for "keep nothing".
+        if value < 0:
+            return 0
+        minimum = 1
+    if setting.unit == "seconds":
+        value = -(-value // 1000)  # Round up, so that nothing is removed earlier than requested.
+    return min(max(value, minimum), maximum)
+
+
+def _to_text(setting: Setting, value: Any) -> str:
+    if setting.type is bool:
+        return str(value).lower()
+    if setting.is_zero_unlimited and value == 0:
+        return "-1"
+    return str(value * 1000 if setting.unit == "seconds" else value)

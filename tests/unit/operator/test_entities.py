@@ -39,3 +39,22 @@ def test_the_patch_resets_what_the_spec_omits():
         for after in resources:
             patched = read_config("jobs", apply_patch(stored, subscription_patch(after)))
             assert patched == read_config("jobs", api_config(after["spec"]))
+
+
+@pytest.mark.parametrize("default", [1_000, 20_000])
+def test_either_default_of_max_in_flight_is_no_drift(default):
+    live = read_config("jobs", api_config(_resource(maxInFlight=default)["spec"])).document()
+    assert _matches(_resource(), live)
+    assert not _matches(_resource(maxInFlight=7), live)
+    assert not _matches(_resource(), live | {"max_in_flight": 7})
+
+
+def test_a_topic_setting_that_the_node_omits_has_its_default():
+    def topic(**spec):
+        return {"kind": "SprawlTopic", "spec": spec}
+
+    default = {"partitions": 1, "retention": {"age_s": 0}}
+    assert _matches(topic(timeBasis="append", retention={"acknowledged": False}), default)
+    assert not _matches(topic(timeBasis="record"), default)
+    assert not _matches(topic(timeBasis="append"), default | {"time_basis": "record"})
+    assert not _matches(topic(retention={"ageSeconds": 5}), default)

@@ -6,113 +6,27 @@ from typing import Any
 import click
 import msgspec
 
-from sprawl.cli.ctl.common.options import Choice, Duration, Range, option_set
+from sprawl.cli.ctl.common.options import Range
 from sprawl.cli.ctl.messages.pub import header
+from sprawl.cli.ctl.queues.setting_options import setting_options
 from sprawl.client.subscriptions import SubscriptionConfig
-from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_CONCURRENCY_MAX, SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.configs.subscription import SUBSCRIPTION_SETTINGS
 
-config_options = option_set(
-    click.option(
-        "--from",
-        "from_",
-        type=Range(),
-        default=None,
-        help="Start position in existing topics.  "
-        "[default: latest, or earliest with acknowledged retention]",
-    ),
-    click.option(
-        "--ack-mode",
-        "ack",
-        type=Choice(["explicit", "auto", "none"]),
-        default=None,
-        help="Acknowledgement mode.",
-    ),
-    click.option(
-        "--lease",
-        "lease_s",
-        type=Duration(),
-        default=None,
-        help="Time to acknowledge before redelivery.",
-    ),
-    click.option(
-        "--max-in-flight",
-        type=click.IntRange(1),
-        default=None,
-        help="Maximum leased messages per partition.",
-    ),
-    click.option(
-        "--max-rate",
-        type=click.FloatRange(0),
-        default=None,
-        help="Maximum messages per second over all consumers; 0 is unlimited.",
-    ),
-    click.option(
-        "--retry",
-        type=Duration(),
-        multiple=True,
-        help="Redelivery delay after a nack; repeat for successive attempts.",
-    ),
-    click.option(
-        "--max-attempts",
-        type=click.IntRange(0),
-        default=None,
-        help="Delivery attempts before dead-lettering.",
-    ),
-    click.option("--dead-letter", default=None, help="Dead-letter topic.  [default: NAME.dead]"),
-    click.option("--order", type=Choice(["key", "none"]), default=None, help="Delivery ordering."),
-    click.option(
-        "--fair/--no-fair",
-        default=None,
-        help="Let keys take turns, so that one key's backlog does not delay the others.",
-    ),
-    click.option(
-        "--max-in-flight-per-key",
-        type=click.IntRange(0, SUBSCRIPTION_IN_FLIGHT_MAX),
-        default=None,
-        help="Maximum unacknowledged messages per key; 0 is unlimited. "
-        "Requires --fair and --order none.",
-    ),
-    click.option(
-        "--idle-expiry",
-        "idle_expiry_s",
-        type=Duration(),
-        default=None,
-        help="Delete the subscription after this idle time.",
-    ),
-    click.option(
-        "--on-full",
-        type=Choice(["block", "drop_oldest", "disconnect"]),
-        default=None,
-        help="Policy for slow consumers.",
-    ),
-    click.option(
-        "--hold-retention/--no-hold-retention",
-        default=None,
-        help="Retain messages until they are settled.",
-    ),
-    click.option(
-        "-H",
-        "--header",
-        "headers",
-        multiple=True,
-        metavar="'NAME: VALUE'",
-        help="Deliver only messages with this header; repeatable.",
-    ),
-    click.option(
-        "--push", "url", default=None, metavar="URL", help="Push messages to this webhook."
-    ),
-    click.option(
-        "--push-secret",
-        default=None,
-        metavar="NAME",
-        help="Name of the node's secret that signs webhook requests.",
-    ),
-    click.option(
-        "--push-concurrency",
-        type=click.IntRange(1, PUSH_CONCURRENCY_MAX),
-        default=None,
-        help=f"Maximum concurrent webhook requests.  [default: {PUSH_CONCURRENCY_DEFAULT}]",
-    ),
+config_options = setting_options(
+    SUBSCRIPTION_SETTINGS,
+    {
+        "from": {"names": ("--from", "from_"), "type": Range()},
+        "ack": {"names": ("--ack-mode", "ack")},
+        "retry": {"multiple": True},
+        "filter.headers": {
+            "names": ("-H", "--header", "headers"),
+            "multiple": True,
+            "metavar": "'NAME: VALUE'",
+            "help": "Deliver only messages with this header; repeatable.",
+        },
+        "push.url": {"names": ("--push", "url"), "metavar": "URL"},
+        "push.secret_ref": {"names": ("--push-secret",), "metavar": "NAME"},
+    },
 )
 
 

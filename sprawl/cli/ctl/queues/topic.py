@@ -9,17 +9,15 @@ import msgspec
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.deletion import delete_all
+from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.options import (
-    Choice,
-    Size,
-    WholeSeconds,
     confirm,
     nodes_option,
-    option_set,
     output_option,
     yes_options,
 )
 from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.queues.topic_config import config_options
 from sprawl.client import Client
 from sprawl.client.topics import TopicDetails, Topics
 from sprawl.errors import InvalidRequest, NotFound
@@ -62,86 +60,9 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     run_with(nodes, work)
 
 
-_config_options = option_set(
-    click.option(
-        "--partitions", type=click.IntRange(1), default=None, help="Number of partitions."
-    ),
-    click.option(
-        "--replicas",
-        type=click.IntRange(1),
-        default=None,
-        help="Ignored: the cluster size decides.",
-    ),
-    click.option(
-        "--retention-age",
-        "retention_age_s",
-        type=WholeSeconds(),
-        default=None,
-        help="Retention limit by age.",
-    ),
-    click.option("--retention-bytes", type=Size(0), default=None, help="Retention limit by size."),
-    click.option(
-        "--retention-count",
-        type=click.IntRange(0),
-        default=None,
-        help="Retention limit by message count.",
-    ),
-    click.option(
-        "--retention-acknowledged/--no-retention-acknowledged",
-        default=None,
-        help="Remove the messages that all subscriptions have settled.",
-    ),
-    click.option(
-        "--ttl", "ttl_s", type=WholeSeconds(), default=None, help="Default message time to live."
-    ),
-    click.option(
-        "--durability",
-        type=str.lower,
-        metavar="LEVEL",
-        default=None,
-        help="memory, disk, quorum or quorum-disk.",
-    ),
-    click.option(
-        "--discard",
-        type=Choice(["old", "new"]),
-        default=None,
-        help="When storage is full, drop old messages or reject new ones.",
-    ),
-    click.option(
-        "--dedup-window",
-        "dedup_window_s",
-        type=WholeSeconds(),
-        default=None,
-        help="How long idempotency keys are remembered.",
-    ),
-    click.option(
-        "--cleanup-policy",
-        type=Choice(["delete", "compact", "compact,delete"]),
-        help="Remove messages by the retention limits, by key compaction, or both.",
-    ),
-    click.option(
-        "--tombstone-retention",
-        "tombstone_retention_s",
-        type=WholeSeconds(),
-        help="How long compaction keeps a tombstone.",
-    ),
-    click.option(
-        "--min-compaction-lag",
-        "min_compaction_lag_s",
-        type=WholeSeconds(),
-        help="Minimum age at which a message is compacted.",
-    ),
-    click.option(
-        "--partitioner",
-        type=Choice(["xxh3", "murmur2"]),
-        help="Key hash; murmur2 matches Kafka's Java client.",
-    ),
-)
-
-
 @topic.command("create")
 @click.argument("name")
-@_config_options
+@config_options
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @nodes_option
 @output_option
@@ -156,7 +77,7 @@ def create(name: str, nodes: tuple[str, ...], output: str, yes: bool, **config: 
 
 @topic.command("edit")
 @click.argument("name")
-@_config_options
+@config_options
 @yes_options
 @nodes_option
 @output_option
@@ -193,7 +114,7 @@ async def _put(topics: Topics, name: str, config: dict[str, Any], *, yes: bool) 
 
 
 def _print_topic(details: TopicDetails, output: str) -> None:
-    fields = msgspec.to_builtins(details)
+    fields = document_of(details)
     del fields["warnings"]
     out.record(fields, output)
 

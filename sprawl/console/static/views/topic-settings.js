@@ -41,7 +41,7 @@ const SETTINGS = [
   { path: "/tombstone_retention_s", label: "Tombstone retention", codec: DURATION, fallback: 86_400, appliesTo: compacts },
   { path: "/min_compaction_lag_s", label: "Minimum compaction lag", codec: DURATION, zero: "None", appliesTo: compacts },
   { path: "/ttl_s", label: "Message TTL", codec: DURATION, zero: "None", hint: "For messages without their own", isAdvanced: true },
-  { path: "/max_message_bytes", label: "Maximum message size", codec: SIZE, fallback: 10 << 20, isAdvanced: true },
+  { path: "/max_message_bytes", label: "Maximum message size", codec: SIZE, fallback: 10_485_760, isAdvanced: true },
   {
     path: "/durability",
     label: "Durability",
@@ -53,6 +53,14 @@ const SETTINGS = [
   { path: "/discard", label: "When storage is full", choices: { new: "Reject publishes", old: "Drop the oldest messages" }, isAdvanced: true },
   { path: "/dedup_window_s", label: "Deduplication window", codec: DURATION, fallback: 600, hint: "How long idempotency keys are kept", isAdvanced: true },
   { path: "/partitioner", label: "Partitioner", choices: { xxh3: "xxh3", murmur2: "murmur2 (as in Kafka)" }, fallback: "xxh3", isAdvanced: true },
+  {
+    path: "/time_basis",
+    label: "Time basis",
+    choices: { append: "Append time", record: "Record timestamp" },
+    fallback: "append",
+    hint: "For the retention time and start times",
+    isAdvanced: true,
+  },
 ];
 
 /** @type {Setting[]} */

@@ -1,0 +1,68 @@
+"""The settings of a subscription. ``sprawl.delivery.state.config`` checks their combinations."""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta
+
+from sprawl import limits
+from sprawl.configs.setting import Object, Setting, bounded, integer, number
+
+TopicName = Annotated[str, Meta(max_length=limits.TOPIC_BYTES_MAX)]
+StartPosition = Annotated[str, Meta(max_length=limits.SUBSCRIPTION_FROM_LENGTH_MAX)]
+LeaseSeconds = Annotated[float, Meta(ge=0.1, le=limits.LEASE_S_MAX)]
+_RetrySeconds = Annotated[float, Meta(ge=0, le=limits.LEASE_S_MAX)]
+_FilterValue = Annotated[str, Meta(max_length=1024)]
+_PushHeaderValue = Annotated[str, Meta(max_length=limits.PUSH_HEADER_LENGTH_MAX)]
+
+# fmt: off
+SUBSCRIPTION_SETTINGS: Final = (
+    # `sprawlctl` takes them with an option of its own, which `create` requires.
+    Setting("topics", bounded(list[TopicName], limits.SUBSCRIPTION_TOPICS_MAX), None,
+            "Topic names or patterns; required", omitted_from=("cli",)),
+    Setting("from", StartPosition, "latest",
+            "Start position in existing topics; the default is earliest with acknowledged retention",
+            link="work-queues.md#remove-finished-jobs"),
+    Setting("ack", Literal["explicit", "auto", "none"], "explicit",
+            "With auto, a message counts as done once it has been sent; with none, before"),
+    Setting("lease_s", LeaseSeconds, 30, "Time until an unacknowledged message is redelivered",
+            unit="seconds"),
+    Setting("max_in_flight", integer(1, limits.SUBSCRIPTION_LEASES_MAX),
+            limits.SUBSCRIPTION_LEASES_DEFAULT,
+            "Leased messages per partition; the default is 1,000 unless on_full is block"),
+    Setting("retry", bounded(list[_RetrySeconds], limits.RETRY_STEPS_MAX), (1, 5, 30, 120),
+            "Time to wait after each nack; the last value repeats", unit="seconds"),
+    Setting("max_attempts", integer(0, limits.ATTEMPTS_MAX), 10, "Deliveries before dead-lettering",
+            is_zero_unlimited=True),
+    Setting("dead_letter", TopicName, "NAME.dead", "Dead-letter topic"),
+    Setting("order", Literal["key", "none"], "key",
+            "Whether the messages of a key are delivered one at a time"),
+    # The operator would create an expired subscription again.
+    Setting("idle_expiry_s", number(0, limits.TTL_S_MAX), 0,
+            "Delete the subscription after this long without consumers or leases; 0 is never",
+            unit="seconds", omitted_from=("resource",)),
+    Setting("filter", Object("Filter"), None,
+            "Header values that a message must have to be delivered"),
+    Setting("filter.headers", bounded(dict[str, _FilterValue], limits.RECORD_HEADERS_COUNT_MAX), None,
+            "Required headers; other messages count as filtered"),
+    Setting("push", Object("Push"), None,
+            "The HTTP endpoint that receives the messages of a push subscription"),
+    Setting("push.url", bounded(str, limits.PUSH_URL_LENGTH_MAX), None,
+            "Push messages to this webhook", link="webhooks.md"),
+    Setting("push.secret_ref", bounded(str, limits.PUSH_SECRET_REF_LENGTH_MAX), None,
+            "Name of the node's secret that signs webhook requests"),
+    Setting("push.headers", bounded(dict[str, _PushHeaderValue], limits.PUSH_HEADERS_MAX), None,
+            "Extra headers of webhook requests", omitted_from=("cli",)),
+    Setting("push.concurrency", integer(1, limits.PUSH_CONCURRENCY_MAX),
+            limits.PUSH_CONCURRENCY_DEFAULT, "Maximum concurrent webhook requests"),
+    Setting("on_full", Literal["block", "drop_oldest", "disconnect"], "block",
+            "What happens at max_in_flight", link="reference/subscriptions.md#options"),
+    Setting("hold_retention", bool, False, "Keep unacknowledged messages beyond retention"),
+    Setting("max_rate", number(0, limits.SUBSCRIPTION_RATE_MAX), 0,
+            "Deliveries per second over all consumers", is_zero_unlimited=True),
+    Setting("fair", bool, False,
+            "Let keys take turns, so that one key's backlog does not delay the others",
+            link="reference/subscriptions.md#fair-delivery"),
+    Setting("max_in_flight_per_key", integer(0, limits.SUBSCRIPTION_IN_FLIGHT_MAX), 0,
+            "Leased messages per key, with fair and order none", is_zero_unlimited=True),
+)
+# fmt: on

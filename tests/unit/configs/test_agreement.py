@@ -1,0 +1,184 @@
+"""Every interface offers the settings in ``sprawl.configs``, with their types and defaults."""
+
+import ast
+import inspect
+import re
+from pathlib import Path
+from typing import Literal, get_args, get_origin
+
+import msgspec
+import pytest
+import yaml
+
+from sprawl.cli.ctl.queues.subscription import subscription
+from sprawl.cli.ctl.queues.subscription_config import given_options
+from sprawl.cli.ctl.queues.topic import topic
+from sprawl.client import subscriptions, topics
+from sprawl.client.http import Response
+from sprawl.configs.setting import Object, offered_by
+from sprawl.configs.subscription import SUBSCRIPTION_SETTINGS
+from sprawl.configs.topic import TOPIC_SETTINGS
+from sprawl.delivery.state.config import read_config
+from sprawl.kafka.admin.config_definitions import DEFINITIONS
+from sprawl.kafka.admin.topic_configs import overrides_of, to_settings
+from sprawl.operator.entities import api_config
+from tests.support.storage.local import new_engine
+
+ROOT = Path(__file__).resolve().parents[3]
+TABLES = {"topic": TOPIC_SETTINGS, "subscription": SUBSCRIPTION_SETTINGS}
+
+
+def _other_value(setting):
+    """Return a valid value of a number, a boolean or an enumeration, other than its default."""
+    if setting.type is bool:
+        return not setting.default
+    if setting.choices:
+        return next(one for one in setting.choices if one != setting.default)
+    return 2
+
+
+def _flatten(document, prefix=""):
+    for name, value in document.items():
+        if isinstance(value, dict) and name != "headers":
+            yield from _flatten(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
+
+
+@pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
+def test_names_are_unique_and_defaults_are_valid(table):
+    assert len({one.name for one in table}) == len(table)
+    objects = {"", *(one.name for one in table if isinstance(one.type, Object))}
+    for one in table:
+        assert one.parent in objects
+        assert one.unit == "seconds" or not one.name.endswith("_s")
+        if one.default is not None:
+            msgspec.convert(one.default, one.type)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [one for one in offered_by("console", TOPIC_SETTINGS) if not one.tagged],
+    ids=lambda one: one.name,
+)
+def test_the_engine_has_the_default_and_a_field_for_each_untagged_setting(setting):
+    engine, config = new_engine(0), {}
+    engine.topic_put("t", {})
+    assert setting.read(engine.topic_get("t")["config"], setting.default) == setting.default
+    value = "disk" if setting.name == "durability" else _other_value(setting)
+    setting.write(config, value)
+    engine.topic_put("t", config)
+    assert setting.read(engine.topic_get("t")["config"]) == value
+
+
+def test_a_subscription_has_every_setting_and_its_default():
+    given = {"push": {"url": "http://hook"}, "topics": ["t"]}
+    document = read_config("NAME", given).document()
+    # The broker raises the default of `max_in_flight` where the feature level allows.
+    for one in SUBSCRIPTION_SETTINGS:
+        if one.default is not None and one.name != "max_in_flight":
+            default = list(one.default) if one.name == "retry" else one.default
+            assert one.read(document, default) == default, one.name
+    given |= {"max_rate": 1, "fair": True, "order": "none", "max_in_flight_per_key": 1}
+    given["push"]["concurrency"] = 1
+    names = {one.name for one in SUBSCRIPTION_SETTINGS if not isinstance(one.type, Object)}
+    assert dict(_flatten(read_config("NAME", given).document())).keys() == names
+
+
+@pytest.mark.parametrize("setting", [s for s in TOPIC_SETTINGS if s.kafka], ids=lambda s: s.name)
+def test_a_kafka_config_has_the_default_and_the_value_of_its_setting(setting):
+    default = to_settings({}, {setting.kafka: DEFINITIONS[setting.kafka].default})
+    assert setting.read(default) == setting.default
+    config = {}
+    setting.write(config, _other_value(setting))
+    assert setting.read(to_settings({}, overrides_of(config))) == _other_value(setting)
+
+
+async def test_topics_put_sends_every_setting_and_sprawlctl_has_its_arguments():
+    class Caller:
+        async def call_alone(self, request):
+            self.body = msgspec.json.decode(request.body)
+            return Response(200, {}, b'{"name":"t","partitions":[]}')
+
+    caller, offered = Caller(), offered_by("client", TOPIC_SETTINGS)
+    arguments = {one.name.replace(".", "_"): _other_value(one) for one in offered}
+    await topics.Topics(caller).put("t", **arguments)
+    assert dict(_flatten(caller.body)) == {one.name: _other_value(one) for one in offered}
+
+    parameters = inspect.signature(topics.Topics.put).parameters
+    assert parameters.keys() - {"self", "name", "dry_run"} == arguments.keys()
+    for one in offered:
+        kind = get_args(parameters[one.name.replace(".", "_")].annotation)[0]
+        assert get_origin(kind) is not Literal or get_args(kind) == one.choices
+    for command in ("create", "edit"):
+        assert arguments.keys() <= {option.name for option in topic.commands[command].params}
+
+
+def test_the_python_client_has_every_subscription_setting():
+    top_level = {one.name for one in SUBSCRIPTION_SETTINGS if not one.parent}
+    options = subscriptions.SubscriptionOptions.__annotations__
+    assert {"topics", *subscriptions.encode_options(dict.fromkeys(options))} == top_level
+    fields = {
+        one.encode_name: one for one in msgspec.structs.fields(subscriptions.SubscriptionConfig)
+    }
+    assert fields.keys() == top_level
+    for one in SUBSCRIPTION_SETTINGS:
+        if one.choices:
+            assert get_args(options[one.name]) == one.choices
+        if one.default is not None and not one.parent and not fields[one.name].required:
+            assert fields[one.name].default == one.default
+    push = {one.field for one in SUBSCRIPTION_SETTINGS if one.parent == "push"}
+    assert subscriptions.PUSH_RESET.keys() == push
+
+
+def test_the_options_of_sprawlctl_subscription_set_their_settings():
+    others = {"name", "topics", "yes", "dry_run", "replace", "output", "context_name", "nodes"}
+    others |= {"token", "token_file", "ca_file", "cert_file", "key_file"}
+    names = {option.name for option in subscription.commands["create"].params} - others
+    options = given_options(dict.fromkeys(names, 1) | {"headers": ("a: b",)})
+    sent = dict(_flatten(subscriptions.encode_options(options)))
+    assert sent.keys() == {one.name for one in offered_by("cli", SUBSCRIPTION_SETTINGS)}
+
+
+def test_the_javascript_client_has_the_subscription_settings_of_a_worker():
+    source = (ROOT / "clients/js/src/subscriptions.ts").read_text()
+    interface = source.split("export interface SubscriptionSettings {")[1].split("\n}")[0]
+    types = dict(re.findall(r"^  (\w+)\?: (.+);$", interface, re.MULTILINE))
+    settings = {one.name: one for one in SUBSCRIPTION_SETTINGS if not one.parent}
+    assert types.keys() == settings.keys() - {"topics", "ack", "push"}
+    for name, text in types.items():
+        assert tuple(re.findall(r'"(\w+)"', text)) == settings[name].choices
+
+
+@pytest.mark.parametrize("kind", TABLES)
+def test_the_console_has_a_field_for_each_setting(kind):
+    source = (ROOT / f"sprawl/console/static/views/{kind}-settings.js").read_text()
+    fields = dict(re.findall(r'path: "/([\w/]+)"(.*?)(?=path: "|\n[\]}];)', source, re.DOTALL))
+    fields.pop("name", None)
+    offered = {one.name.replace(".", "/"): one for one in offered_by("console", TABLES[kind])}
+    assert fields.keys() == offered.keys()
+    del offered["from" if kind == "subscription" else "discard"]  # Its default varies.
+    for path, one in offered.items():
+        if found := re.search(r'fallback: (\[.*?\]|".*?"|\w+)', fields[path]):
+            fallback = ast.literal_eval({"false": "False", "true": "True"}.get(found[1], found[1]))
+            assert msgspec.json.encode(fallback) == msgspec.json.encode(one.default), path
+        else:
+            assert not one.default or "placeholder" in fields[path], path
+        labels = re.sub(r': ".*?"', "", fields[path].partition("choices: {")[2].partition("}")[0])
+        if one.choices:
+            choices = {choice.strip('"') for choice in labels.strip().split(", ")}
+            assert choices == set(one.choices) - {"cloud"}, path
+        codec = {"seconds": "codec: DURATION", "bytes": "codec: SIZE"}.get(one.unit, "")
+        assert codec in fields[path], path
+
+
+@pytest.mark.parametrize("kind", TABLES)
+def test_the_operator_translates_each_field_of_a_custom_resource(kind):
+    def spec_of(schema):
+        fields = schema.get("properties", {})
+        return {name: spec_of(child) for name, child in fields.items()} or None
+
+    definition = yaml.safe_load((ROOT / f"deploy/helm/sprawl/crds/sprawl{kind}s.yaml").read_text())
+    spec = spec_of(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"])["spec"]
+    sent = dict(_flatten(api_config(spec)))
+    assert sent.keys() == {one.name for one in offered_by("resource", TABLES[kind])}
