@@ -19,11 +19,13 @@ from types import TracebackType
 from typing import Final, Self
 
 import httpx
+import psutil
 
+from sprawl.limits import VOLUME_WARN_PERCENT
 from sprawl.log.store.reader_table import TABLE_NAME
 from tests.support.nodes import fork_server
 from tests.support.nodes.fork_server import Forked
-from tests.support.nodes.variants import PROGRAMS, tolerating_stalls
+from tests.support.nodes.variants import PROGRAMS, ignoring_volume_usage, tolerating_stalls
 from tests.support.ports import free_port
 
 READY_S: Final = 60
@@ -134,6 +136,10 @@ class NodeProcess:
         program = PROGRAMS[self.program]
         if self.tolerates_stalls:
             program = tolerating_stalls(program)
+        # Tests expect a healthy node, however full the developer's disk is.
+        host_percent = psutil.disk_usage(str(self.log.parent)).percent
+        if self.root == _ROOT and host_percent >= VOLUME_WARN_PERCENT - 5:
+            program = ignoring_volume_usage(program)
         command = [*self.run_by, sys.executable, *program]
         # In a private namespace, listen on all addresses: some endpoints accept only local clients.
         http_address = "127.0.0.1" if self.address == "127.0.0.1" else "0.0.0.0"

@@ -25,6 +25,12 @@ def tolerating_stalls(program: list[str]) -> list[str]:
     return _patched(f"from {__name__} import timers; timers.tolerate_stalls()", program[1])
 
 
+def ignoring_volume_usage(program: list[str]) -> list[str]:
+    """Return the arguments that run a program which does not report a nearly full volume."""
+    patch = "from sprawl.cluster import diagnosis; diagnosis.VOLUME_WARN_PERCENT = 101"
+    return _patched(patch, program[1]) if program[0] == "-c" else program
+
+
 # The interpreter's arguments, by program name.
 PROGRAMS: Final = {
     "sprawl": ["-c", _MAIN],
