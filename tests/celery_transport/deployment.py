@@ -49,6 +49,7 @@ class Deployment(ExitStack):
         self.app = self.enter_context(Celery(set_as_current=False, changes=settings))
         self.callback(pools.reset)  # Closing the app leaves its connections open.
         self.environment = os.environ | {
+            "PYTHONFAULTHANDLER": "1",
             "CELERY_CONFIG_MODULE": "celeryconfig",
             "PYTHONPATH": os.pathsep.join([str(ROOT), os.getenv("PYTHONPATH", "")]),
         }

@@ -102,7 +102,7 @@ def test_a_long_task_keeps_its_lease_in_every_pool_and_during_shutdown(
             rival.drain_events(timeout=lease_s * 2)
         deployment.release()
         for pool, worker in zip(pools, workers, strict=True):
-            assert worker.wait(TIMEOUT_S) == 0
+            assert worker.wait(TIMEOUT_S) == 0, deployment.log(pool)
             assert client.subscriptions().get(f"{namespace}.queue.{pool}").backlog == 0
         assert len(deployment.runs()) == 2 * len(pools)
 
