@@ -278,7 +278,9 @@ impl Model {
             let message = &mut self.messages[offset];
             (message.ack_id, message.was_delivered) = (Some(ack_id), true);
         }
-        let leased = self.unsettled().filter(|(_, it)| it.ack_id.is_some()).count();
+        // Below feature level 11, a lease ends once its message has expired and is removed.
+        let may_have_ended = |it: &Message| self.was_below_level_11 && it.expiry_ns <= self.queue.0.now_ns;
+        let leased = self.unsettled().filter(|(_, it)| it.ack_id.is_some() && !may_have_ended(it)).count();
         assert!(leased <= policy.in_flight_max);
         if count == 1_000 && policy.in_flight_max == 999 && !self.has_removed {
             assert_eq!(
