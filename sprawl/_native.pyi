@@ -2657,15 +2657,17 @@ class Subscription:
         """Report at most ``keys_max`` unsettled keys in the local partitions of grown topics."""
 
     def key_claims(self) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
-        """Report the keys of the redriven copies that run or are about to, if there are any.
+        """Report the owner's claims on keys, or a shard's requests for claims, if there are any.
 
-        The owner must add this to the key reports of every pull from another node.
+        Each must add this to its key reports in every pull between them.
         """
 
     def coordinate(
         self,
         allows_suspects: bool,
         reports: Sequence[tuple[int, list[int], int, list[tuple[int, int]]]],
+        is_owner: bool,
+        claims_epoch: int,
     ) -> None:
         """Set whether this node may deliver suspects, and the key reports of the other nodes."""
 

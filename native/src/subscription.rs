@@ -328,16 +328,29 @@ impl Subscription {
     }
 
     fn key_claims(&self) -> Vec<PyKeyReport> {
-        let claims = self.lock().subscription.key_claims().into_iter();
+        let inner = self.engine.get().lock();
+        let claims = self.lock().subscription.key_claims(&inner.edge.log).into_iter();
         claims.map(|report| (report.topic_id, report.partitions, report.until_ns, report.keys)).collect()
     }
 
-    fn coordinate(&self, allows_suspects: bool, reports: Vec<PyKeyReport>) {
+    fn coordinate(
+        &self,
+        allows_suspects: bool,
+        reports: Vec<PyKeyReport>,
+        is_owner: bool,
+        claims_epoch: u64,
+    ) {
+        let inner = self.engine.get().lock();
         let report =
             |(topic_id, partitions, until_ns, keys)| KeyReport { topic_id, partitions, until_ns, keys };
         let subscription = &mut self.lock().subscription;
         subscription.allow_suspects(allows_suspects);
-        subscription.set_key_reports(reports.into_iter().map(report).collect());
+        subscription.set_key_reports(
+            &inner.edge.log,
+            reports.into_iter().map(report).collect(),
+            is_owner,
+            claims_epoch,
+        );
     }
 
     #[getter]

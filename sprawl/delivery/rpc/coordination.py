@@ -1,11 +1,12 @@
 """Apply the delivery rules that span partitions when different nodes lead them.
 
-Three rules do: key order after a topic grows, exclusive keys for redriven copies, and delivering
-suspects one at a time (all in docs/design/delivery.md). The subscription's owner sends a
-``Directive`` with each pull from a partition leader and gets ``Withheld`` back. Missing or outdated
-reports only delay messages.
+Three rules do: key order after a topic grows, exclusive keys for redriven and delayed messages,
+and delivering suspects one at a time (all in docs/design/delivery.md). The subscription's owner
+sends a ``Directive`` with each pull from a partition leader and gets ``Withheld`` back. Missing or
+outdated reports only delay messages.
 """
 
+import secrets
 from collections.abc import Callable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
@@ -14,18 +15,24 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl._native import Subscription
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Directive, KeyReport, Withheld
 
 WITHHELD_PULL_ROUNDS: Final = 3
 """Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""
 
 _REPORTED_KEYS_MAX: Final = 4_096
-_DEFAULT_DIRECTIVE: Final = Directive(allows_suspects=False)
+# The topic id of a shard's requests for claims; see `key_claims.rs`.
+_KEY_REQUESTS: Final = 2**64 - 2
+# A partition's requests can end this long before the owner learns that its leader has changed.
+_LEADER_CHANGE_NS: Final = 30 * SECOND_NS
 
 
-def follow_directive(native: Subscription, directive: Directive) -> None:
+def follow_directive(native: Subscription, directive: Directive, *, is_owner: bool) -> None:
     """Apply the subscription owner's cross-partition delivery constraints to local partitions."""
-    native.coordinate(directive.allows_suspects, directive.reports)
+    native.coordinate(
+        directive.allows_suspects, directive.reports, is_owner, directive.claims_epoch
+    )
 
 
 def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int) -> Withheld | None:
@@ -36,8 +43,17 @@ def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int)
     """
     if not (wanted_topics or native.has_suspects or native.fenced_topics):
         return None
-    reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns)
+    reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns) + native.key_claims()
     return Withheld(native.has_suspects, native.fenced_topics, reports)
+
+
+def _key_requests(withheld: Withheld) -> list[KeyReport]:
+    return [report for report in withheld.reports if report[0] == _KEY_REQUESTS]
+
+
+def _new_default_directive() -> Directive:
+    """Return the directive for when nothing is withheld, with a new epoch of claims."""
+    return Directive(allows_suspects=False, claims_epoch=secrets.randbits(32))
 
 
 class Coordination:
@@ -54,6 +70,9 @@ class Coordination:
         self._withheld_by_node: dict[str | None, Withheld] = {}
         self._node_delivering_suspects: str | None = None
         self._seeks_in_progress = 0
+        self._default_directive = _new_default_directive()
+        self._was_active = False
+        self._inactive_since_ns = 0
         self.generation = 0
         """Increases whenever reports that were requested earlier become invalid."""
 
@@ -68,15 +87,18 @@ class Coordination:
     def update_local(self) -> None:
         """Apply the cross-partition delivery constraints to this node's own partitions."""
         if self._native.has_remote:
-            follow_directive(self._native, self.build_directive(self._node_id))
+            follow_directive(self._native, self.build_directive(self._node_id), is_owner=True)
         else:
             self._withheld_by_node.clear()
-            self._native.coordinate(True, ())
+            self._native.coordinate(True, (), True, self._default_directive.claims_epoch)
 
     def build_directive(self, node_id: str | None) -> Directive:
         """Build the cross-partition delivery constraints for the next pull from a node."""
         if not self.is_active:
-            return _DEFAULT_DIRECTIVE
+            if self._was_active:
+                self._was_active, self._inactive_since_ns = False, self._now_ns()
+            return self._default_directive
+        self._was_active = True
         local = Withheld(self._native.has_suspects, self._native.fenced_topics)
         nodes = {**self._withheld_by_node, self._node_id: local}
         candidates = [node for node, withheld in nodes.items() if withheld.has_suspects]
@@ -84,10 +106,14 @@ class Coordination:
             self._node_delivering_suspects = next(iter(candidates), None)
         own = nodes.pop(node_id, Withheld())
         wanted = {topic for other in nodes.values() for topic in other.fenced_topics}
-        reports = self._reports_for(node_id, own.fenced_topics)
-        if node_id != self._node_id:
-            reports += self._native.key_claims()
-        return Directive(node_id == self._node_delivering_suspects, sorted(wanted), reports)
+        if node_id == self._node_id:
+            reports = self._reports_for(node_id, [*own.fenced_topics, *wanted])
+        else:
+            reports = self._reports_for(node_id, own.fenced_topics) + self._native.key_claims()
+        allows_suspects = node_id == self._node_delivering_suspects
+        return Directive(
+            allows_suspects, sorted(wanted), reports, self._default_directive.claims_epoch
+        )
 
     def _reports_for(self, node_id: str | None, topics: list[int]) -> list[KeyReport]:
         if not topics or self._seeks_in_progress:
@@ -104,24 +130,35 @@ class Coordination:
         ``generation`` is the value of that attribute when the pull was sent. If it has changed
         since, the reported keys are discarded.
         """
+        had_reports = bool(self._withheld_by_node)
         if withheld is None or node_id == self._node_id:
             self._withheld_by_node.pop(node_id, None)
         elif generation == self.generation:
             self._withheld_by_node[node_id] = withheld
         else:
-            self._withheld_by_node[node_id] = replace(withheld, reports=[])
+            self._withheld_by_node[node_id] = replace(withheld, reports=_key_requests(withheld))
+        if had_reports or self._withheld_by_node:
+            # The next directive must have the claims that follow from this report.
+            self.update_local()
 
     def retain(self, leaders: AbstractSet[str | None]) -> None:
         """Forget the nodes that no longer lead a partition of the subscription."""
         for node_id in self._withheld_by_node.keys() - leaders:
+            if _key_requests(self._withheld_by_node[node_id]):
+                self.invalidate()
             del self._withheld_by_node[node_id]
 
     def invalidate(self) -> None:
         """Discard the leaders' reports of unacked keys: a seek or failover may have undone acks."""
         self.generation += 1
         self._withheld_by_node = {
-            node: replace(one, reports=[]) for node, one in self._withheld_by_node.items()
+            node: replace(one, reports=_key_requests(one))
+            for node, one in self._withheld_by_node.items()
         }
+        inactive_ns = 0 if self._was_active else self._now_ns() - self._inactive_since_ns
+        if self.is_active or inactive_ns < _LEADER_CHANGE_NS:
+            # A new leader restores leases without their claims.
+            self._default_directive = _new_default_directive()
 
     @contextmanager
     def seek_in_progress(self) -> Iterator[None]:

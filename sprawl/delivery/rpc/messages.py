@@ -62,11 +62,13 @@ class Directive(Struct, frozen=True, array_like=True):
 
     ``allows_suspects`` lets this leader deliver messages that may crash their consumer.
     ``wanted_topics`` requests its unacked keys, and ``reports`` has those of the other leaders.
+    ``claims_epoch`` changes when the owner may have lost requests for claims on keys.
     """
 
     allows_suspects: bool = True
     wanted_topics: list[_U64] = []
     reports: list[KeyReport] = []
+    claims_epoch: _U64 = 0
 
 
 class Withheld(Struct, frozen=True, array_like=True):

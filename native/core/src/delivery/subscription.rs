@@ -216,7 +216,7 @@ impl Subscription {
         }
         let source = &mut self.sources[at as usize];
         source.progress.park_retries(&self.policy);
-        self.claims.note_change(at, source.is_redrive);
+        self.claims.note_change(at, source.is_redrive || source.progress.open.has_claimants);
         // With a retention hold, skipped records must be persisted too so that the hold advances.
         let is_behind =
             (self.holding.is_some() || self.is_followed) && source.held != source.progress.kept_from();

@@ -3,7 +3,7 @@
 //! The subscription decides when a record is released; see its `partition_growth`, `key_claims` and
 //! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
-use super::{Parked, Policy, Progress, Status};
+use super::{Open, Parked, Policy, Progress, Status};
 use hashbrown::HashMap;
 
 /// Parked records whose keys are reported. Later records count as not scanned.
@@ -40,8 +40,11 @@ impl Progress {
         let is_unknown = |(_, key): &(u64, u64)| {
             self.keys.queues.get(*key).is_some_and(|queue| !queue.is_blocked && queue.held.is_empty())
         };
-        if !self.keys.queues.starved().is_empty() || self.keys.queues.loading().iter().any(is_unknown) {
-            // The next record of some key has yet to be found in the log.
+        if self.has_unreplayed_leases()
+            || !self.keys.queues.starved().is_empty()
+            || self.keys.queues.loading().iter().any(is_unknown)
+        {
+            // A leased record, or the next record of some key, has yet to be found in the log.
             0
         } else if let Some(omitted) = self.parked_in_order().nth(REPORTED_PARKED_MAX) {
             omitted.since_ns
@@ -54,9 +57,15 @@ impl Progress {
         }
     }
 
-    /// Returns the append time and key hash of the oldest unsettled record of each key.
-    pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
-        let open = self.open.values().filter(|open| !open.was_delayed).map(|open| (open.since_ns, open.key));
+    /// Returns the append time and key hash of the oldest unsettled record of each key. With `has_claims`, a delayed
+    /// record that is leased without a claim has the time 0.
+    pub(crate) fn unsettled_keys(&self, has_claims: bool) -> impl Iterator<Item = (i64, u64)> + '_ {
+        let open = self.open.values().filter_map(move |open| {
+            let is_unclaimed =
+                has_claims && !open.is_claimant && matches!(open.status, Status::InFlight { .. });
+            let since_ns = if open.was_delayed { is_unclaimed.then_some(0)? } else { open.since_ns };
+            Some((since_ns, open.key))
+        });
         let parked = self.parked_in_order().take(REPORTED_PARKED_MAX);
         let held = self
             .keys
@@ -65,7 +74,19 @@ impl Progress {
             .filter_map(|key| Some((self.keys.queues.get(key)?.held.front()?.append_ns, key)));
         open.chain(parked.map(|parked| (parked.since_ns, parked.key)))
             .chain(held)
+            .chain(self.backlogs_behind_delayed())
             .filter(|(_, key)| *key != 0)
+    }
+
+    /// Returns the first append time and the key hash of each backlog whose blocker is a delayed record. A backlog that
+    /// is not in memory counts as older than any record.
+    fn backlogs_behind_delayed(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
+        self.keys.queues.iter().filter(|(_, queue)| queue.backlog().is_some()).filter_map(|(key, queue)| {
+            let blocker = *self.keys.blockers.get(&key)?;
+            let open = self.open.get(blocker).map(|open| open.was_delayed);
+            let was_delayed = open.or_else(|| Some(self.parked.get(blocker)?.1.was_delayed))?;
+            was_delayed.then(|| (queue.held.front().map_or(1, |held| held.append_ns), key))
+        })
     }
 
     /// Returns the parked records that take part in key order.
@@ -75,11 +96,24 @@ impl Progress {
         self.parked.iter_from(from).map(|(_, parked)| parked).filter(|parked| parked.ordering_key() != 0)
     }
 
-    /// Returns the keys of the records that are leased or about to be.
-    pub(crate) fn active_keys(&self) -> impl Iterator<Item = u64> + '_ {
-        let open = self.open.values().chain(self.keys.early.values()).filter(|open| open.key != 0);
-        open.filter(|open| !matches!(open.status, Status::Waiting { .. } | Status::Dead(_)))
-            .map(|open| open.key)
+    /// Returns the keys of the claimants that are leased or about to be, of which at most `fenced_max` wait. With
+    /// `is_redrive`, every record is a claimant.
+    pub(crate) fn claimant_keys(
+        &self,
+        is_redrive: bool,
+        fenced_max: usize,
+    ) -> impl Iterator<Item = u64> + '_ {
+        let mut fenced_count = 0;
+        let is_active = move |open: &&Open| match open.status {
+            _ if open.key == 0 || !(is_redrive || open.is_claimant) => false,
+            Status::Waiting { .. } | Status::Dead(_) => false,
+            Status::Fenced => {
+                fenced_count += 1;
+                fenced_count <= fenced_max
+            }
+            Status::Ready | Status::InFlight { .. } | Status::Suspect => true,
+        };
+        self.open.values().chain(self.keys.early.values()).filter(is_active).map(|open| open.key)
     }
 
     /// With key order, returns the keys in `wanted` that have a lease. This visits the smaller of the two sets.

@@ -3,10 +3,14 @@
 //! A keyed record appended after a topic grew is *fenced* until no partition has an older unsettled record of its key. Only
 //! records appended before the *cutoff*, shortly after the latest growth, can hold others back. Once they are settled, the
 //! topic is delivered without further checks. Records wait only for strictly older ones, so there is no deadlock.
+//!
+//! Delayed records are not fenced, but claim their keys; see `key_claims`. One that was leased before the growth or a restore
+//! has no claim. Its key is reported with the time 0, and until no partition reports one, records of any age are fenced.
 
-use super::key_claims::KEY_CLAIMS;
+use super::key_claims::{KeyClaims, KEY_CLAIMS};
 use super::local_partition::Source;
 use super::Subscription;
+use crate::delivery::progress::Policy;
 use crate::log::{seconds, Log};
 use std::collections::{BTreeSet, HashMap};
 
@@ -34,6 +38,10 @@ pub(super) struct Fences {
     waiting: BTreeSet<u64>,
     /// By topic id, a cutoff before which all keyed records are known to be settled.
     drained: HashMap<u64, i64>,
+    /// By topic id, the cutoff of a growth after which every leased delayed record was seen to have a claim.
+    claimed: HashMap<u64, i64>,
+    /// The owner changes this when it may have lost requests for claims.
+    claims_epoch: u64,
     /// Reports from other nodes by topic id.
     remote: HashMap<u64, Vec<KeyReport>>,
     next_check_ns: i64,
@@ -47,10 +55,19 @@ fn cutoff_ns(log: &Log, topic: u32) -> Option<i64> {
 }
 
 impl Fences {
-    /// Returns the append time from which keyed records of a topic must be fenced; [`i64::MAX`] if none.
-    pub(super) fn start_ns(&self, log: &Log, topic: u32, topic_id: u64) -> i64 {
-        let is_needed = |_: &i64| self.drained.get(&topic_id).copied() != cutoff_ns(log, topic);
-        log.topics().growth_times(topic).next().filter(is_needed).unwrap_or(i64::MAX)
+    /// Returns the append time from which keyed records of a topic must be fenced, and the one before which delayed
+    /// records must claim their keys. The first is [`i64::MAX`] and the second [`i64::MIN`] if none must.
+    pub(super) fn bounds_ns(&self, log: &Log, policy: &Policy, topic: u32, topic_id: u64) -> (i64, i64) {
+        let Some(grown_ns) = log.topics().growth_times(topic).next() else { return (i64::MAX, i64::MIN) };
+        let cutoff_ns = cutoff_ns(log, topic).unwrap_or(grown_ns);
+        let (from_ns, before_ns) = if self.drained.get(&topic_id) == Some(&cutoff_ns) {
+            (i64::MAX, cutoff_ns)
+        } else if self.claimed.get(&topic_id) == Some(&cutoff_ns) || !policy.allows_job_state {
+            (grown_ns, i64::MAX)
+        } else {
+            (i64::MIN, i64::MAX)
+        };
+        (from_ns, if policy.allows_job_state { before_ns } else { i64::MIN })
     }
 
     pub(super) fn add(&mut self, topic_id: u64) {
@@ -68,6 +85,7 @@ impl Fences {
     /// Discards what is known to be settled, because a seek may have reopened it.
     pub(super) fn invalidate(&mut self) {
         self.drained.clear();
+        self.claimed.clear();
         self.remote.clear();
     }
 }
@@ -75,15 +93,20 @@ impl Fences {
 impl Subscription {
     /// Returns the ids of the topics for which this node needs key reports.
     pub fn fenced_topics(&mut self) -> impl Iterator<Item = u64> + '_ {
-        let claims = (self.has_own_claims() && self.policy.allows_job_state).then_some(KEY_CLAIMS);
+        let claims = self.has_claims_to_send().then_some(KEY_CLAIMS);
         self.fences.waiting.iter().copied().chain(claims)
     }
 
-    /// Replaces the key reports from other nodes.
-    pub fn set_key_reports(&mut self, reports: Vec<KeyReport>) {
+    /// Replaces the key reports from other nodes. A new `claims_epoch` repeats the checks of grown topics.
+    pub fn set_key_reports(&mut self, log: &Log, reports: Vec<KeyReport>, is_owner: bool, claims_epoch: u64) {
+        self.apply_features(log);
+        if std::mem::replace(&mut self.fences.claims_epoch, claims_epoch) != claims_epoch {
+            self.fences.invalidate();
+            self.sources.iter_mut().for_each(|source| source.progress.open.recheck_order());
+        }
         self.fences.remote.clear();
-        let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(|it| it.topic_id == KEY_CLAIMS);
-        self.claims.apply(claims);
+        let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(KeyClaims::is_claims_report);
+        self.claims.apply(claims, !is_owner && self.policy.allows_job_state);
         for report in reports {
             self.fences.remote.entry(report.topic_id).or_default().push(report);
         }
@@ -110,7 +133,7 @@ impl Subscription {
             partitions.push(source.number);
             until_ns =
                 until_ns.min(source.progress.keys_known_until_ns(log.partition(source.handle).end, now_ns));
-            keys.extend(source.progress.unsettled_keys());
+            keys.extend(source.progress.unsettled_keys(self.policy.allows_job_state));
         }
         if keys.len() > keys_max {
             let (_, (first_omitted_ns, _), _) = keys.select_nth_unstable(keys_max);
@@ -130,12 +153,17 @@ impl Subscription {
                 log.topics().find_id(topic_id).filter(|topic| !log.topics().is_deleted(*topic, topic_id));
             let Some(topic) = topic else { continue };
             let (until_ns, oldest) = self.oldest_unsettled(log, topic, now_ns);
+            let (from_ns, _) = self.fences.bounds_ns(log, &self.policy, topic, topic_id);
             let is_in_order = |key, append_ns| {
-                append_ns <= until_ns && oldest.get(&key).is_none_or(|oldest_ns| append_ns <= *oldest_ns)
+                append_ns < from_ns
+                    || append_ns <= until_ns
+                        && oldest.get(&key).is_none_or(|oldest_ns| append_ns <= *oldest_ns)
             };
             for at in self.sources_of(log, topic) {
+                let partition = self.sources[at as usize].id();
                 let Source { progress, is_redrive, .. } = &mut self.sources[at as usize];
-                let is_free = |key| self.claims.allows(key, *is_redrive);
+                let is_free =
+                    |key, is_claimant| self.claims.allows(key, partition, *is_redrive || is_claimant);
                 if progress.open.fenced_count() > 0 && progress.open.unfence(is_in_order, is_free) {
                     self.ready.push(at);
                     has_released = true;
@@ -167,6 +195,9 @@ impl Subscription {
         let handles = log.topics().get(topic).handles.as_slice();
         if !handles.iter().all(|handle| covered.contains(&log.partition(*handle).number)) {
             return (i64::MIN, oldest);
+        }
+        if until_ns > 0 && oldest.values().all(|oldest_ns| *oldest_ns > 0) {
+            self.fences.claimed.insert(topic_id, cutoff_ns);
         }
         if until_ns < cutoff_ns {
             return (until_ns, oldest);

@@ -165,6 +165,8 @@ impl Subscription {
         self.index.remove_below(partition_id, || source.progress.floor());
         source.progress.filter_history = source.progress.filter_history.of(self.filter_id);
         source.progress.is_compacted = log.topics().may_have_compacted(source.topic);
+        let (fence_from_ns, claim_before_ns) =
+            self.fences.bounds_ns(log, &self.policy, source.topic, source.topic_id);
         let before = pass.out.len();
         let mut scan = Scan {
             subscription: self.id,
@@ -175,7 +177,8 @@ impl Subscription {
             cache: &mut self.cache,
             partitions_count,
             show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
-            fence_from_ns: self.fences.start_ns(log, source.topic, source.topic_id),
+            fence_from_ns,
+            claim_before_ns,
             claims: &self.claims,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,

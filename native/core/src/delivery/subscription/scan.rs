@@ -75,6 +75,8 @@ pub(super) struct Scan<'a> {
     pub show_topic: bool,
     /// Append time from which keyed records wait for other partitions.
     pub fence_from_ns: i64,
+    /// Delayed records that were appended before this time must claim their keys.
+    pub claim_before_ns: i64,
     pub claims: &'a KeyClaims,
     /// Deliveries that the subscription has made so far.
     pub sequence: u64,
@@ -537,17 +539,24 @@ impl Scan<'_> {
         !is_ordered || self.source.progress.acquire_key(offset, key_hash(record))
     }
 
+    /// Returns `true` if a keyed record needs a claim that is not granted, or another record has claimed its key.
+    #[inline]
+    fn waits_for_claim(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
+        let source = &mut *self.source;
+        let is_claimant = source.is_redrive
+            || self.claim_before_ns != i64::MIN
+                && source.progress.open.mark_claimant(offset, batch.append_ns < self.claim_before_ns);
+        (is_claimant || self.claims.is_active())
+            && !self.claims.allows(key_hash(record), source.id(), is_claimant)
+    }
+
     /// Delivers a ready record. Returns `false` instead if it has to wait for other partitions.
     fn deliver(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
         let may_have_moved = self.policy.by_key && batch.append_ns >= self.fence_from_ns;
         if may_have_moved && self.source.progress.open.fence(offset) {
             return false;
         }
-        if (self.source.is_redrive || self.claims.is_active())
-            && self.policy.by_key
-            && record.key.is_some()
-            && !self.claims.allows(key_hash(record), self.source.is_redrive)
-        {
+        if self.policy.by_key && record.key.is_some() && self.waits_for_claim(batch, record, offset) {
             self.source.progress.open.fence_for_claim(offset);
             return false;
         }
