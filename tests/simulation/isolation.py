@@ -24,7 +24,7 @@ from tests.simulation.nodes import SimulatedNodes
 Scenario = Callable[[SimulatedNodes, Path], None]
 
 _CPU_S_MAX: Final = 300
-_DEADLOCK_S: Final = 3_600
+_DEADLOCK_S: Final = 900
 _PRELOADED: Final = ("backup", "broker", "cli.ctl", "cloud", "cluster", "delivery", "edge")
 _PRELOADED_TOO: Final = ("kafka", "log", "node", "security", "upgrade")
 
@@ -122,7 +122,9 @@ def _run_folder(seed: int) -> Iterator[Path]:
             _remove(folder)
         os.close(handle)
     try:
-        yield folder
+        # The code under test also locks directories.
+        (folder / "run").mkdir()
+        yield folder / "run"
     finally:
         _remove(folder)
         os.close(handle)
