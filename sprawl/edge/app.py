@@ -49,6 +49,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import KNOWN_PATHS_MAX
+from sprawl.security.acls import Operation
 from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
@@ -245,6 +246,8 @@ async def _authorize_and_read_call(
         if guard.error is not None and endpoint.permission != "public":
             raise guard.error
         parts = row.permission_parts if (row := BY_AUDIT_NAME.get(endpoint.name)) else ()
+        if endpoint.method == "DELETE" and "group" in parameters:
+            parts = (Operation.DELETE,)
         authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery, parts)
     elif endpoint.guard == "local":
         check_local(peer, request.headers)

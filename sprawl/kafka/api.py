@@ -5,7 +5,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operation_table.execution import authorize
+from sprawl.broker.operation_table.row import Execution
+from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.errors import NotAllowed
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.login import Login
@@ -51,6 +53,14 @@ class Call:
     def deny(self, reason: str) -> None:
         """Write a denial to the audit log."""
         self.login.record_denial(type(self.request).__name__.removesuffix("Request"), reason)
+
+    def authorize(self, operation: Operation[Any]) -> None:
+        """Check an operation's right before its validation or dry run. Audits NotAllowed."""
+        try:
+            authorize(Execution(self.node, self.caller), operation)
+        except NotAllowed as error:
+            self.deny(error.detail)
+            raise
 
     def forbidden(self, action: str) -> NotAllowed:
         """Audit that the caller may not perform ``action``, and return the error."""

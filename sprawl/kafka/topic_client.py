@@ -22,16 +22,21 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.errors import NotAllowed, NotFound, PreconditionFailed, SprawlError
+from sprawl.errors import NotFound, PreconditionFailed, SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.internal_topics import INTERNAL_TOPICS
 from sprawl.kafka.rejection import Rejected, outcome
-from sprawl.security import rights
 from sprawl.security.acls import Operation
 
 _METADATA_WAIT_S: Final = 1
-
+# The smallest change that needs each ACL operation.
+_CHANGES: Final[dict[Operation, Callable[[str], PutTopic | DeleteTopic]]] = {
+    Operation.CREATE: lambda name: PutTopic(name, {}, "create"),
+    Operation.ALTER: lambda name: PutTopic(name, {"partitions": 1}, "update"),
+    Operation.ALTER_CONFIGS: lambda name: PutTopic(name, {}, "update"),
+    Operation.DELETE: DeleteTopic,
+}
 _CODES: Final = {
     "forbidden": ErrorCode.topic_authorization_failed,
     "topic_not_found": ErrorCode.unknown_topic_or_partition,
@@ -74,12 +79,8 @@ class TopicClient:
 
     def require(self, operation: Operation) -> None:
         """Apply the access rule of a change early, so that it also covers a dry run."""
-        try:
-            rights.require_topic_change(self._call.principal, self._name, operation)
-        except NotAllowed as error:
-            self._call.deny(error.detail)
-            raise
         if self._call.principal is not None:
+            self._call.authorize(_CHANGES[operation](self._name))
             # A change depends on the current settings, which its caller need not be allowed to see.
             self._config_reader = None
 

@@ -9,7 +9,7 @@ from typing import Final, Literal
 from sprawl.broker.subscriptions import access
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.principal import Principal
 
 Permission = Literal[
@@ -71,7 +71,9 @@ def authorize(
         has_part = any(rights.may_change_topic(principal, topic, one) for one in parts)
         if not (has_part or _TOPIC_RULES[permission](principal, topic)):
             raise rights.forbidden(principal, f"{permission} {topic[:256]!r}")
-    else:
+    elif "group" not in path or not any(
+        rights.check_acls(principal, ResourceType.GROUP, path["group"], one) for one in parts
+    ):
         right = "read" if permission in ("consume", "manage") else permission
         if not (right in _GENERAL_RULES and _GENERAL_RULES[right](principal)):
             raise rights.forbidden(principal, f"use this route without the {right} right")

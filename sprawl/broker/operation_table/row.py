@@ -48,7 +48,7 @@ class Row(Routing[Request], Generic[Request]):
     permission: Permission = "admin"
     """The right on the request's topic or subscription. HTTP checks it before it reads the body."""
     permission_parts: tuple[Operation, ...] = ()
-    """The parts of ``manage`` on a topic that may suffice. ``check`` decides which are needed."""
+    """The ACL operations that may replace ``permission``. ``check`` decides which are needed."""
     check: Callable[[Execution, Request], None] | None = None
     """Raises NotAllowed if the request's other fields need a right that the caller lacks."""
     is_host_only: bool = False

@@ -1,5 +1,6 @@
 """The operations on topics and their quotas."""
 
+from functools import partial
 from typing import Any, Final
 
 from sprawl._native import slot_of
@@ -72,6 +73,18 @@ async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
     it.status = 200 if await it.broker.topics.purge(op.topic, op.below, op.topic_id) else 202
 
 
+_removal: Final = partial(
+    Row[Any],
+    route=BY_TOPIC,
+    is_write=True,
+    permission="manage",
+    permission_parts=(Operation.DELETE,),
+    check=_check_delete,
+    is_host_only=True,
+    audit_fields=lambda _: {},
+)
+_quota: Final = partial(Row[Any], route=COORDINATOR, feature=Feature.TOPIC_QUOTAS)
+
 ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         requests.DescribeTopic,
@@ -81,9 +94,10 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         ),
         # Kafka clients poll for unknown topics, and every auto-creation starts with a miss.
         allows_stale_errors=True,
-        permission="authenticated",
+        permission="describe",
+        permission_parts=(Operation.DESCRIBE_CONFIGS,),
         check=_check_describe,
-        audit=Audit("get_topic_config", "GET", _PATH),
+        audit=Audit("get_topic", "GET", _PATH),
     ),
     Row(
         requests.ListTopics,
@@ -103,40 +117,19 @@ ROWS: Final[tuple[Row[Any], ...]] = (
             ({} if op.mode == "any" else {"query.mode": op.mode}) | body_fields(op.config)
         ),
     ),
-    Row(
-        requests.DeleteTopic,
-        BY_TOPIC,
-        _delete,
-        is_write=True,
-        permission="manage",
-        permission_parts=(Operation.DELETE,),
-        check=_check_delete,
-        is_host_only=True,
-        audit=Audit("delete_topic", "DELETE", _PATH),
-        audit_fields=lambda _: {},
-    ),
-    Row(
+    _removal(requests.DeleteTopic, handler=_delete, audit=Audit("delete_topic", "DELETE", _PATH)),
+    _removal(
         requests.PurgeTopic,
-        BY_TOPIC,
-        _purge,
-        is_write=True,
-        permission="manage",
-        permission_parts=(Operation.DELETE,),
-        check=_check_delete,
-        is_host_only=True,
+        handler=_purge,
         audit=Audit("purge_topic", "POST", f"{_PATH}:purge"),
         audit_fields=lambda op: body_fields({"topic_id": op.topic_id, "below": op.below}),
     ),
-    Row(
+    _quota(
         requests.ExchangeStoredBytes,
-        COORDINATOR,
-        lambda it, op: it.broker.topics.quotas.serve_exchange(op),
-        feature=Feature.TOPIC_QUOTAS,
+        handler=lambda it, op: it.broker.topics.quotas.serve_exchange(op),
     ),
-    Row(
+    _quota(
         requests.ReservePartitions,
-        COORDINATOR,
-        lambda it, op: it.broker.topics.quotas.serve_reservation(op),
-        feature=Feature.TOPIC_QUOTAS,
+        handler=lambda it, op: it.broker.topics.quotas.serve_reservation(op),
     ),
 )

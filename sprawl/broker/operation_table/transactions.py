@@ -1,11 +1,13 @@
 """The operations on transaction coordinators and participants."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from sprawl.broker.operation_table.row import Audit, Row
+from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import transactions as requests
 from sprawl.broker.operations.routing import BY_SLOT, Route
+from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.transactions.records import slot_of_producer, slot_of_transaction
 from sprawl.features import Feature
 
@@ -14,6 +16,11 @@ _BY_PRODUCER: Final = Route(lambda op, _: slot_of_producer(op.producer.producer_
 _BY_PRODUCER_ID: Final = Route(lambda op, _: slot_of_producer(op.producer_id))
 _write: Final = partial(Row[Any], is_write=True)
 _shared: Final = partial(_write, feature=Feature.SHARED_TRANSACTIONS)
+
+
+def _serve(method: Callable[[Transactions, Any], object]) -> Callable[[Execution, Any], object]:
+    return lambda it, op: method(it.broker.transactions, op)
+
 
 ROWS: Final[tuple[Row[Any], ...]] = (
     _write(
@@ -31,45 +38,21 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         Route(lambda op, _: next(iter(op.leader_epochs))),
         lambda it, op: it.broker.transactions.participant.write_markers(op),
     ),
-    _write(
-        requests.BeginTransaction, _BY_ID, lambda it, op: it.broker.transactions.serve_begin(op)
-    ),
-    _write(requests.EndTransaction, _BY_ID, lambda it, op: it.broker.transactions.serve_end(op)),
-    _write(
-        requests.VerifyParticipants,
-        _BY_PRODUCER,
-        lambda it, op: it.broker.transactions.serve_verify(op),
-    ),
-    _write(
-        requests.FindOrphans,
-        _BY_PRODUCER_ID,
-        lambda it, op: it.broker.transactions.serve_find_orphans(op.producer_id, op.participants),
-    ),
-    _write(
-        requests.AbortProducer,
-        _BY_PRODUCER,
-        lambda it, op: it.broker.transactions.serve_abort_producer(op),
-    ),
+    _write(requests.BeginTransaction, _BY_ID, _serve(Transactions.serve_begin)),
+    _write(requests.EndTransaction, _BY_ID, _serve(Transactions.serve_end)),
+    _write(requests.VerifyParticipants, _BY_PRODUCER, _serve(Transactions.serve_verify)),
+    _write(requests.FindOrphans, _BY_PRODUCER_ID, _serve(Transactions.serve_find_orphans)),
+    _write(requests.AbortProducer, _BY_PRODUCER, _serve(Transactions.serve_abort_producer)),
     _write(
         requests.AbortTransaction,
         _BY_ID,
-        lambda it, op: it.broker.transactions.serve_abort(op.transactional_id),
+        _serve(Transactions.serve_abort),
         is_host_only=True,
         audit=Audit("abort_transaction", "POST", "/v1/transactions/{transactional_id}:abort"),
     ),
-    Row(
-        requests.DescribeTransaction,
-        _BY_ID,
-        lambda it, op: it.broker.transactions.serve_describe(op.transactional_id),
-    ),
-    Row(
-        requests.ListOpenTransactions, BY_SLOT, lambda it, op: it.broker.transactions.serve_list(op)
-    ),
-    _shared(
-        requests.BeginSharedTransaction,
-        _BY_ID,
-        lambda it, op: it.broker.transactions.serve_begin_shared(op),
-    ),
+    Row(requests.DescribeTransaction, _BY_ID, _serve(Transactions.serve_describe)),
+    Row(requests.ListOpenTransactions, BY_SLOT, _serve(Transactions.serve_list)),
+    _shared(requests.BeginSharedTransaction, _BY_ID, _serve(Transactions.serve_begin_shared)),
     _shared(
         requests.ClaimKeys,
         Route(lambda op, _: slot_of_transaction(op.claims[0].key_id)),

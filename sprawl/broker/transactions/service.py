@@ -16,6 +16,7 @@ from sprawl.broker.operations.requests.transactions import (
     BeginTransaction,
     DescribeTransaction,
     EndTransaction,
+    FindOrphans,
     ListOpenTransactions,
     Participants,
     TransactionDescription,
@@ -241,9 +242,9 @@ class Transactions:
         name = await self.coordinator.name_of_producer(request.producer.producer_id)
         return bool(name and await self.coordinator.abort(name, request.producer, request.reason))
 
-    async def serve_describe(self, name: str) -> TransactionDescription:
+    async def serve_describe(self, request: DescribeTransaction) -> TransactionDescription:
         """Describe a transactional id. Raises NotFound."""
-        return self.description_of(await self._read(name))
+        return self.description_of(await self._read(request.transactional_id))
 
     def serve_list(self, request: ListOpenTransactions) -> list[TransactionDescription]:
         """Return this node's oldest open transactions."""
@@ -321,8 +322,9 @@ class Transactions:
         if is_commit:
             await self.coordinator.wait_until_closed(name, _MARKERS_WAIT_S)
 
-    async def serve_find_orphans(self, producer_id: int, suspects: Participants) -> Participants:
+    async def serve_find_orphans(self, request: FindOrphans) -> Participants:
         """Return the participants that will never get a marker."""
+        producer_id, suspects = request.producer_id, request.participants
         # Check before the wait, which makes the deletion of an invalid record durable.
         has_invalid = self.coordinator.table.invalid.has_slot(slot_of_producer(producer_id))
         name = await self.coordinator.name_of_producer(producer_id)
@@ -333,8 +335,9 @@ class Transactions:
             record = await self.coordinator.read(name)
         return _without_marker(record, producer_id, suspects)
 
-    async def serve_abort(self, name: str) -> TransactionDescription:
+    async def serve_abort(self, request: AbortTransaction) -> TransactionDescription:
         """Abort a transaction, and return its state before the abort."""
+        name = request.transactional_id
         if (record := self.coordinator.find_invalid(name)) is not None:
             await self.coordinator.delete_invalid(name)
             return self.description_of(record)

@@ -217,12 +217,9 @@ def endpoints() -> Iterator[Endpoint]:
             "unavailable",
         ),
     )
-    yield Endpoint(
-        method="GET",
-        path=topic,
-        name="get_topic",
+    yield operation_endpoint(
+        "get_topic",
         summary="Show a topic and its partitions.",
-        permission="describe",
         handler=topics.get,
         parameters=(
             Parameter(

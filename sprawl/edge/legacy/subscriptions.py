@@ -2,10 +2,7 @@
 
 from starlette.responses import Response
 
-from sprawl.broker.groups.access import require_group
-from sprawl.broker.subscriptions.temporary import TemporarySubscriptions
-from sprawl.broker.topics.admin import ensure_topic
-from sprawl.broker.topics.names import check_topic_name, is_pattern
+from sprawl.broker.operation_table import legacy_subscriptions
 from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
@@ -16,7 +13,6 @@ from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.schemas.legacy import OriginalSubscribe, OriginalUnsubscribe
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
-from sprawl.security import rights
 
 
 async def subscribe(call: Call) -> Response:
@@ -34,17 +30,8 @@ async def subscribe(call: Call) -> Response:
     elif group:
         check_group_name(group)
         subscription_id = group_subscription_name(group)
-    topics = _parse_topics(fields)
-    rights.require_read(call.principal, *topics)
-    if group:
-        require_group(call.principal, call.broker.authenticator, call.broker.groups, group, topics)
-    for topic in topics:
-        if not is_pattern(topic) and call.engine.topic_get(check_topic_name(topic)) is None:
-            rights.require_auto_create(call.principal, topic, is_reader=True)
-        if _needs_remote_creation(call, topic):
-            await ensure_topic(call.engine, call.broker.operations, topic)
-    name, subscribed = await _temporary_subscriptions(call).subscribe(
-        topics, subscription_id, group
+    name, subscribed = await legacy_subscriptions.subscribe(
+        call.execution(), _parse_topics(fields), subscription_id, group
     )
     await call.broker.wait_durable()
     return json_response(
@@ -72,30 +59,9 @@ async def delete(call: Call) -> Response:
 
 
 async def _unsubscribe(call: Call, subscription_id: str) -> Response:
-    _temporary_subscriptions(call).unsubscribe(subscription_id)
+    legacy_subscriptions.unsubscribe(call.execution(), subscription_id)
     await call.broker.wait_durable()
     return json_response({"id": subscription_id, "status": "unsubscribed"})
-
-
-def _temporary_subscriptions(call: Call) -> TemporarySubscriptions:
-    broker = call.broker
-    return TemporarySubscriptions(
-        broker.engine,
-        broker.delivery,
-        broker.logged_subscriptions,
-        broker.groups,
-        broker.push,
-        call.principal,
-        broker.authenticator,
-    )
-
-
-def _needs_remote_creation(call: Call, topic: str) -> bool:
-    """Return True if the topic does not exist and another node must create it."""
-    if is_pattern(topic):
-        return False
-    check_topic_name(topic)
-    return call.engine.topic_get(topic) is None and not call.engine.leads_topic(topic)
 
 
 def _parse_topics(fields: dict[str, object]) -> list[str]:

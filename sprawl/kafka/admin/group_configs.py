@@ -17,7 +17,6 @@ from sprawl.kafka.api import Call
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import GROUP_NAME_LENGTH_MAX
-from sprawl.security import rights
 
 _FIELDS: Final = {
     "consumer.heartbeat.interval.ms": "heartbeat_interval_ms",
@@ -34,11 +33,10 @@ async def group_overrides(call: Call, group: str) -> dict[str, str]:
 
 def require_group_admin(call: Call, group: str) -> None:
     """Apply the access rule of a change early, so that it also covers a dry run."""
-    if not rights.may_configure_group(call.principal, group):
-        action = f"configure consumer group {group[:256]!r} without the admin right"
-        detail = rights.forbidden(call.principal, action).detail
-        call.deny(detail)
-        raise Rejected(ErrorCode.group_authorization_failed, detail)
+    try:
+        call.authorize(ConfigureGroup(group, {}))
+    except NotAllowed as error:
+        raise Rejected(ErrorCode.group_authorization_failed, error.detail) from error
 
 
 async def change_group_configs(call: Call, group: str, changes: Mapping[str, str | None]) -> None:

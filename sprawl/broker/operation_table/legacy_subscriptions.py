@@ -1,0 +1,126 @@
+"""The legacy API's subscriptions, which acknowledge on send and expire after an idle hour.
+
+The caller waits for durability.
+"""
+
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from sprawl.broker.groups.access import require_group
+from sprawl.broker.operation_table.row import Execution
+from sprawl.broker.services import BrokerServices
+from sprawl.broker.subscriptions import access
+from sprawl.broker.subscriptions.default_start import default_start
+from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S
+from sprawl.broker.topics.admin import ensure_topic
+from sprawl.broker.topics.names import check_topic_name, is_pattern
+from sprawl.delivery.groups.offsets import is_group_subscription
+from sprawl.delivery.state.config import SubscriptionConfig, read_config
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import InvalidRequest, NotAllowed, NotFound
+from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
+from sprawl.security import rights
+from sprawl.security.acls import Operation
+
+_DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
+
+
+async def subscribe(
+    it: Execution, topics: list[str], name: str | None, group: str | None
+) -> tuple[str, tuple[str, ...]]:
+    """Create a subscription or add topics to it, and return its name and all its topics.
+
+    An existing subscription keeps its settings. If ``group`` is given, new topics start at that
+    consumer group's committed offsets.
+    """
+    broker, delivery = it.broker, it.broker.delivery
+    rights.require_read(it.principal, *topics)
+    if group:
+        require_group(it.principal, broker.authenticator, broker.groups, group, topics)
+    named = [check_topic_name(one) for one in topics if not is_pattern(one)]
+    missing = [one for one in named if broker.engine.topic_get(one) is None]
+    for topic in missing:
+        rights.require_auto_create(it.principal, topic, is_reader=True)
+    start = await default_start(it.broker.engine, it.principal, topics)
+    if name:
+        delivery.require_local_slot(name)
+    is_generated_name = not name or group is not None
+    name = name or _new_name(it.broker)
+    authorized_config = partial(_authorized_config, it, name, topics, start, is_generated_name)
+    creator = it.principal.name if it.principal else ""
+    delivery.require_capacity(name, authorized_config(), creator)
+    for topic in missing:
+        if not broker.engine.leads_topic(topic):
+            await ensure_topic(broker.engine, broker.operations, topic)
+    broker.logged_subscriptions.subscribe(topics, name)
+    while True:
+        config = authorized_config()
+        before = _topics_of(delivery, name)
+        added = set(config.topics) - set(before)
+        committed = it.broker.groups.committed_in(group, added) if group else ()
+        offsets = await delivery.positions.clamp(committed)
+        resolve = delivery.positions.resolve
+        positions = await resolve(name, config, config.start, offsets) if added else None
+        # Another request may have changed the subscription during the waits.
+        if (authorized_config(), _topics_of(delivery, name)) == (config, before):
+            break
+    delivery.put(name, config, replaces=True, offsets=offsets, positions=positions, creator=creator)
+    it.broker.push.sync_subscription(name)
+    return name, config.topics
+
+
+def unsubscribe(it: Execution, name: str) -> None:
+    """Delete a temporary subscription. One shared by a consumer group is left to expire."""
+    delivery = it.broker.delivery
+    delivery.require_local_slot(name)
+    access.require_manage(it.principal, delivery, name, Operation.DELETE)
+    if name not in delivery:
+        it.broker.logged_subscriptions.unsubscribe(name)
+        return
+    if is_group_subscription(name):
+        return
+    if not delivery.table.get(name).config.idle_expiry_s:
+        raise NotAllowed(
+            f"subscription {name!r} is permanent; delete it with DELETE /v1/subscriptions/{name}"
+        )
+    delivery.delete(name)
+    # The logging state is in memory, so it is missing after a restart.
+    with suppress(NotFound):
+        it.broker.logged_subscriptions.unsubscribe(name)
+
+
+def _authorized_config(
+    it: Execution, name: str, topics: list[str], start: str, is_generated_name: bool
+) -> SubscriptionConfig:
+    """Return the subscription's settings with ``topics`` added. Raises NotAllowed."""
+    delivery, rules, engine = it.broker.delivery, it.broker.authenticator, it.broker.engine
+    merged = tuple(dict.fromkeys((*_topics_of(delivery, name), *topics)))
+    if len(merged) > max(SUBSCRIPTION_TOPICS_MAX, len(_topics_of(delivery, name))):
+        raise InvalidRequest(
+            f"subscription {name!r} would have {len(merged)} topics, more than "
+            f"{SUBSCRIPTION_TOPICS_MAX}; use a pattern or another subscription",
+            code="invalid_member",
+            location="/topics",
+        )
+    if name in delivery:
+        config = replace(delivery.table.get(name).config, topics=merged)
+    else:
+        config = read_config(name, {"topics": merged, "from": start, **_DEFAULTS})
+    access.require_put(
+        it.principal, rules, engine, delivery, name, config, is_generated_name=is_generated_name
+    )
+    return config
+
+
+def _topics_of(delivery: Subscriptions, name: str) -> tuple[str, ...]:
+    return delivery.table.get(name).config.topics if name in delivery else ()
+
+
+def _new_name(broker: BrokerServices) -> str:
+    """Generate a subscription name that hashes to a slot led by this node."""
+    if not broker.delivery.table.slots:
+        raise not_leader_error()
+    return next(filter(broker.delivery.serves, iter(broker.logged_subscriptions.new_id, None)))
