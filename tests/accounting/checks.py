@@ -84,7 +84,8 @@ def check_dead_letters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
         expected = sorted((one.message.payload, one.message.id) for one in subscription.listed)
         if listed != expected:
             yield Violation(f"{name} lists the dead letters {listed}, expected {expected}", "G1")
-        stats, total = snapshot.stats[name], len(subscription.dead_letters)
+        stats = snapshot.stats[name]
+        total = len(subscription.dead_letters) - subscription.uncounted_dead_letters
         if (stats["dead_letters"], stats["dead"]) != (total, 0):
             counts = f"dead_letters={stats['dead_letters']} and dead={stats['dead']}"
             yield Violation(f"{name} has {counts}, expected {total} and 0", "counts")

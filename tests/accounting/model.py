@@ -205,6 +205,8 @@ class DeadLetter:
     message: Message
     id: str | None = None
     state: Literal["listed", "redriven", "purged"] = "listed"
+    counted_in: Topic | None = None
+    """The topic whose progress counts it, or None for the redrive topic."""
 
 
 @dataclass
@@ -249,6 +251,8 @@ class Subscription:
     """Whether its progress may have been restored since it was last drained."""
     has_unknown_leases: bool = False
     """Whether the response to a pull may have been lost."""
+    uncounted_dead_letters: int = 0
+    """The dead letters of topics that an edit has removed."""
 
     @property
     def path(self) -> str:
@@ -280,7 +284,12 @@ class Subscription:
             self.seek(self.add(message), is_skipped=self.config.get("from") != "earliest")
 
     def forget(self, topic: Topic) -> None:
-        """Stop reading a topic."""
+        """Stop reading a topic. Its progress goes, with its part of the counters."""
+        self.lost.least = self.lost.deferred = 0
+        for letter in self.dead_letters:
+            if letter.counted_in is topic:
+                letter.counted_in = None
+                self.uncounted_dead_letters += 1
         for message in topic.messages:
             del self.deliveries[message.payload]
 
@@ -332,7 +341,8 @@ class Subscription:
             self.lose(delivery)
         elif verb == "term" or self.is_last_attempt(lease):
             delivery.state = "dead_lettered"
-            self.dead_letters.append(DeadLetter(delivery.message))
+            topic = None if delivery.is_copy else delivery.message.topic
+            self.dead_letters.append(DeadLetter(delivery.message, counted_in=topic))
 
     def release(self, delivery: Delivery) -> None:
         """Forget a lease that has ended without effect."""

@@ -19,7 +19,7 @@ def read_visible_state(client: Client, model: Model) -> VisibleState:
     """Read the state. The checks of the model cover the messages themselves."""
     state: VisibleState = {}
     if client.token:
-        state["whoami"] = client.call("GET", "/v1/whoami") | {"usage": None}
+        state["whoami"] = client.call("GET", "/v1/whoami") | {"usage": None, "kafka_address": None}
         for kind in ("topics", "subscriptions"):
             state[kind] = sorted(one["name"] for one in client.call("GET", f"/v1/{kind}")[kind])
     for topic in model.live_topics:

@@ -5,6 +5,8 @@ from tests.accounting.kafka_client import KafkaClient
 from tests.accounting.model import Violation
 from tests.accounting.operations.registry import Uses, operation
 
+_BATCH_TYPE = "application/vnd.sprawl.messages+json"
+
 
 @operation(6, Uses.PRODUCER)
 def publish(context: Context) -> None:
@@ -54,7 +56,8 @@ def reject_publish(context: Context) -> None:
     valid = {"payload": "rejected", "key": "a"}
     invalid = valid | context.choose([{"ttl_s": -1}, {"delay_s": -1}, {"tombstone": True}])
     body = {"messages": [valid, invalid]}
-    response = context.client.request("POST", f"{topic.path}/messages?atomic=true", json=body)
+    path, headers = f"{topic.path}/messages?atomic=true", {"Content-Type": _BATCH_TYPE}
+    response = context.client.request("POST", path, json=body, headers=headers)
     if not response.is_client_error:
         raise Violation(f"the invalid batch {body} got {response.text}", "G2")
 

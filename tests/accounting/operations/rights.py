@@ -48,7 +48,8 @@ def exceed_quota(context: Context) -> None:
     change_user(context, "PATCH", user.path, {"quotas": {"stored_bytes": 1}})
     # Nodes exchange their usage every two seconds.
     context.sleep(5)
-    request = "POST", f"{topic.path}/messages", {"messages": [{"payload": "rejected", "key": "a"}]}
+    message = {"topic": topic.name, "payload": "rejected", "key": "a"}
+    request = "POST", "/v1/transactions", {"messages": [message]}
     if not all(one.removable_by for one in topic.readable):
         _expect_status(context, [request], 507)
     quotas = {"stored_bytes": user.quotas.get("stored_bytes", 1 << 40)}
@@ -79,7 +80,7 @@ def _requests_to(owner: Context) -> dict[str, list[Request]]:
     message = {"topic": topic.rpartition("/")[2], "payload": "rejected", "key": "a"}
     return {
         "publish": [
-            ("POST", f"{topic}/messages", {"messages": [{"payload": "rejected", "key": "a"}]}),
+            ("POST", f"{topic}/messages", "rejected"),
             ("POST", "/v1/transactions", {"messages": [message]}),
         ],
         "read": [

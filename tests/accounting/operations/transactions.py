@@ -111,3 +111,7 @@ def commit_kafka_transaction(context: Context) -> None:
     batch.topic.group_offsets[batch.partition] = offset
     for one in stored:
         producer.record(*one)
+    # As in Kafka, the partitions and the group apply a commit after its response.
+    producer.fetch_offsets(batch.topic)
+    for batch, offset in stored:
+        producer.read(batch.topic, batch.partition, offset)
