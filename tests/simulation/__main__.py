@@ -19,7 +19,8 @@ def parse_options() -> argparse.Namespace:
     add("--replay", action="store_true", help="run twice, and require the same trace")
     add("--keep-going", action="store_true", help="continue after a failed seed")
     add("--shrink", type=float, default=0, metavar="S", help="shrink a failure for S seconds")
-    add("--profile", action="store_true", help="save a cProfile file with the logs")
+    add("--bug", help="plant a bug of tests/simulation/planted.py")
+    add("--self-check", metavar="NAME", help="run a scenario of tests/simulation/self_checks.py")
     add("--output", type=Path, default=Path("build/simulation"), help="where to keep logs")
     return parser.parse_args()
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from tests.accounting.plan import Plan, draw_plan
-
-from tests.simulation.isolation import Result, import_server
+from tests.simulation.isolation import Result, import_server, run_isolated
 from tests.simulation.plans import load_plan, save_plan, shrink_plan, simulate
+from tests.simulation.self_checks import SELF_CHECKS
 
 _COMMAND: Final = ".venv/bin/python -m tests.simulation"
 _FAILURE_LINES_MAX: Final = 60
@@ -22,11 +22,17 @@ _FAILURE_LINES_MAX: Final = 60
 def run_command(options: Namespace) -> int:
     """Return the exit status."""
     import_server()
+    if options.self_check:
+        return _run_self_check(options.self_check, options.output)
+    if options.bug:
+        from tests.simulation.planted import plant
+
+        plant(options.bug)
     deadline_s, results = time.monotonic() + options.seconds, list[Result]()
     is_chosen = options.seed is not None or bool(options.plan)
     for name, arguments, plan in _select_plans(options):
         output = options.output / name
-        result = simulate(plan, _emptied(output) if is_chosen else None, profile=options.profile)
+        result = simulate(plan, _emptied(output) if is_chosen else None)
         if options.replay and (again := simulate(plan)).trace_hash != result.trace_hash:
             failure = f"the replay has the trace {again.trace_hash}"
             result = replace(result, kind="nondeterminism", failure=failure)
@@ -38,7 +44,8 @@ def run_command(options: Namespace) -> int:
         )
         if result.kind:
             print(*result.failure.splitlines()[-_FAILURE_LINES_MAX:], sep="\n")
-            print(f"Replay it, with logs in {output}: {_COMMAND} {arguments} --shrink 300")
+            bug = f" --bug {options.bug}" if options.bug else ""
+            print(f"Replay it, with logs in {output}: {_COMMAND} {arguments}{bug} --shrink 300")
             if options.shrink and result.kind != "nondeterminism":
                 _report_shrunk(shrink_plan(plan, result.kind, options.shrink), output / "shrunk")
         if time.monotonic() > deadline_s or (result.kind and not options.keep_going):
@@ -47,6 +54,14 @@ def run_command(options: Namespace) -> int:
     cpu_s = sum(one.cpu_s for one in results) / max(len(results), 1)
     print(f"{len(results)} run(s), {failed_count} failed, {cpu_s:.1f} CPU s per run")
     return int(failed_count > 0)
+
+
+def _run_self_check(name: str, output: Path) -> int:
+    if name not in SELF_CHECKS:
+        raise SystemExit(f"there is no self-check {name!r}; choose from {', '.join(SELF_CHECKS)}")
+    result = run_isolated(SELF_CHECKS[name], 0, _emptied(output / name))
+    print(f"{name}: {result.failure or 'passed'}")
+    return int(bool(result.kind))
 
 
 def _select_plans(options: Namespace) -> Iterator[tuple[str, str, Plan]]:

@@ -1,6 +1,5 @@
 """Run one simulation in a forked process, with its files in memory."""
 
-import cProfile
 import fcntl
 import gc
 import os
@@ -25,8 +24,10 @@ Scenario = Callable[[SimulatedNodes, Path], None]
 
 _CPU_S_MAX: Final = 300
 _DEADLOCK_S: Final = 900
-_PRELOADED: Final = ("backup", "broker", "cli.ctl", "cloud", "cluster", "delivery", "edge")
-_PRELOADED_TOO: Final = ("kafka", "log", "node", "security", "upgrade")
+_PRELOADED: Final = """
+    sprawl._hot sprawl.backup sprawl.broker sprawl.cli.ctl sprawl.cloud sprawl.cluster
+    sprawl.delivery sprawl.edge sprawl.kafka sprawl.log sprawl.node sprawl.security sprawl.upgrade
+""".split()
 
 
 @dataclass(frozen=True)
@@ -43,18 +44,17 @@ class Result:
 
 def import_server() -> None:
     """Import the modules that nodes load on demand, so that no run pays for them."""
-    for name in _PRELOADED + _PRELOADED_TOO:
-        package = import_module(f"sprawl.{name}")
+    for name in _PRELOADED:
+        package = import_module(name)
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not module.name.endswith("__main__"):
                 import_module(module.name)
+    import_module("pysyncobj")
     gc.collect()
     gc.freeze()
 
 
-def run_isolated(
-    scenario: Scenario, seed: int, output: Path | None = None, *, profile: bool = False
-) -> Result:
+def run_isolated(scenario: Scenario, seed: int, output: Path | None = None) -> Result:
     """Run ``scenario``. ``output`` receives the nodes' logs and the trace."""
     with _run_folder(seed) as folder:
         reader, writer = os.pipe()
@@ -64,7 +64,7 @@ def run_isolated(
                 resource.setrlimit(resource.RLIMIT_CPU, (_CPU_S_MAX, _CPU_S_MAX))
                 signal.alarm(_DEADLOCK_S)
                 with os.fdopen(writer, "wb") as pipe:
-                    pickle.dump(_run(scenario, seed, folder, output, profile=profile), pipe)
+                    pickle.dump(_run(scenario, seed, folder, output), pipe)
             except BaseException:  # noqa: BLE001 # the child must never return
                 traceback.print_exc()
             finally:
@@ -80,16 +80,11 @@ def run_isolated(
 
 
 def _run(
-    scenario: Scenario, seed: int, folder: Path, output: Path | None, *, profile: bool
+    scenario: Scenario, seed: int, folder: Path, output: Path | None
 ) -> tuple[str, str, str, float, int]:
     kind = failure = ""
     with ExitStack() as stack:
         trace_file = output and stack.enter_context((output / "trace").open("w"))
-        if profile:
-            # Unlike the profiler's own clock, this one is not virtual.
-            profiler = cProfile.Profile(lambda: resource.getrusage(resource.RUSAGE_SELF).ru_utime)
-            stack.callback(profiler.dump_stats, output / "profile")
-            profiler.enable()
         nodes = SimulatedNodes(folder, seed, trace_file)
         scheduler = nodes.scheduler
         try:

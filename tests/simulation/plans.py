@@ -7,14 +7,13 @@ from functools import partial
 from pathlib import Path
 
 from tests.accounting.plan import Plan, Step
-
 from tests.accounting.runner import run_plan
 from tests.simulation.isolation import Result, run_isolated
 from tests.simulation.shrink import shrink
 
 
-def simulate(plan: Plan, output: Path | None = None, *, profile: bool = False) -> Result:
-    return run_isolated(partial(run_plan, plan), plan.seed, output, profile=profile)
+def simulate(plan: Plan, output: Path | None = None) -> Result:
+    return run_isolated(partial(run_plan, plan), plan.seed, output)
 
 
 def shrink_plan(plan: Plan, kind: str, timeout_s: float) -> Plan:

@@ -1,0 +1,118 @@
+"""Scenarios that show that each simulated fault takes effect. ``--self-check NAME`` runs one."""
+
+import time
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+import httpx
+
+from tests.accounting.deployment import Deployment
+from tests.simulation.nodes import SimulatedNodes
+from tests.support.api.calls import ask, payloads
+from tests.support.kafka.nodes import connect
+from tests.support.polling import until
+
+_MESSAGES: Final = "/v1/topics/orders/messages"
+_UPLOAD: Final = {"topic": "orders", "tier": "cloud"}
+
+
+def kill_at_an_event(nodes: SimulatedNodes, _: Path) -> None:
+    """Kills before and after the commit of one publish lose it and keep it."""
+    deployment, outcomes = Deployment(nodes, 1, None, 0), set()
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1})
+    (node,) = deployment.nodes
+    for events_count in range(8):
+        before = len(payloads(node, "orders"))
+        deployment.kill_later(node, events_count)
+        deployment.call("POST", _MESSAGES, content="m")
+        deployment.await_kills()
+        outcomes.add((deployment.was_retried, len(payloads(node, "orders")) - before))
+    assert node.log.read_text().count("ended with status -9") == 8
+    assert outcomes >= {(True, 1), (False, 1)}, outcomes
+
+
+def network_partition(nodes: SimulatedNodes, _: Path) -> None:
+    """The majority takes over the slots of an isolated node, which gets them back afterwards."""
+    deployment = Deployment(nodes, 3, None, 0)
+    victim = deployment.nodes[0]
+
+    def led_count() -> int:
+        members = deployment.call("GET", "/v1/cluster")["members"]
+        return next(one["leads"] for one in members if one["node_id"] == victim.name)
+
+    deployment.isolate(victim)
+    until(lambda: led_count() == 0, interval_s=0.5)
+    assert victim.is_running()
+    deployment.heal()
+    assert led_count() > 0
+
+
+def clock_offset(nodes: SimulatedNodes, _: Path) -> None:
+    """Only the node with the offset sees it, and its messages carry it."""
+    behind, ahead = (nodes.make(name, SPRAWL_ENABLE_AI="false") for name in ("behind", "ahead"))
+    ahead.set_clock_offset(3_600)
+    for node, offset_s in (behind, 0), (ahead, 3_600):
+        node.start()
+        nodes.run_ctl("-n", node.url, "pub", "orders", "m")
+        (message,) = ask(node, f"{_MESSAGES}?from=earliest")["messages"]
+        assert (
+            abs(datetime.fromisoformat(message["timestamp"]).timestamp() - time.time() - offset_s)
+            < 2
+        )
+
+
+def bucket_errors(nodes: SimulatedNodes, folder: Path) -> None:
+    """An upload waits for the end of an outage, and background merges follow."""
+    deployment = Deployment(nodes, 1, folder / "bucket", 0)
+    deployment.call("POST", _MESSAGES, content="first")
+    deployment.set_bucket_error_rate(2)
+    assert not httpx.post(
+        f"{deployment.nodes[0].url}/store/tiers", json=_UPLOAD, timeout=60
+    ).is_success
+    time.sleep(5)
+    assert not list(folder.rglob("*.parquet"))
+    deployment.set_bucket_error_rate(0)
+    for _ in range(4):
+        deployment.call("POST", _MESSAGES, content="more")
+        deployment.call("POST", "/store/tiers", _UPLOAD)
+        time.sleep(1)
+    assert list(folder.rglob("*.parquet"))
+    until(lambda: "segments into" in deployment.nodes[0].log.read_text(), interval_s=1)
+
+
+def backup_and_kafka(nodes: SimulatedNodes, folder: Path) -> None:
+    """``sprawlctl`` restores a backup on a new node, which lists the topic to a Kafka client."""
+    deployment = Deployment(nodes, 1, None, 0)
+    deployment.call("POST", _MESSAGES, content="kept")
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", deployment.nodes[0].url)
+    node = deployment.make_separate_node("restored")
+    target = "--path", node.directory, "--bindPort", node.bind_port
+    deployment.sprawlctl("backup", "restore", folder / "backup", *target)
+    node.start()
+    assert payloads(node, "orders") == ["kept"]
+    with connect(node) as wire:
+        assert "orders" in [topic.name for topic in wire.metadata(version=12).topics]
+
+
+def join_and_decommission(nodes: SimulatedNodes, _: Path) -> None:
+    """The messages of a standalone node survive its replacement by three others."""
+    deployment = Deployment(nodes, 1, None, 0)
+    deployment.call("POST", _MESSAGES, content="kept")
+    for _ in range(3):
+        deployment.add_node()
+    deployment.wait_until_settled()
+    first = deployment.nodes.pop(0)
+    deployment.call("POST", f"/v1/cluster/members/{first.name}:decommission")
+    deployment.wait_until_settled()
+    first.kill()
+    assert [one["payload"] for one in deployment.read_all(_MESSAGES)] == ["kept"]
+
+
+SELF_CHECKS: Final = {
+    check.__name__: check
+    for check in (
+        *(kill_at_an_event, network_partition, clock_offset),
+        *(bucket_errors, backup_and_kafka, join_and_decommission),
+    )
+}

@@ -1,0 +1,74 @@
+"""The whole-node simulation replays, injects its faults, and reports and shrinks failures."""
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.accounting.plan import draw_plan
+from tests.simulation.preload import ROOT
+from tests.simulation.self_checks import SELF_CHECKS
+from tests.simulation.shrink import shrink
+
+pytestmark = pytest.mark.timeout(900)
+
+REGRESSIONS = sorted(Path(__file__).with_name("regressions").glob("*.json"))
+
+
+def simulate(output: Path, *arguments: object, status: int = 0) -> str:
+    command = [sys.executable, "-m", "tests.simulation", "--output", output, *map(str, arguments)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout
+
+
+def traces(printed: str) -> list[str]:
+    return re.findall(r"trace (\w{16})", printed)
+
+
+def first_seed(*, is_cluster: bool, has_bucket: bool) -> int:
+    plans = (draw_plan(seed, 1) for seed in range(1, 100))
+    wanted = is_cluster, has_bucket
+    return next(one.seed for one in plans if (one.node_count > 1, one.has_bucket) == wanted)
+
+
+@pytest.mark.parametrize(
+    "is_cluster", [False, pytest.param(True, marks=pytest.mark.long)], ids=["one_node", "cluster"]
+)
+def test_a_seed_has_the_same_trace_alone_and_after_another_seed(tmp_path, is_cluster):
+    seed = first_seed(is_cluster=is_cluster, has_bucket=True)
+    other, in_range = traces(simulate(tmp_path, "--first", seed - 1, "--seeds", 2, "--steps", 12))
+    assert traces(simulate(tmp_path, "--seed", seed, "--steps", 12)) == [in_range] != [other]
+    assert "POST /v1/topics" in (tmp_path / f"seed-{seed}" / "trace").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", SELF_CHECKS)
+def test_each_fault_takes_effect(tmp_path, name):
+    assert f"{name}: passed" in simulate(tmp_path, "--self-check", name)
+
+
+@pytest.mark.long
+def test_a_failure_prints_a_command_that_replays_and_shrinks_it(tmp_path):
+    found = simulate(tmp_path, "--bug", "progress-lost", "--first", 1, "--seeds", 20, status=1)
+    arguments = shlex.split(re.search(r"-m tests.simulation (.*)", found)[1])
+    replayed = simulate(tmp_path, *arguments, status=1)
+    assert traces(replayed)[0] == traces(found)[-1]
+    assert int(re.search(r"Shrunk to (\d+) step", replayed)[1]) <= 5
+    (plan,) = tmp_path.glob("*/shrunk.json")
+    assert "FAILED" in simulate(tmp_path, "--bug", "progress-lost", "--plan", plan, status=1)
+    assert "passed" in simulate(tmp_path, "--plan", plan)
+
+
+@pytest.mark.long
+def test_the_kept_failures_stay_fixed(tmp_path):
+    printed = simulate(tmp_path, "--keep-going", "--plan", *REGRESSIONS)
+    assert f"{len(REGRESSIONS)} run(s), 0 failed" in printed
+
+
+@pytest.mark.parametrize("needed", [(), (0,), (59,), (3, 4, 40), tuple(range(0, 60, 7))])
+def test_shrinking_keeps_exactly_the_steps_that_are_needed(needed):
+    assert shrink(range(60), lambda steps: set(needed) <= set(steps)) == needed
