@@ -162,7 +162,10 @@ class Transport(asyncio.Transport):
 
     def write(self, data: Any) -> None:
         if not self._is_closing and (data := bytes(data)):
-            self._network.scheduler.trace(f"tcp {self.port}>{self.peer.port}", data)
+            # Peer frames are encrypted, and some list the entries of a hash table in its order.
+            is_peer_link = self.process.is_node and self.peer.process.is_node
+            traced = b"%d bytes" % len(data) if is_peer_link else data
+            self._network.scheduler.trace(f"tcp {self.port}>{self.peer.port}", traced)
             self._send(data)
             if self.peer.is_closing():
                 self.peer._send(_RESET)

@@ -20,7 +20,8 @@ def ensure_preloaded() -> None:
         return
     if sys.platform != "linux":
         raise SystemExit("the whole-node simulation needs Linux, for LD_PRELOAD")
-    # The engine's hash tables take their seeds from addresses.
+    # The engine's hash tables take their seeds from addresses. Their order rarely changes a run,
+    # so a sandbox that rejects this call is tolerated.
     libc.personality(_ADDR_NO_RANDOMIZE)
     environment = {
         "LD_PRELOAD": str(_build()),
