@@ -11,7 +11,14 @@ from sprawl.testing import Node
 
 @pytest.mark.needs("javascript-client")
 @pytest.mark.usefixtures("compiled_client")
-@pytest.mark.parametrize("suite", ["lifecycle", pytest.param("failures", marks=pytest.mark.medium)])
+@pytest.mark.parametrize(
+    "suite",
+    [
+        "lifecycle",
+        pytest.param("failures", marks=pytest.mark.medium),
+        pytest.param("partitions", marks=pytest.mark.long),
+    ],
+)
 def test_node_js_suite_passes(tmp_path, suite):
     command = ["node", "--expose-gc", Path(__file__).with_name(f"{suite}.test.mjs")]
     with Node(tmp_path) as node:

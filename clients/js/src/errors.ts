@@ -104,3 +104,8 @@ export function checkRange(name: string, value: number, min: number, max = 2 ** 
   }
   return value;
 }
+
+/** Returns whether a request failed because its node or its partition's leader is unavailable. */
+export function isUnavailable(error: unknown): boolean {
+  return error instanceof SprawlError && error.retryable && error.status !== 429;
+}

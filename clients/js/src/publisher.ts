@@ -63,6 +63,12 @@ export interface MessageFields {
 
 export type Result = Receipt | SprawlError;
 
+/** Receives the progress of a publish that needs several attempts. */
+export interface PublishObserver {
+  /** Called before each retry. `results` has the final result of each message that is not retried. */
+  onRetry(error: SprawlError, results: Map<number, Result>): void;
+}
+
 export const PUBLISH_OPTIONS = ["durability", "signal"];
 export const MESSAGE_OPTIONS = ["key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"] as const;
 const FIELDS = ["data", "json", ...MESSAGE_OPTIONS];
@@ -147,14 +153,21 @@ export class Publisher {
 
   constructor(readonly caller: Caller) {}
 
+  /** Returns an idempotency key that no other message has. */
+  generateKey(): string {
+    return this.#keyPrefix + (this.#keysCount++).toString(36);
+  }
+
   /** Returns the JSON text of a message. */
-  encode(fields: MessageFields): string {
-    const idempotencyKey = fields.idempotencyKey ?? this.#keyPrefix + (this.#keysCount++).toString(36);
+  encode(fields: MessageFields, generatedKey?: string): string {
+    const idempotencyKey = fields.idempotencyKey ?? generatedKey ?? this.generateKey();
     return encodeMessage(this.caller, fields, { idempotencyKey });
   }
 
   /** Publishes encoded messages in order, and returns the receipt or error of each. */
-  async publish(topic: string, messages: string[], options: PublishOptions): Promise<Result[]> {
+  async publish(
+    topic: string, messages: string[], options: PublishOptions, observer?: PublishObserver,
+  ): Promise<Result[]> {
     const results: Result[] = [];
     for (let start = 0, end = 0; start < messages.length; start = end) {
       let length = messages[end++]!.length;
@@ -163,12 +176,19 @@ export class Publisher {
         if (length > BATCH_LENGTH_MAX) break;
         end++;
       }
-      results.push(...(await this.#publishBatch(topic, messages.slice(start, end), options)));
+      const onRetry = (error: SprawlError, settled: [number, Result][]) =>
+        observer?.onRetry(error, new Map(settled.map(([index, result]) => [start + index, result])));
+      results.push(...(await this.#publishBatch(topic, messages.slice(start, end), options, onRetry)));
     }
     return results;
   }
 
-  async #publishBatch(topic: string, messages: string[], options: PublishOptions): Promise<Result[]> {
+  async #publishBatch(
+    topic: string,
+    messages: string[],
+    options: PublishOptions,
+    reportRetry: (error: SprawlError, settled: [number, Result][]) => void,
+  ): Promise<Result[]> {
     const path = `/v1/topics/${segment(topic, "topic name")}/messages`;
     const headers: Record<string, string> = {
       "Content-Type": "application/vnd.sprawl.messages+json",
@@ -196,7 +216,11 @@ export class Publisher {
       if (errors.length) throw errors.find((error) => error.outcome === "unknown") ?? errors[0];
     };
     try {
-      const onRetry = (error: SprawlError) => (isUnknown = error.outcome === "unknown");
+      const onRetry = (error: SprawlError) => {
+        isUnknown = error.outcome === "unknown";
+        const retried = new Set(pending);
+        reportRetry(error, [...results.entries()].filter(([index]) => !retried.has(index)));
+      };
       await this.caller.retry(attempt, { ...call, onRetry });
     } catch (error) {
       if (!(error instanceof SprawlError)) throw error;

@@ -1,14 +1,17 @@
-import { hasCode, isRequestQuotaError, SprawlError } from "./errors.js";
+import { Condition } from "./condition.js";
+import { isUnavailable, SprawlError } from "./errors.js";
 import type { KeyBudget } from "./key-budget.js";
+import { countWithin, needsSequence, PartitionQueue } from "./partition-queue.js";
+import type { Queued, QueueOwner } from "./partition-queue.js";
 import { PartitionSender } from "./partition-sender.js";
 import { xxh3Partitioner } from "./partitioner.js";
 import { BATCH_LENGTH_MAX, BATCH_MESSAGES_MAX } from "./publisher.js";
-import type { MessageFields, Publisher, PublishOptions, Receipt } from "./publisher.js";
+import type { MessageFields, Publisher, PublishOptions, Receipt, Result } from "./publisher.js";
 import type { BatchRecord } from "./record-batch.js";
 import { MetadataCache } from "./topic-metadata.js";
 import type { TopicMetadata } from "./topic-metadata.js";
 
-/** A message that waits for its result. The sender calls one of the two methods, once. */
+/** A message that waits for its result. The sender calls one of the two methods; only the first call counts. */
 export interface Delivery {
   readonly fields: MessageFields;
   /** Undefined if the message is invalid. */
@@ -19,30 +22,34 @@ export interface Delivery {
   reject(error: unknown): void;
 }
 
+// A request that retries an unavailable partition does not count.
 const REQUESTS_IN_FLIGHT_MAX = 16;
-const ROUND_BYTES_MAX = 16 * BATCH_LENGTH_MAX;
-// Bounds the time for which batches are started with the same metadata.
-const ROUND_MS_MAX = 5_000;
-// A round is sparse if its batches would average fewer messages than this.
+// Partitions are sparse if their batches would average fewer messages than this.
 const SPARSE_BATCH_MESSAGES = 4;
-// Errors with which a node rejects a whole batch because of a single record.
-const RECORD_ERRORS = ["invalid_batch", "too_large", "idempotency_conflict", "not_available"];
-
-/** Ends the retries of a binary batch. */
-class ResendAsJson extends Error {}
+// Leaves room for base64 and field names, so that a combined batch is one request.
+const COMBINED_BYTES_MAX = BATCH_LENGTH_MAX / 2;
+// Number of generated keys that are tried to find one for an available partition.
+const GENERATED_KEY_TRIES_MAX = 16;
 
 /**
- * Sends the queued messages of one topic in rounds. A round divides the oldest messages among the
- * partitions, and ends before the next starts. A key thus keeps its order if its partition changes.
+ * Routes the messages of one topic to partition queues, which send independently of each other.
+ *
+ * If the partitioning changes, the requests in flight complete before the unsent messages are
+ * routed again. A key thus keeps its order when it moves to another partition.
  */
-export class TopicSender {
-  readonly #partitions: PartitionSender[] = [];
-  readonly #rerouted = new WeakSet<Delivery>();
-  // The reduced batch size of each partition whose bisection continues in the next round.
-  readonly #batchLimits = new Map<number, number>();
+export class TopicSender implements QueueOwner {
+  readonly #partitions = new Map<number, PartitionQueue>();
+  // The partitions that have unsent messages and are not busy, in the order of their turns.
+  readonly #ready = new Set<PartitionQueue>();
   readonly #metadata: MetadataCache;
-  #queue: Delivery[] = [];
+  readonly #changed = new Condition();
+  // The metadata by which the messages in the partition queues were routed.
+  #routing: TopicMetadata | undefined;
+  #unrouted: Queued[] = [];
+  #nextPosition = 0;
   #nextPartition = Math.floor(Math.random() * 2 ** 30);
+  #requestsCount = 0;
+  #retryingCount = 0;
   #isRunning = false;
 
   constructor(
@@ -58,175 +65,223 @@ export class TopicSender {
     return !this.#isRunning;
   }
 
+  get usesJsonForQuota(): boolean {
+    return this.publisher.caller.isThrottled && this.keyBudget.throttled.isWithinLimit;
+  }
+
   enqueue(deliveries: Delivery[]): void {
-    for (const delivery of deliveries) this.#queue.push(delivery);
-    if (!this.#isRunning) void this.#run();
+    for (const delivery of deliveries) this.#unrouted.push({ delivery, position: this.#nextPosition++ });
+    if (this.#isRunning) this.#changed.notify();
+    else void this.#run();
   }
 
   invalidateMetadata(): void {
     this.#metadata.invalidate();
   }
 
-  get #usesJsonForQuota(): boolean {
-    return this.publisher.caller.isThrottled && this.keyBudget.throttled.isWithinLimit;
+  observeTopicId(topicId: string): void {
+    if (topicId !== this.#metadata.topicId) this.invalidateMetadata();
+  }
+
+  async sendJson(batch: Queued[], reportRetry?: (error: SprawlError) => void): Promise<number> {
+    const { publisher, topic, durability } = this;
+    const settle = (result: Result, index: number) => {
+      if (result instanceof SprawlError) batch[index]!.delivery.reject(result);
+      else batch[index]!.delivery.resolve(result);
+    };
+    const onRetry = (error: SprawlError, results: Map<number, Result>) => {
+      results.forEach(settle);
+      reportRetry?.(error);
+    };
+    try {
+      const messages = batch.map(({ delivery, generatedKey }) => publisher.encode(delivery.fields, generatedKey));
+      const results = await publisher.publish(topic, messages, { durability }, { onRetry });
+      results.forEach(settle);
+      return results.filter((result) => !(result instanceof SprawlError)).length;
+    } catch (error) {
+      for (const { delivery } of batch) delivery.reject(error);
+      return 0;
+    }
+  }
+
+  get #mayStartRequest(): boolean {
+    return this.#requestsCount - this.#retryingCount < REQUESTS_IN_FLIGHT_MAX;
+  }
+
+  get #hasUnsent(): boolean {
+    return this.#unrouted.length > 0 || this.#ready.size > 0;
   }
 
   async #run(): Promise<void> {
     this.#isRunning = true;
-    while (this.#queue.length) await this.#sendRound();
+    while (this.#hasUnsent || this.#requestsCount) {
+      if (this.#hasUnsent && this.#mayStartRequest) await this.#startRequests();
+      else await this.#changed.waitFor(() => (this.#hasUnsent && this.#mayStartRequest) || !this.#requestsCount);
+    }
     this.#isRunning = false;
   }
 
-  /** Removes the messages of aborted producers, and returns the number of the others. */
-  #dropSettled(): number {
-    this.#queue = this.#queue.filter(({ isSettled }) => !isSettled);
-    return this.#queue.length;
-  }
-
-  async #sendRound(): Promise<void> {
-    const oldest = this.#queue.slice(0, BATCH_MESSAGES_MAX);
-    const canSendBinary = this.publisher.caller.transport.sendBinary && !this.#usesJsonForQuota;
-    const metadata = canSendBinary && oldest.some(needsSequence) && (await this.#metadata.get());
-    if (!this.#dropSettled()) return;
-    if (!metadata) return void (await this.#sendJson(this.#queue.splice(0, oldest.length)));
-
-    const countMax = metadata.partitionsCount * BATCH_MESSAGES_MAX;
-    const round = this.#queue.splice(0, countWithin(this.#queue, countMax, ROUND_BYTES_MAX));
-    const valid = round.filter(({ record }) => record);
-    const groups = this.#groupByPartition(valid, metadata);
-    const isSparse = groups.size > 1 && valid.length < groups.size * SPARSE_BATCH_MESSAGES;
-    if (isSparse && this.keyBudget.sparse.isWithinLimit) return void (await this.#sendJson(round));
-
-    const waiting = [...groups];
-    const deadlineMs = performance.now() + ROUND_MS_MAX;
-    const sendWaiting = async () => {
-      for (let next; (next = waiting.shift()); ) await this.#sendToPartition(...next, deadlineMs);
-    };
-    const length = Math.min(waiting.length, REQUESTS_IN_FLIGHT_MAX);
-    const invalid = round.filter(({ record }) => !record);
-    await Promise.all([...Array.from({ length }, sendWaiting), this.#sendJson(invalid)]);
-    const unsent = new Set([...groups.values()].flat());
-    if (unsent.size) this.#queue = round.filter((one) => unsent.has(one)).concat(this.#queue);
-  }
-
-  /** Partitions by key as a node does, and spreads the other messages round-robin. */
-  #groupByPartition(deliveries: Delivery[], metadata: TopicMetadata): Map<number, Delivery[]> {
-    const { partitionsCount, partitioner } = metadata;
-    if (partitionsCount === 1) return new Map([[0, deliveries]]);
-    const groups = new Map<number, Delivery[]>();
-    // Each partition costs a request, so the keyless messages of a round use a limited number.
-    const spread = Math.min(partitionsCount, REQUESTS_IN_FLIGHT_MAX);
-    let keylessCount = 0;
-    for (const delivery of deliveries) {
-      const { key, idempotencyKey } = delivery.fields;
-      let partition: number;
-      if (typeof key === "string") {
-        partition = partitioner(key, partitionsCount);
-      } else if (typeof idempotencyKey === "string") {
-        partition = xxh3Partitioner(idempotencyKey, partitionsCount);
-      } else {
-        partition = (this.#nextPartition + (keylessCount++ % spread)) % partitionsCount;
-      }
-      if (!groups.has(partition)) groups.set(partition, []);
-      groups.get(partition)!.push(delivery);
+  async #startRequests(): Promise<void> {
+    const canSendBinary = this.publisher.caller.transport.sendBinary && !this.usesJsonForQuota;
+    const metadata = canSendBinary ? await this.#metadata.get() : undefined;
+    if (this.#routing && !(metadata && hasSamePartitioning(metadata, this.#routing))) {
+      return this.#discardRouting();
     }
-    this.#nextPartition += spread < partitionsCount ? Math.min(keylessCount, spread) : keylessCount;
-    return groups;
+    // The messages of aborted producers are dropped.
+    const messages = this.#unrouted.filter(({ delivery }) => !delivery.isSettled);
+    if (!metadata) {
+      this.#unrouted = messages.slice(BATCH_MESSAGES_MAX);
+      return void (await this.sendJson(messages.slice(0, BATCH_MESSAGES_MAX)));
+    }
+    this.#unrouted = [];
+    this.#routing = metadata;
+    const invalid = messages.filter(({ delivery }) => !delivery.record);
+    if (invalid.length) this.#startRequest(new Map(), (onRetry) => this.sendJson(invalid, onRetry));
+    this.#route(messages.filter(({ delivery }) => delivery.record), metadata);
+    this.#combineSparsePartitions();
+    for (const partition of this.#ready) {
+      if (!this.#mayStartRequest) break;
+      this.#startRequest(new Map([[partition, undefined]]), (onRetry) => partition.sendBatch(onRetry));
+    }
+  }
+
+  /** Waits for the requests in flight, and takes the unsent messages back from the partitions. */
+  async #discardRouting(): Promise<void> {
+    await this.#changed.waitFor(() => !this.#requestsCount);
+    const unsent = [...this.#ready].flatMap((partition) => partition.messages.splice(0));
+    this.#unrouted = unsent.sort(byPosition).concat(this.#unrouted);
+    this.#ready.clear();
+    this.#routing = undefined;
+  }
+
+  #partition(number: number): PartitionQueue {
+    let partition = this.#partitions.get(number);
+    if (!partition) {
+      const sender = new PartitionSender(this.publisher.caller, this.topic, number, this.durability);
+      this.#partitions.set(number, (partition = new PartitionQueue(this, sender)));
+    }
+    return partition;
+  }
+
+  /** Partitions by key as a node does, and spreads the other messages over the available partitions. */
+  #route(messages: Queued[], metadata: TopicMetadata): void {
+    const keyless = this.#keylessPartitions(messages.filter(isKeyless).length, metadata.partitionsCount);
+    let keylessCount = 0;
+    const numbers = messages.map(
+      (message) => partitionByKey(message, metadata) ?? keyless[keylessCount++ % keyless.length]!,
+    );
+    const usesJson = this.#isSparse(messages.length, new Set(numbers).size);
+    messages.forEach((message, index) => {
+      const needsKey = usesJson && isKeyless(message);
+      const partition = this.#partition(needsKey ? this.#generateKey(message, metadata) : numbers[index]!);
+      partition.messages.push(message);
+      if (!partition.isBusy) this.#ready.add(partition);
+    });
+  }
+
+  /** Returns the next partitions in round-robin order. Each costs a request, so their number is limited. */
+  #keylessPartitions(messagesCount: number, partitionsCount: number): number[] {
+    const wantedCount = Math.min(messagesCount, partitionsCount, REQUESTS_IN_FLIGHT_MAX);
+    const available: number[] = [];
+    for (let tried = 0; tried < partitionsCount && available.length < wantedCount; tried++) {
+      const number = this.#nextPartition++ % partitionsCount;
+      if (!this.#partitions.get(number)?.isUnavailable) available.push(number);
+    }
+    // If every partition is used, the next call starts with those that got fewer messages.
+    if (wantedCount === partitionsCount) this.#nextPartition += messagesCount;
+    return available.length ? available : [this.#nextPartition % partitionsCount];
+  }
+
+  /** Gives a keyless message the idempotency key by which a node will route it, and returns its partition. */
+  #generateKey(message: Queued, { partitionsCount }: TopicMetadata): number {
+    for (let tries = 1; ; tries++) {
+      message.generatedKey = this.publisher.generateKey();
+      const number = xxh3Partitioner(message.generatedKey, partitionsCount);
+      if (tries === GENERATED_KEY_TRIES_MAX || !this.#partitions.get(number)?.isUnavailable) return number;
+    }
+  }
+
+  #isSparse(messagesCount: number, partitionsCount: number): boolean {
+    const isSparse = partitionsCount > 1 && messagesCount < partitionsCount * SPARSE_BATCH_MESSAGES;
+    return isSparse && this.keyBudget.sparse.isWithinLimit;
+  }
+
+  /** Sends the messages of several partitions in one JSON request, if that costs few or no keys. */
+  #combineSparsePartitions(): void {
+    if (this.#ready.size < 2 || !this.#mayStartRequest) return;
+    const batches = new Map<PartitionQueue, Queued[]>();
+    const combined: Queued[] = [];
+    for (const partition of this.#ready) {
+      const { messages } = partition;
+      if (combined.length + messages.length > BATCH_MESSAGES_MAX) break;
+      if (partition.isUnavailable || messages.some(isKeyless)) continue;
+      batches.set(partition, messages);
+      combined.push(...messages);
+    }
+    if (batches.size < 2 || countWithin(combined, combined.length, COMBINED_BYTES_MAX) < combined.length) return;
+    if (combined.some(needsSequence) && !this.#isSparse(combined.length, batches.size)) return;
+    for (const partition of batches.keys()) partition.messages = [];
+    const unsettled = combined.filter(({ delivery }) => !delivery.isSettled).sort(byPosition);
+    this.#startRequest(batches, (onRetry) => this.sendJson(unsettled, onRetry));
   }
 
   /**
-   * Sends messages in order, and bisects a rejected batch so that only the offending message fails.
-   * The messages that remain in `queue` are not stored, and belong in the next round.
+   * Runs a request, and keeps its partitions busy meanwhile. A partition that shares the request is
+   * mapped to its messages, and is released as soon as those are settled.
    */
-  async #sendToPartition(partition: number, queue: Delivery[], deadlineMs: number): Promise<void> {
-    let countMax = this.#batchLimits.get(partition) ?? BATCH_MESSAGES_MAX;
-    let rejectedInARow = 0;
-    while (queue.length && performance.now() < deadlineMs && !this.#usesJsonForQuota) {
-      const batch = queue.splice(0, countWithin(queue, countMax, BATCH_LENGTH_MAX));
-      try {
-        await (batch.some(needsSequence) ? this.#sendBinary(partition, batch) : this.#sendJson(batch));
-        countMax = Math.min(2 * countMax, BATCH_MESSAGES_MAX);
-        rejectedInARow = 0;
-      } catch (error) {
-        if (hasCode(error, "invalid_parameter") && !this.#rerouted.has(batch[0]!)) {
-          // The partition no longer exists, because its topic was deleted.
-          queue.unshift(...batch);
-          for (const delivery of queue) this.#rerouted.add(delivery);
-          this.invalidateMetadata();
-          break;
-        } else if (error instanceof ResendAsJson || this.#shouldResendAsJson(error)) {
-          queue.unshift(...batch);
-        } else if (!(error instanceof SprawlError && RECORD_ERRORS.includes(error.code))) {
-          rejectAll(batch, error);
-        } else if (batch.length > 1) {
-          queue.unshift(...batch);
-          countMax = Math.ceil(batch.length / 2);
-        } else {
-          // JSON gives each message its own error. The request doubles while all are rejected.
-          const suspects = batch.concat(queue.splice(0, Math.max(rejectedInARow - 1, 0)));
-          const storedCount = await this.#sendJson(suspects);
-          rejectedInARow = storedCount ? 0 : rejectedInARow + suspects.length;
-        }
-      }
-    }
-    if (queue.length) this.#batchLimits.set(partition, countMax);
-    else this.#batchLimits.delete(partition);
-  }
-
-  #shouldResendAsJson(error: unknown): boolean {
-    // A batch that may be stored must keep its sequence.
-    return isRequestQuotaError(error) && error.outcome === "none" && this.#usesJsonForQuota;
-  }
-
-  async #sendBinary(partition: number, batch: Delivery[]): Promise<void> {
-    const { publisher, topic, durability } = this;
-    this.#partitions[partition] ??= new PartitionSender(publisher.caller, topic, partition, durability);
-    const onRetry = (error: SprawlError) => {
-      if (this.#shouldResendAsJson(error)) throw new ResendAsJson();
+  #startRequest(
+    partitions: Map<PartitionQueue, Queued[] | undefined>,
+    send: (onRetry: (error: SprawlError) => void) => Promise<unknown>,
+  ): void {
+    let isRetrying = false;
+    const release = (partition: PartitionQueue) => {
+      partitions.delete(partition);
+      partition.isBusy = false;
+      if (partition.messages.length) this.#ready.add(partition);
     };
-    const records = batch.map(({ record }) => record!);
-    const receipts = await this.#partitions[partition].send(records, { onRetry });
-    const [topicId] = receipts[0]!.id.split("-");
-    if (topicId !== this.#metadata.topicId) this.invalidateMetadata();
-    receipts.forEach((receipt, index) => batch[index]!.resolve(receipt));
-  }
-
-  /** Sends messages as `Client.publishBatch` does, and returns how many were acknowledged. */
-  async #sendJson(batch: Delivery[]): Promise<number> {
-    const { publisher, topic, durability } = this;
-    try {
-      const messages = batch.map(({ fields }) => publisher.encode(fields));
-      const results = await publisher.publish(topic, messages, { durability });
-      results.forEach((result, index) => {
-        if (result instanceof SprawlError) batch[index]!.reject(result);
-        else batch[index]!.resolve(result);
-      });
-      return results.filter((result) => !(result instanceof SprawlError)).length;
-    } catch (error) {
-      rejectAll(batch, error);
-      return 0;
+    const onRetry = (error: SprawlError) => {
+      for (const [partition, messages] of partitions) {
+        if (messages?.every(({ delivery }) => delivery.isSettled)) release(partition);
+        else if (isUnavailable(error)) partition.markUnavailable();
+      }
+      if (!isRetrying && isUnavailable(error)) {
+        isRetrying = true;
+        this.#retryingCount++;
+      }
+      this.#changed.notify();
+    };
+    for (const partition of partitions.keys()) {
+      this.#ready.delete(partition);
+      if (!partition.isUnavailable) partition.markAvailable();
+      partition.isBusy = true;
     }
+    this.#requestsCount++;
+    void send(onRetry).finally(() => {
+      for (const partition of partitions.keys()) release(partition);
+      this.#requestsCount--;
+      if (isRetrying) this.#retryingCount--;
+      this.#changed.notify();
+    });
   }
 }
 
-/**
- * Returns whether a message relies on a sequence for deduplication. A batch without such a message
- * is sent as JSON, because only that response has the original offset of each duplicate.
- */
-function needsSequence({ fields }: Delivery): boolean {
-  return fields.idempotencyKey === undefined;
+/** Returns the partition that a node chooses for a message, or undefined if any will do. */
+function partitionByKey({ delivery, generatedKey }: Queued, metadata: TopicMetadata): number | undefined {
+  const { partitionsCount, partitioner } = metadata;
+  if (partitionsCount === 1) return 0;
+  const { key, idempotencyKey = generatedKey } = delivery.fields;
+  if (typeof key === "string") return partitioner(key, partitionsCount);
+  return typeof idempotencyKey === "string" ? xxh3Partitioner(idempotencyKey, partitionsCount) : undefined;
 }
 
-/** Returns how many of the oldest messages fit the limits. The first one always fits. */
-function countWithin(queue: Delivery[], countMax: number, bytesMax: number): number {
-  let count = 0;
-  for (let bytes = 0; count < Math.min(queue.length, countMax); count++) {
-    bytes += queue[count]!.record?.size ?? 0;
-    if (count && bytes > bytesMax) break;
-  }
-  return count;
+function isKeyless({ delivery: { fields }, generatedKey }: Queued): boolean {
+  return typeof fields.key !== "string" && typeof (fields.idempotencyKey ?? generatedKey) !== "string";
 }
 
-function rejectAll(deliveries: Delivery[], error: unknown): void {
-  for (const delivery of deliveries) delivery.reject(error);
+function hasSamePartitioning(a: TopicMetadata, b: TopicMetadata): boolean {
+  return a.partitionsCount === b.partitionsCount && (a.partitionsCount === 1 || a.partitioner === b.partitioner);
+}
+
+function byPosition(a: Queued, b: Queued): number {
+  return a.position - b.position;
 }
