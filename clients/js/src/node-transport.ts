@@ -2,6 +2,8 @@ import * as http from "node:http";
 import * as https from "node:https";
 
 import { StaleSockets } from "./stale-sockets.js";
+import { agentFactory } from "./tls-files.js";
+import type { TlsOptions } from "./tls-files.js";
 import type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./transport.js";
 
 // Shorter than a node's keep-alive of 75 s.
@@ -14,12 +16,13 @@ export class NodeTransport implements Transport {
   readonly #staleHttp: StaleSockets;
   readonly #staleHttps: StaleSockets;
 
-  constructor(tls: https.AgentOptions = {}) {
+  constructor(tls: TlsOptions = {}) {
+    const createHttpsAgent = agentFactory(tls);
     const options = { keepAlive: true, timeout: IDLE_MS_MAX };
     this.#http = new http.Agent(options);
-    this.#https = new https.Agent({ ...options, ...tls });
+    this.#https = createHttpsAgent(options);
     this.#staleHttp = new StaleSockets(this.#http, new http.Agent());
-    this.#staleHttps = new StaleSockets(this.#https, new https.Agent({ ...tls, keepAlive: false }));
+    this.#staleHttps = new StaleSockets(this.#https, createHttpsAgent({ keepAlive: false }));
   }
 
   send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {

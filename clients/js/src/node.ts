@@ -1,5 +1,4 @@
 /** The entry point for Node.js, which adds TLS options and settings from the environment. */
-import { readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
 
@@ -15,8 +14,11 @@ import type { NodeUrls } from "./urls.js";
 export * from "./index.js";
 
 export interface ClientOptions extends PortableOptions {
-  /** PEM text of the CAs to trust, and of a client certificate with its key. */
-  tls?: { ca?: string; cert?: string; key?: string };
+  /**
+   * The CAs to trust, and a client certificate with its key. `ca`, `cert` and `key` are PEM text.
+   * The files are read again for each new connection.
+   */
+  tls?: { ca?: string; cert?: string; key?: string; caFile?: string; certFile?: string; keyFile?: string };
 }
 
 /** A client for one Sprawl node or cluster. */
@@ -34,7 +36,7 @@ export class Client extends PortableClient {
       warnOnce("tls does not apply to a custom transport; configure TLS in the transport");
     }
     const hasPlainUrl = !/^\s*https:/i.test(String(urls));
-    if (options.token && (tls?.ca || tls?.cert) && hasPlainUrl) {
+    if (options.token && (tls?.ca || tls?.cert || tls?.caFile || tls?.certFile) && hasPlainUrl) {
       throw invalid("the token would be sent unencrypted although TLS is configured; use https://");
     }
     super(urls, { ...options, transport: options.transport ?? new NodeTransport(tls) });
@@ -47,12 +49,10 @@ export class Client extends PortableClient {
   static fromEnv(options: ClientOptions = {}): Client {
     const [token, tokenFile] = [variable("SPRAWL_TOKEN"), variable("SPRAWL_TOKEN_FILE")];
     if (token && tokenFile) throw invalid("set either SPRAWL_TOKEN or SPRAWL_TOKEN_FILE, not both");
-    const [ca, cert, key] = ["SPRAWL_CA_FILE", "SPRAWL_CERT_FILE", "SPRAWL_KEY_FILE"]
-      .map(variable)
-      .map((path) => path && readFileSync(path, "utf8"));
+    const [caFile, certFile, keyFile] = ["SPRAWL_CA_FILE", "SPRAWL_CERT_FILE", "SPRAWL_KEY_FILE"].map(variable);
     return new Client(variable("SPRAWL_URL"), {
       token: tokenFile ? () => readFile(tokenFile, "utf8") : token,
-      tls: { ca, cert, key: key ?? cert },
+      tls: { caFile, certFile, keyFile },
       ...options,
     });
   }
