@@ -23,6 +23,7 @@ SHARED_FILES = (
     "__init__.py",
     "decoding.py",
     "errors.py",
+    "http_proxy.py",
     "limits.py",
     "pem.py",
     "py.typed",

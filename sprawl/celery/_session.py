@@ -87,6 +87,8 @@ def _client_options(connection: Connection, requires_tls: bool) -> dict[str, Any
             options["token"] = node["password"]
     if token_file := connection.transport_options.get("token_file"):
         options["token"] = Path(token_file)
+    if "proxy" in connection.transport_options:
+        options["proxy"] = connection.transport_options["proxy"]
     options["urls"] = tuple(_http_url(node, requires_tls) for node in nodes or [current])
     options["timeout_s"] = _seconds(connection, "timeout_s", _DEFAULT_TIMEOUT_S)
     return options

@@ -1,13 +1,14 @@
 """Parse node URLs."""
 
-import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from sprawl.client._tls_files import TlsFiles
 from sprawl.client.credentials import Credentials, resolve_credentials
 from sprawl.client.token_source import TokenSource
 from sprawl.errors import InvalidRequest
+from sprawl.http_proxy import HttpProxy, parse_proxy
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,20 +20,22 @@ class Address:
         host: Host name or IP address.
         port: TCP port.
         prefix: Path prepended to every route, such as ``/name`` behind a proxy.
-        tls: TLS context for ``https``, otherwise None.
+        tls: Provides the TLS context for ``https``, otherwise None.
         token: Bearer token sent with every request, or empty.
         server_name: Name to verify the certificate against, if it is not ``host``.
         token_source: Provides a renewable token instead of ``token``.
+        proxy: The HTTP proxy through which to connect, or None.
     """
 
     url: str
     host: str
     port: int
     prefix: str
-    tls: ssl.SSLContext | None
+    tls: TlsFiles | None
     token: str = field(default="", repr=False)
     server_name: str | None = None
     token_source: TokenSource | None = field(default=None, repr=False)
+    proxy: HttpProxy | None = None
 
     @property
     def authority(self) -> str:
@@ -60,7 +63,7 @@ def parse(url: str, credentials: Credentials | None = None) -> Address:
         )
     credentials = credentials or resolve_credentials()
     credentials.reject_downgrade([text])
-    tls = credentials.tls_context() if parts.scheme == "https" else None
+    tls = TlsFiles(credentials) if parts.scheme == "https" else None
     path = parts.path.rstrip("/")
     default = 443 if tls else 80
     return Address(
@@ -71,6 +74,7 @@ def parse(url: str, credentials: Credentials | None = None) -> Address:
         tls=tls,
         token=credentials.token,
         token_source=credentials.token_source,
+        proxy=parse_proxy(credentials.proxy) if credentials.proxy else None,
     )
 
 

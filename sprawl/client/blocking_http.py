@@ -50,6 +50,12 @@ def _header_name(name: bytes) -> str:
     return name.decode("latin-1").lower()
 
 
+def _open_socket(address: Address, timeout_s: float) -> socket.socket:
+    if address.proxy is not None:
+        return address.proxy.open_blocking_tunnel(address.host, address.port, timeout_s)
+    return socket.create_connection((address.host, address.port), timeout_s)
+
+
 class BlockingConnection:
     """A connection to ``address``. Creating one connects, or raises ``ConnectionFailed``."""
 
@@ -59,15 +65,14 @@ class BlockingConnection:
         self._response = _ResponseParser()
         try:
             with forking.delay_fork():  # Name resolution is not fork-safe.
-                self._socket = socket.create_connection(
-                    (address.host, address.port), min(timeout_s, bounds.CONNECT_TIMEOUT_S)
-                )
+                self._socket = _open_socket(address, min(timeout_s, bounds.CONNECT_TIMEOUT_S))
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if address.tls is not None:
                 name = address.server_name or address.host
-                self._socket = address.tls.wrap_socket(self._socket, server_hostname=name)
+                context = address.tls.current_context()
+                self._socket = context.wrap_socket(self._socket, server_hostname=name)
         except OSError as error:
-            raise connect_failure(address.url, error) from error
+            raise connect_failure(address, error) from error
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
 

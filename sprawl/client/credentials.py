@@ -1,4 +1,4 @@
-"""The bearer token and TLS files that a client uses to connect."""
+"""The bearer token, TLS files and proxy that a client uses to connect."""
 
 import os
 import ssl
@@ -12,6 +12,7 @@ from typing import Any, Final
 from sprawl.client._logging import get_logger
 from sprawl.client.token_source import Token, TokenSource, clean_token
 from sprawl.errors import InvalidRequest
+from sprawl.http_proxy import parse_proxy
 from sprawl.pem import PemError
 from sprawl.text import clean_path, clean_value
 from sprawl.tls import client_context
@@ -29,6 +30,8 @@ class Credentials:
     key_file: str = ""
     token_source: TokenSource | None = None
     """Provides the token instead of ``token``."""
+    proxy: str = field(default="", repr=False)
+    """The URL of an HTTP proxy, which may contain a password."""
 
     def to_options(self) -> dict[str, Any]:
         """Return the arguments of ``Client`` that produce these credentials."""
@@ -37,6 +40,7 @@ class Credentials:
             "ca_file": self.ca_file,
             "cert_file": self.cert_file,
             "key_file": self.key_file,
+            **({"proxy": self.proxy} if self.proxy else {}),
         }
 
     def tls_context(self) -> ssl.SSLContext:
@@ -75,9 +79,10 @@ def resolve_credentials(
     ca_file: FilePath | None = None,
     cert_file: FilePath | None = None,
     key_file: FilePath | None = None,
+    proxy: str | None = None,
 ) -> Credentials:
     """Validate connection options, or return the context's default if none is given."""
-    if not (token or ca_file or cert_file or key_file):
+    if not (token or ca_file or cert_file or key_file or proxy):
         return _DEFAULT_CREDENTIALS.get(Credentials())
     source = None
     if isinstance(token, os.PathLike) or callable(token):
@@ -87,7 +92,12 @@ def resolve_credentials(
     if key_file and not cert_file:
         raise _invalid("a client key file requires a client certificate file")
     ca, cert, key = (clean_path(os.fspath(path or "")) for path in (ca_file, cert_file, key_file))
-    return Credentials(clean_token(token or ""), ca, cert, key, source)
+    if proxy := clean_value(proxy or ""):
+        try:
+            parse_proxy(proxy)
+        except ValueError as error:
+            raise _invalid(f"the proxy {error}") from None
+    return Credentials(clean_token(token or ""), ca, cert, key, source, proxy)
 
 
 class _DefaultUrl(str):
@@ -115,6 +125,7 @@ def options_from_env() -> dict[str, Any]:
         "ca_file": "SPRAWL_CA_FILE",
         "cert_file": "SPRAWL_CERT_FILE",
         "key_file": "SPRAWL_KEY_FILE",
+        "proxy": "SPRAWL_PROXY",
     }
     values = {option: clean_value(os.getenv(variable, "")) for option, variable in names.items()}
     options: dict[str, Any] = {option: value for option, value in values.items() if value}

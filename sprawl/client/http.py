@@ -11,13 +11,14 @@ import os
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, cast
 
 import httptools
 
 from sprawl.client import bounds, forking
 from sprawl.client.address import Address
-from sprawl.client.tls_errors import connect_failure, tls_failure
+from sprawl.client.tls_errors import connect_failure, proxy_note, tls_failure
 from sprawl.errors import BadAnswer, ConnectionFailed, InvalidRequest
 
 # A repeat would also remove or redeliver what has happened since, or restore a second topic.
@@ -274,22 +275,33 @@ class Connection(asyncio.Protocol):
 
 async def connect(address: Address) -> Connection:
     """Open a connection, or raise ``ConnectionFailed``."""
-    loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(bounds.CONNECT_TIMEOUT_S):
             with forking.delay_fork():  # Name resolution is not fork-safe.
-                _, connection = await loop.create_connection(
-                    lambda: Connection(address),
-                    address.host,
-                    address.port,
-                    ssl=address.tls,
-                    server_hostname=address.server_name,
-                )
+                connection = await _open(address)
     except TimeoutError as error:
         raise ConnectionFailed(
             f"no connection to {address.url} within {bounds.CONNECT_TIMEOUT_S:g} s"
+            + proxy_note(address)
         ) from error
     except OSError as error:
-        raise connect_failure(address.url, error) from error
+        raise connect_failure(address, error) from error
     forking.register(connection)
+    return connection
+
+
+async def _open(address: Address) -> Connection:
+    tls = address.tls and address.tls.current_context()
+    create = partial(
+        asyncio.get_running_loop().create_connection,
+        lambda: Connection(address),
+        ssl=tls,
+        server_hostname=(address.server_name or address.host) if tls else None,
+    )
+    if address.proxy is None:
+        _, connection = await create(host=address.host, port=address.port)
+    else:
+        _, connection = await create(
+            sock=await address.proxy.open_tunnel(address.host, address.port)
+        )
     return connection

@@ -71,6 +71,7 @@ class Client:
         ca_file: PEM file of the CAs to trust for ``https``, instead of the system's.
         cert_file: PEM file of a client certificate.
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
+        proxy: URL of an HTTP proxy that allows CONNECT. ``HTTP_PROXY`` is not used.
         encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
         tries_max: Maximum attempts per call, unlimited by default. Each may try every URL.
@@ -89,6 +90,7 @@ class Client:
         ca_file: FilePath | None = None,
         cert_file: FilePath | None = None,
         key_file: FilePath | None = None,
+        proxy: str | None = None,
         encryption: Encryption | None = None,
         timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
         tries_max: int | None = None,
@@ -101,6 +103,7 @@ class Client:
             ca_file=ca_file,
             cert_file=cert_file,
             key_file=key_file,
+            proxy=proxy,
             encryption=encryption,
             timeout_s=timeout_s,
             tries_max=tries_max,
@@ -122,7 +125,8 @@ class Client:
     def from_env(cls, **options: Any) -> Self:
         """Create a client from ``SPRAWL_URL`` and ``SPRAWL_TOKEN`` or ``SPRAWL_TOKEN_FILE``.
 
-        ``SPRAWL_CA_FILE``, ``SPRAWL_CERT_FILE`` and ``SPRAWL_KEY_FILE`` are read too.
+        ``SPRAWL_CA_FILE``, ``SPRAWL_CERT_FILE``, ``SPRAWL_KEY_FILE`` and ``SPRAWL_PROXY`` are
+        read too.
 
         Args:
             **options: Arguments of ``Client``, which take precedence over the environment.

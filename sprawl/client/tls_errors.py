@@ -6,7 +6,9 @@ import re
 import socket
 import ssl
 
+from sprawl.client.address import Address
 from sprawl.errors import ConnectionFailed
+from sprawl.http_proxy import ProxyError, unused_proxy_hint
 from sprawl.pem import describe
 
 # OpenSSL's X509_V_ERR codes for a chain that does not lead to a trusted CA.
@@ -35,14 +37,26 @@ def tls_failure(url: str, error: BaseException | None) -> ConnectionFailed | Non
     return ConnectionFailed(detail, code="tls_failed")
 
 
-def connect_failure(url: str, error: OSError) -> ConnectionFailed:
+def connect_failure(address: Address, error: OSError) -> ConnectionFailed:
     """Return the exception for a connection that could not be opened."""
+    url = address.url
+    if isinstance(error, ProxyError):
+        return ConnectionFailed(f"no connection to {url}: {error}")
     if getattr(error, "reason", None) in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"}:
         return ConnectionFailed(
             f"{url} did not respond with TLS; check the port and the node's -tlsCert setting",
             code="tls_failed",
         )
-    return tls_failure(url, error) or ConnectionFailed(f"no connection to {url}: {_reason(error)}")
+    return tls_failure(url, error) or ConnectionFailed(
+        f"no connection to {url}: {_reason(error)}{proxy_note(address)}"
+    )
+
+
+def proxy_note(address: Address) -> str:
+    """Return a suffix for a connection error that names the proxy, or an ignored proxy variable."""
+    if address.proxy is not None:
+        return f" (through the proxy {address.proxy})"
+    return unused_proxy_hint("the proxy option or SPRAWL_PROXY")
 
 
 def _reason(error: OSError) -> str:

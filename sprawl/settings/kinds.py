@@ -34,6 +34,7 @@ Kind = Literal[
     "seeds",
     "hosts",
     "origins",
+    "proxy",
     "identity",
     "label",
 ]
@@ -267,6 +268,14 @@ def _is_host(text: str) -> bool:
     return True
 
 
+def _parse_proxy(_: Setting, text: str) -> str:
+    # Imported late, because it loads asyncio.
+    from sprawl.http_proxy import parse_proxy
+
+    parse_proxy(text)
+    return text
+
+
 def _format_bound(bound: float) -> str:
     return str(int(bound)) if bound == int(bound) else str(bound)
 
@@ -305,6 +314,7 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "seeds": _parse_seeds,
     "hosts": _parse_hosts,
     "origins": lambda _, text: tuple(map(normalize_origin, _split_list(text))),
+    "proxy": _parse_proxy,
     "identity": _parse_identity,
     "label": _parse_label,
 }

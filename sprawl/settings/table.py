@@ -357,6 +357,9 @@ class Settings:
         "comma-separated webhook hosts and networks that may be private or use plain HTTP",
         "SPRAWL_PUSH_ALLOW",
     )
+    push_proxy: str = _option(
+        "", "proxy", "URL of an HTTP proxy for webhooks", "SPRAWL_PUSH_PROXY", secret=True
+    )
     push_secrets_dir: str = _option(
         "",
         "path",
@@ -699,6 +702,7 @@ FOREIGN: Final = frozenset(
         "SPRAWL_CA_FILE",
         "SPRAWL_CERT_FILE",
         "SPRAWL_KEY_FILE",
+        "SPRAWL_PROXY",
         "SPRAWL_REQUIRE",
         "SPRAWL_ANNOTATE",
         "SPRAWL_BUILD_PROFILE",

@@ -28,6 +28,7 @@ from sprawl.cli.ctl.common.target import (
 )
 from sprawl.client.address import parse_all
 from sprawl.errors import InvalidRequest, NotFound
+from sprawl.http_proxy import parse_proxy
 from sprawl.text import clean_value, decode_file
 
 
@@ -163,6 +164,7 @@ def _validated(nodes: tuple[str, ...], description: str, fields: dict[str, str])
         ca_file=ca_file,
         cert_file=cert_file,
         key_file=key_file,
+        proxy=credentials.proxy,
     )
 
 
@@ -177,6 +179,8 @@ def _details(name: str, saved: SavedContext) -> dict[str, object]:
         "ca_file": saved.ca_file or None,
         "cert_file": saved.cert_file or None,
         "key_file": saved.key_file or None,
+        # The string form has no password.
+        "proxy": str(parse_proxy(saved.proxy)) if saved.proxy else None,
         "path": str(saved_contexts.context_path(name)),
     }
 

@@ -6,6 +6,7 @@ redirects. A response body is read, up to a size limit, only so that the connect
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from functools import partial
 from ssl import SSLContext
 from typing import Final, NamedTuple, SupportsIndex
 
@@ -13,6 +14,7 @@ import httptools
 
 from sprawl.delivery.push.target import Target
 from sprawl.errors import BadAnswer, ConnectionFailed
+from sprawl.http_proxy import HttpProxy, unused_proxy_hint
 from sprawl.limits import PUSH_RESPONSE_BYTES_MAX
 
 _READ_BYTES: Final = 16 * 1024
@@ -155,7 +157,11 @@ class _ResponseParser:
 
 
 async def connect(
-    target: Target, addresses: Sequence[str], tls: SSLContext | None, timeout_s: float
+    target: Target,
+    addresses: Sequence[str],
+    tls: SSLContext | None,
+    timeout_s: float,
+    proxy: HttpProxy | None = None,
 ) -> Connection:
     """Connect to the first address that accepts. Raises ConnectionFailed if none does in time."""
     failures: dict[str, None] = {}
@@ -163,21 +169,30 @@ async def connect(
         async with asyncio.timeout(timeout_s):
             for address in addresses:
                 try:
-                    return await _open(target, address, tls)
+                    return await _open(target, address, tls, proxy)
                 except OSError as error:
                     failures[str(error)] = None
     except TimeoutError:
         failures[f"timed out after {timeout_s:g} s"] = None
-    raise ConnectionFailed(f"no connection to {target.authority}: {'; '.join(failures)}")
+    route = "" if proxy is None else " through a proxy"
+    hint = unused_proxy_hint("-pushProxy") if proxy is None else ""
+    raise ConnectionFailed(
+        f"no connection to {target.authority}{route}: {'; '.join(failures)}{hint}"
+    )
 
 
-async def _open(target: Target, address: str, tls: SSLContext | None) -> Connection:
+async def _open(
+    target: Target, address: str, tls: SSLContext | None, proxy: HttpProxy | None
+) -> Connection:
     loop, reader = asyncio.get_running_loop(), _Reader()
-    transport, protocol = await loop.create_connection(
+    create = partial(
+        loop.create_connection,
         lambda: asyncio.StreamReaderProtocol(reader),
-        address,
-        target.port,
         ssl=tls,
         server_hostname=target.host if tls is not None else None,
     )
+    if proxy is None:
+        transport, protocol = await create(host=address, port=target.port)
+    else:
+        transport, protocol = await create(sock=await proxy.open_tunnel(address, target.port))
     return Connection(reader, asyncio.StreamWriter(transport, protocol, reader, loop))

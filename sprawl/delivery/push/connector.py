@@ -1,7 +1,8 @@
 """Resolve, validate and connect to webhook endpoints.
 
 A name is resolved once per connection and the checked addresses are used, which prevents DNS
-rebinding. A connection is reused for at most ``PUSH_CONNECTION_S``.
+rebinding. A proxy is given those addresses too, and resolves only the names on the allowlist. A
+connection is reused for at most ``PUSH_CONNECTION_S``.
 """
 
 import asyncio
@@ -16,6 +17,7 @@ from sprawl.delivery.push.target import AddressGuard, Target, read_target, url_e
 from sprawl.delivery.state.config import PushConfig
 from sprawl.descriptors import has_spare_descriptor
 from sprawl.errors import ConnectionFailed, Timeout
+from sprawl.http_proxy import parse_proxy, unused_proxy_hint
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
 from sprawl.pem import PemError
 from sprawl.security.service_trust import service_context
@@ -37,10 +39,16 @@ class Connector:
     """Opens connections to permitted webhook targets and loads their signing secrets."""
 
     def __init__(
-        self, allowed: Sequence[str] = (), secrets_dir: str = "", *, resolve: Resolve = resolve
+        self,
+        allowed: Sequence[str] = (),
+        secrets_dir: str = "",
+        *,
+        proxy_url: str = "",
+        resolve: Resolve = resolve,
     ) -> None:
         self._address_guard = AddressGuard(allowed)
         self._secrets_dir = secrets_dir
+        self._proxy = parse_proxy(proxy_url) if proxy_url else None
         self._resolve = resolve
 
     async def check(self, push: PushConfig) -> None:
@@ -63,16 +71,23 @@ class Connector:
             raise ConnectionFailed(str(error)) from error
         if not has_spare_descriptor():
             raise ConnectionFailed("the node has too many open files; raise its ulimit -n")
-        return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S)
+        return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S, self._proxy)
 
     async def _resolve_and_check(self, target: Target) -> Sequence[str]:
         """Resolve a target and verify that all of its addresses are permitted."""
+        if self._proxy is not None and self._address_guard.allows_by_name(target):
+            return [target.host]
         try:
             async with asyncio.timeout(PUSH_CONNECT_TIMEOUT_S):
                 addresses = await self._resolve(target.host, target.port)
         except OSError as error:
             why = error.strerror or f"no response within {PUSH_CONNECT_TIMEOUT_S:g} s"
-            raise url_error(f"{target.host[:80]} has no address: {why}") from error
+            hint = (
+                unused_proxy_hint("-pushProxy")
+                if self._proxy is None
+                else "; to let the proxy resolve it, add it to -pushAllow"
+            )
+            raise url_error(f"{target.host[:80]} has no address: {why}{hint}") from error
         self._address_guard.check(target, addresses)
         return addresses
 

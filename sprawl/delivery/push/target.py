@@ -93,9 +93,13 @@ class AddressGuard:
             except ValueError:
                 self._hosts.add(name.lower())
 
+    def allows_by_name(self, target: Target) -> bool:
+        """Return whether the allowlist names the target's host, whatever its addresses are."""
+        return target.host in self._hosts
+
     def check(self, target: Target, addresses: Sequence[str]) -> None:
         """Raise InvalidRequest unless every address of the target is permitted."""
-        if target.host in self._hosts:
+        if self.allows_by_name(target):
             return
         unlisted = [a for a in map(_parse_and_unwrap_nat64, addresses) if not self._is_allowed(a)]
         if not unlisted:

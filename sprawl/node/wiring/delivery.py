@@ -60,7 +60,9 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
     groups = Groups(found, records, engine, now_ns=now_ns)
     push = PushManager(
         subscriptions,
-        connector=Connector(settings.push_allow, settings.push_secrets_dir),
+        connector=Connector(
+            settings.push_allow, settings.push_secrets_dir, proxy_url=settings.push_proxy
+        ),
         shared_connections_max=connection_budget(settings.connections_max).shared_webhooks,
         spawn=context.tasks.start,
         now_ns=now_ns,

@@ -47,6 +47,7 @@ _CREDENTIAL_OPTIONS: Final = (
     ("--ca-file", "SPRAWL_CA_FILE", "FILE", "CA certificates for https. Also"),
     ("--cert-file", "SPRAWL_CERT_FILE", "FILE", "Client certificate. Also"),
     ("--key-file", "SPRAWL_KEY_FILE", "FILE", "Key of the client certificate. Also"),
+    ("--proxy", "SPRAWL_PROXY", "URL", "HTTP proxy to connect through. Also"),
 )
 
 

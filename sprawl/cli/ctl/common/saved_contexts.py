@@ -35,6 +35,7 @@ class SavedContext(
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
+    proxy: str = ""
 
     def __repr__(self) -> str:
         return f"SavedContext(nodes={self.nodes!r})"

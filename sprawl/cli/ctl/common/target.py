@@ -20,7 +20,7 @@ from sprawl.text import clean_path, clean_value
 
 DEFAULT_NODE: Final = "http://localhost:8080"
 CONTEXT_VARIABLE: Final = "SPRAWL_CONTEXT"
-CREDENTIAL_FIELDS: Final = ("token", "token_file", "ca_file", "cert_file", "key_file")
+CREDENTIAL_FIELDS: Final = ("token", "token_file", "ca_file", "cert_file", "key_file", "proxy")
 _USER_INFO_REGEX: Final = re.compile(r"^([^/]*//)[^/]*@")
 
 
