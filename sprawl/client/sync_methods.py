@@ -7,6 +7,7 @@ in ``_loop``, and the asyncio object in ``_api``.
 import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from types import GenericAlias
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
 _P = ParamSpec("_P")
@@ -37,6 +38,6 @@ def blocking_iterator(
         return items
 
     signature = inspect.signature(method)
-    returned = Iterator[get_args(signature.return_annotation)]  # type: ignore[misc]
+    returned = GenericAlias(Iterator, get_args(signature.return_annotation))
     iterate.__signature__ = signature.replace(return_annotation=returned)  # type: ignore[attr-defined]
     return iterate
