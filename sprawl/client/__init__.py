@@ -26,7 +26,7 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Workers | ``worker``, ``worker_setup``, ``worker_puller``, ``_worker_name``, ``stop_signals`` |
 | A worker's buffers | ``_worker_source``, ``_prefetch`` |
 | Handlers | ``job_runner``, ``handler_threads`` |
-| Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters`` |
+| Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
 | Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |

@@ -2,8 +2,9 @@
 
 import msgspec
 
+from sprawl.client.admin_requests import with_dry_run
 from sprawl.client.caller import Caller
-from sprawl.client.effects import Result, with_dry_run
+from sprawl.client.effects import Result
 from sprawl.client.urls import path_segment
 
 

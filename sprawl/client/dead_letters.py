@@ -8,8 +8,9 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from sprawl.client.admin_requests import decode_result
 from sprawl.client.caller import Caller
-from sprawl.client.effects import Result, decode_result
+from sprawl.client.effects import Result
 from sprawl.client.http import Request
 from sprawl.client.message import Message, Wire, members_of
 from sprawl.client.subscriptions import path_of

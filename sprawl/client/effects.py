@@ -1,15 +1,6 @@
-"""The effects of an administrative request, and the dry runs that preview them."""
-
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+"""The effects of an administrative request, which a dry run previews."""
 
 import msgspec
-
-from sprawl.client.http import Request, Response
-from sprawl.decoding import prepared
-from sprawl.errors import BadAnswer, NotFound
-
-_T = TypeVar("_T")
 
 
 class Effect(msgspec.Struct, frozen=True):
@@ -40,31 +31,3 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
     dry_run: bool = False
     effects: list[Effect] = []
-
-
-def with_dry_run(target: str, dry_run: bool) -> str:
-    """Add the parameter to a request target. A node that does not support it rejects the request."""
-    return f"{target}{'&' if '?' in target else '?'}dry_run=true" if dry_run else target
-
-
-async def delete_resource(
-    call: Callable[[Request], Awaitable[Response]], path: str, dry_run: bool
-) -> list[Effect] | None:
-    """Send a ``DELETE`` request. Return its effects, or None if the response has none."""
-    headers = (("Prefer", "return=representation"),)
-    try:
-        response = await call(Request("DELETE", with_dry_run(path, dry_run), headers))
-    except NotFound as error:
-        # With an unknown outcome, an earlier attempt deleted it and the response was lost.
-        if dry_run or error.outcome == "none":
-            raise
-        return None
-    return decode_result(response, Result, "deletion").effects if response.body else None
-
-
-def decode_result(response: Response, model: type[_T], subject: str) -> _T:
-    """Decode a JSON response. Raises BadAnswer, which names ``subject``."""
-    try:
-        return msgspec.json.decode(response.body, type=prepared(model))
-    except msgspec.DecodeError as error:
-        raise BadAnswer(f"invalid {subject} response: {error}") from error

@@ -7,10 +7,10 @@ from typing import Any, Literal, TypedDict, Unpack
 
 import msgspec
 
-from sprawl.client._values import encode_query
+from sprawl.client.admin_requests import delete_resource, list_pages
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
-from sprawl.client.effects import Effect, delete_resource
+from sprawl.client.effects import Effect
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json, to_bytes
@@ -139,15 +139,10 @@ class Schedules:
         Yields:
             Schedules in name order.
         """
-        query = {"prefix": prefix} if prefix else {}
-        while True:
-            target = f"/v1/schedules?{encode_query(query)}".removesuffix("?")
-            page = await self._caller.call_json("GET", target, None, _Page)
+        call, query = self._caller.call_alone, {"prefix": prefix or None}
+        async for page in list_pages(call, "/v1/schedules", query, _Page, "schedule"):
             for schedule in page.schedules:
                 yield schedule
-            if not page.next_page_token:
-                return
-            query["page_token"] = page.next_page_token
 
     async def delete(self, name: str, *, dry_run: bool = False) -> builtins.list[Effect] | None:
         """Delete a schedule. The messages that it has published are not affected.

@@ -8,10 +8,11 @@ from typing import Any, Final, Literal, TypedDict, Unpack
 import msgspec
 
 from sprawl.client._jobs import Diagnosis, MessagePage, MessageSummary, StateCounts, WorkerList
-from sprawl.client._values import encode_query, plain_text
+from sprawl.client._values import plain_text
+from sprawl.client.admin_requests import decode_result, delete_resource, list_pages, with_dry_run
 from sprawl.client.caller import Caller
 from sprawl.client.durations import Seconds, to_seconds
-from sprawl.client.effects import Effect, Result, decode_result, delete_resource, with_dry_run
+from sprawl.client.effects import Effect, Result
 from sprawl.client.http import Request, Response
 from sprawl.client.retry import Retry
 from sprawl.client.urls import path_segment
@@ -348,18 +349,10 @@ class Subscriptions:
         Yields:
             Subscriptions in name order.
         """
-        token = ""
-        while True:
-            query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
-            target = f"/v1/subscriptions?{encode_query(query)}" if query else "/v1/subscriptions"
-            page = decode_result(
-                await self._call(Request("GET", target)), _Page, "subscription list"
-            )
+        query = {"prefix": prefix or None}
+        async for page in list_pages(self._call, "/v1/subscriptions", query, _Page, "subscription"):
             for subscription in page.subscriptions:
                 yield subscription
-            if not page.next_page_token:
-                return
-            token = page.next_page_token
 
     async def messages(
         self, name: str, *, state: str | None = None
@@ -376,15 +369,10 @@ class Subscriptions:
         Raises:
             NotFound: The subscription does not exist.
         """
-        query = {} if state is None else {"state": state}
-        while True:
-            target = f"{path_of(name)}/messages?{encode_query(query)}".removesuffix("?")
-            page = await self._caller.call_json("GET", target, None, MessagePage)
+        call, path = self._caller.call_alone, f"{path_of(name)}/messages"
+        async for page in list_pages(call, path, {"state": state}, MessagePage, "message"):
             for message in page.messages:
                 yield message
-            if not page.next_page_token:
-                return
-            query["page_token"] = page.next_page_token
 
     async def workers(self, name: str) -> WorkerList:
         """List a subscription's workers.

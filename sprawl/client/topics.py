@@ -8,9 +8,10 @@ from typing import Any, Literal
 import msgspec
 
 from sprawl.client._values import encode_query
+from sprawl.client.admin_requests import decode_result, delete_resource, list_pages, with_dry_run
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
-from sprawl.client.effects import Effect, Result, decode_result, delete_resource, with_dry_run
+from sprawl.client.effects import Effect, Result
 from sprawl.client.http import Request, Response
 from sprawl.client.partitions import Partitions
 from sprawl.client.urls import path_segment
@@ -177,18 +178,10 @@ class Topics:
         Yields:
             Topics in a stable order.
         """
-        token = ""
-        while True:
-            query = {k: v for k, v in (("prefix", prefix), ("page_token", token)) if v}
-            if deleted:
-                query["deleted"] = "true"
-            target = f"/v1/topics?{encode_query(query)}" if query else "/v1/topics"
-            page = decode_result(await self._call(Request("GET", target)), _Page, "topic list")
+        query = {"prefix": prefix or None, "deleted": "true" if deleted else None}
+        async for page in list_pages(self._call, "/v1/topics", query, _Page, "topic"):
             for topic in page.topics:
                 yield topic
-            if not page.next_page_token:
-                return
-            token = page.next_page_token
 
     async def delete(self, name: str, *, dry_run: bool = False) -> builtins.list[Effect] | None:
         """Delete a topic. ``undelete`` can restore it for a limited time.

@@ -32,7 +32,8 @@ class Setting:
         is_nullable: Whether a request may use null to remove a limit.
         kafka: The name of the equivalent Kafka config.
         tagged: Store it in the tagged section of the topic record, once the cluster supports this
-            feature. Every new topic setting needs one.
+            feature. Every new topic setting needs one. It must be a boolean, an integer or a
+            string, at the top level or in ``retention``.
         omitted_from: The interfaces that deliberately lack it.
         link: The section of the manual that explains it, relative to ``docs``.
     """

@@ -52,6 +52,9 @@ def test_names_are_unique_and_defaults_are_valid(table):
     for one in table:
         assert one.parent in objects
         assert one.unit == "seconds" or not one.name.endswith("_s")
+        if one.tagged:
+            assert one.parent in ("", "retention")
+            assert one.choices or one.base_type in (bool, int, str)
         if one.default is not None:
             msgspec.convert(one.default, one.type)
 
