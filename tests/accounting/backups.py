@@ -1,24 +1,19 @@
-"""Restore a backup or the bucket of the deployment on a new node, and compare it with the model."""
+"""Restore a backup or the bucket of the deployment on a new node."""
 
 import shutil
 import time
 from collections.abc import Iterator
-from copy import deepcopy
-from dataclasses import replace
 from pathlib import Path
 
 from sprawl._native import SegmentManifest, topic_id_text
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX, TOPICS_PREFIX, is_merge_record_key
 from tests.accounting.context import Context
-from tests.accounting.convergence import Checker, converge
-from tests.accounting.model import Model
-from tests.accounting.visible_state import VisibleState, differences, read_visible_state
 from tests.support.nodes.process import NodeProcess
 
 
-def check_backup(context: Context) -> None:
-    """Check the result of ``backup create`` and ``backup restore``."""
+def restore_backup(context: Context) -> NodeProcess:
+    """Run ``backup create`` and ``backup restore``, and return the new node, which is stopped."""
     deployment = context.deployment
     node = deployment.make_separate_node(f"restored-{context.step}")
     backup = node.directory.with_suffix(".backup")
@@ -26,7 +21,6 @@ def check_backup(context: Context) -> None:
     base = next(backup.parent.glob("*.backup"), None)
     source = "-n", context.choose(deployment.running).url
     token = ("--token", deployment.admin.token) if deployment.admin else ()
-    before = _read_visible_states(context)
     deployment.sprawlctl(
         "backup", "create", backup, *source, *token, *(["--base", base] if base else [])
     )
@@ -37,15 +31,16 @@ def check_backup(context: Context) -> None:
     deployment.sprawlctl(
         "backup", "restore", backup, *target, *(["--s3-endpoint", endpoint] if endpoint else [])
     )
-    _check_restored(context, node, before)
+    return node
 
 
-def check_bucket_restore(context: Context, bucket: Path) -> None:
-    """Upload everything, and check the result of ``tier verify`` and ``tier restore``.
+def restore_bucket(context: Context) -> NodeProcess:
+    """Upload everything, run ``tier verify`` and ``tier restore``, and return the new node.
 
     Both use a copy of the bucket, because the running cluster would fence the restored node.
     """
-    deployment, before = context.deployment, _read_visible_states(context)
+    deployment, bucket = context.deployment, context.deployment.bucket
+    assert bucket is not None
     # The bucket has the subscriptions' progress as of the last sealed window.
     deployment.call("POST", "/store/tiers", {"topic": "ticks", "tier": "cloud"})
     started_ns, offsets = time.time_ns(), list(_required_offsets(context))
@@ -66,7 +61,7 @@ def check_bucket_restore(context: Context, bucket: Path) -> None:
     deployment.sprawlctl("tier", "verify", "--s3-endpoint", endpoint)
     target = "--path", node.directory, "--bindPort", node.bind_port
     deployment.sprawlctl("tier", "restore", "--s3-endpoint", endpoint, *target)
-    _check_restored(context, node, before, allows_gaps=True)
+    return node
 
 
 def _copy_if_unchanged(source: Path, target: Path) -> bool:
@@ -114,42 +109,3 @@ def _is_up_to_date(offsets: list[tuple[str, int, int]], prefix: Path, since_ns: 
     return decode_metadata(file.read_bytes()).transaction_recovery_point_ns > since_ns and all(
         offset < ends.get((topic_id, partition), 0) for topic_id, partition, offset in offsets
     )
-
-
-def _read_visible_states(context: Context) -> list[VisibleState]:
-    return [read_visible_state(one.client, one.model) for one in (context, *context.neighbors)]
-
-
-def _check_restored(
-    context: Context, node: NodeProcess, before: list[VisibleState], *, allows_gaps: bool = False
-) -> None:
-    """Start a restored node, and check it against a copy of each user's model."""
-    node.start()
-    for source, state in zip((context, *context.neighbors), before, strict=True):
-        client = replace(source.client, node=node, allows_gaps=allows_gaps)
-        model = _restored_model(source.model)
-        restored = replace(context, user=source.user, model=model, restored_client=client)
-        _check_user(restored, state)
-    node.kill()
-
-
-def _restored_model(source: Model) -> Model:
-    model = deepcopy(source)
-    model.is_restored = True
-    model.reload()
-    for subscription in model.subscriptions:
-        # The ack ids of the original cluster are not valid on the new one.
-        for one in subscription.leased:
-            subscription.has_unknown_leases = True
-            subscription.release(one)
-    return model
-
-
-def _check_user(context: Context, before: VisibleState) -> None:
-    client, model = context.client, context.model
-    context.log(f"checking the restored node as {context.user.name or 'the only user'}")
-    Checker().check(context)
-    converge(lambda: differences(before, read_visible_state(client, model), "state"))
-    for subscription in model.subscriptions:
-        if not subscription.has_unknown_leases:
-            context.drain(subscription)

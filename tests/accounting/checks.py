@@ -7,6 +7,7 @@ from tests.accounting.model import Delivery, Message, Model, Subscription, Viola
 from tests.accounting.snapshot import Json, Snapshot
 
 PENDING_STATES = frozenset({"waiting", "delayed", "blocked", "leased"})
+_MESSAGE_BYTES_MAX = 512
 
 
 def check_removed_data(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
@@ -58,6 +59,16 @@ def check_topics(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
                 yield Violation(
                     f"a read of {topic.name} returns {message} {counts[message.id]} times", "Q4"
                 )
+
+
+def check_topic_bytes(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
+    """Bound each topic's bytes by its messages. Markers and aborted messages would count too."""
+    stored = {found["topic_id"]: found["bytes"] for found in snapshot.topics}
+    for topic in () if model.has_transactions else model.live_topics:
+        kept = [one for one in topic.messages if not one.removed_by or one.is_hole]
+        if stored.get(topic.id, 0) > _MESSAGE_BYTES_MAX * len(kept):
+            detail = f"{topic.name} has {stored[topic.id]} bytes for {len(kept)} messages"
+            yield Violation(detail, "space")
 
 
 def check_isolation(user_name: str, snapshot: Snapshot) -> Iterator[Violation]:
@@ -116,6 +127,9 @@ def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
         for place, deliveries in partitions.items():
             least, most = _backlog_bounds(subscription, deliveries, stats)
             most += sum(model.may_reappear(one.message) for one in deliveries)
+            if model.has_skipped_offsets and "backlog" in stats["estimated"]:
+                # An estimate across the gap is limited only by the partition's messages.
+                most = max(most, sum(one.state != "removed" for one in deliveries))
             if not least <= found[place] <= most:
                 pending = [one.message.payload for one in deliveries if one.is_active]
                 yield Violation(
@@ -250,6 +264,7 @@ def pending_states(
 
 EVENTUAL_CHECKS = (
     check_topics,
+    check_topic_bytes,
     check_subscription_configs,
     check_dead_letters,
     check_backlog,

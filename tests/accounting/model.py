@@ -107,6 +107,7 @@ class Message:
     """Whether it was published below feature level 12, so that an ack may not be told from a seek."""
     batch_gaps: int = 0
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
+    was_dead_lettered: bool = False
     is_placed_by_key: bool = False
     """Whether the broker chose its partition by its key."""
     expired_s: float | None = None
@@ -341,6 +342,7 @@ class Subscription:
             self.lose(delivery)
         elif verb == "term" or self.is_last_attempt(lease):
             delivery.state = "dead_lettered"
+            delivery.message.was_dead_lettered = True
             topic = None if delivery.is_copy else delivery.message.topic
             self.dead_letters.append(DeadLetter(delivery.message, counted_in=topic))
 
@@ -402,6 +404,8 @@ class Model:
     slot_epoch: int = 0
     is_restored: bool = False
     """Whether it describes a node that was restored from a backup or the bucket."""
+    has_skipped_offsets: bool = False
+    """Whether a restore from the bucket has left a gap in every partition."""
 
     @property
     def epoch(self) -> tuple[int, int]:

@@ -51,7 +51,7 @@ def make_snapshot() -> Snapshot:
     stats["config"] = {"topics": ["jobs"]}
     states = ["acknowledged", "dead_lettered", "waiting", "leased", "waiting"]
     return Snapshot(
-        topics=[{"topic_id": "t", "name": "jobs", "messages": 5}],
+        topics=[{"topic_id": "t", "name": "jobs", "messages": 5, "bytes": 700}],
         deleted_topics=[],
         reads={"t": [stored(offset) for offset in range(1, 6)]},
         stats={"work": {**stats, **counts, "estimated": [], "partitions": partitions}},
@@ -95,6 +95,7 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "dead_letters=3": set_stats(dead_letters=3),
     "work has {'topics': []}": set_stats(config={"topics": []}),
+    "9000 bytes for 5 messages": lambda found: found.topics[0].update(bytes=9_000),
     "lost=0": set_stats(lost=0),
     "lost=2": set_stats(lost=2),
     "in_flight=0": set_stats(in_flight=0),

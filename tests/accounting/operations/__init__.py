@@ -42,6 +42,7 @@ from tests.accounting.operations.publishing import (
     resend,
 )
 from tests.accounting.operations.registry import ENTRIES, OPERATIONS, Operation, Uses, operation
+from tests.accounting.operations.restores import back_up, restore_bucket
 from tests.accounting.operations.retention import (
     compact,
     erase,
@@ -66,12 +67,10 @@ from tests.accounting.operations.subscriptions import (
     seek_partition,
 )
 from tests.accounting.operations.tiers import (
-    back_up,
     interrupt_merge,
     merge,
     move_to_cloud,
     move_to_disk,
-    restore_bucket,
 )
 from tests.accounting.operations.topics import add_partitions, delete_topic, undelete_topic
 from tests.accounting.operations.transactions import (

@@ -1,9 +1,13 @@
 """Remove messages by TTL, retention, compaction, purge and erasure."""
 
+import os
+import re
 import time
+from contextlib import suppress
+from pathlib import Path
 
 from tests.accounting.context import Context, NotApplicable
-from tests.accounting.model import Message, Subscription, Violation
+from tests.accounting.model import Message, Model, Subscription, Violation
 from tests.accounting.operations.jobs import lease_some
 from tests.accounting.operations.registry import Uses, operation
 from tests.accounting.operations.subscriptions import edit
@@ -104,6 +108,7 @@ def erase(context: Context) -> None:
     """Erase the removed messages from storage, which must not affect the others."""
     if context.deployment.stopped:
         raise NotApplicable
+    erased = [one for model in context.models for one in _erasable(model)]
     job = context.admin.call("POST", "/v1/compactions")
 
     def has_ended() -> bool:
@@ -116,6 +121,39 @@ def erase(context: Context) -> None:
         context.log(str(job))
     if job["state"] != "completed":
         raise Violation("the compaction is incomplete")
+    # The files of real nodes are too large to search in every run.
+    if erased and context.deployment.is_simulated:
+        _check_erased(context, erased)
+
+
+def _erasable(model: Model) -> list[Message]:
+    """Return the removed messages of which the manual allows no copy to remain."""
+    return [
+        one
+        for topic in model.live_topics
+        for one in topic.messages
+        if one.removed_by in {"purge", "retention"} and not one.was_dead_lettered
+    ]
+
+
+def _check_erased(context: Context, messages: list[Message]) -> None:
+    payloads = re.compile("|".join(re.escape(one.payload) for one in messages).encode())
+    for node in context.deployment.running:
+        for path in sorted(node.directory.rglob("*")):
+            if path.is_file() and (found := payloads.search(_read_data(path))):
+                raise Violation(f"{path} still has {found[0].decode()} after an erasure", "removal")
+
+
+def _read_data(path: Path) -> bytes:
+    """Read a file without its holes."""
+    parts, start = [], 0
+    with path.open("rb", buffering=0) as file, suppress(OSError):
+        while True:
+            start = file.seek(start, os.SEEK_DATA)
+            end = file.seek(start, os.SEEK_HOLE)
+            parts.append(os.pread(file.fileno(), end - start, start))
+            start = end
+    return b"".join(parts)
 
 
 def _is_held(context: Context, message: Message) -> bool:

@@ -1,8 +1,7 @@
-"""Move and merge stored data, and restore copies of it."""
+"""Move and merge stored data."""
 
 from contextlib import suppress
 
-from tests.accounting.backups import check_backup, check_bucket_restore
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import Topic, Violation
 from tests.accounting.operations.registry import Uses, operation
@@ -57,17 +56,3 @@ def move_to_tier(context: Context, topic: Topic, tier: str) -> None:
         # An upload that takes longer overlaps with the next steps, which is valid too.
         with suppress(Violation):
             context.wait_until("the upload ends", is_moved, seconds=5)
-
-
-@operation(1, Uses.ALONE)
-def back_up(context: Context) -> None:
-    if context.deployment.stopped:
-        raise NotApplicable
-    check_backup(context)
-
-
-@operation(1, Uses.ALONE)
-def restore_bucket(context: Context) -> None:
-    if context.deployment.stopped or context.deployment.bucket is None:
-        raise NotApplicable
-    check_bucket_restore(context, context.deployment.bucket)

@@ -1,0 +1,80 @@
+"""Restore a backup or the bucket on a new node, check that node, and go on using it."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import replace
+
+from tests.accounting import backups
+from tests.accounting.context import Context, NotApplicable
+from tests.accounting.convergence import Checker, converge
+from tests.accounting.model import Model
+from tests.accounting.operations.jobs import settle
+from tests.accounting.operations.nodes import require_all_nodes
+from tests.accounting.operations.publishing import publish, resend
+from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.retention import lower_retention
+from tests.accounting.operations.subscriptions import seek
+from tests.accounting.visible_state import VisibleState, differences, read_visible_state
+from tests.support.nodes.process import NodeProcess
+
+
+@operation(1, Uses.ALONE)
+def back_up(context: Context) -> None:
+    require_all_nodes(context)
+    _check_restore(context, backups.restore_backup, skips_offsets=False)
+
+
+@operation(1, Uses.ALONE)
+def restore_bucket(context: Context) -> None:
+    require_all_nodes(context)
+    if not context.deployment.has_bucket:
+        raise NotApplicable
+    _check_restore(context, backups.restore_bucket, skips_offsets=True)
+
+
+def _check_restore(
+    context: Context, restore: Callable[[Context], NodeProcess], *, skips_offsets: bool
+) -> None:
+    """Start a restored node, and check it against a copy of each user's model."""
+    sources = context, *context.neighbors
+    states = [read_visible_state(one.client, one.model) for one in sources]
+    node = restore(context)
+    node.start()
+    for source, state in zip(sources, states, strict=True):
+        client = replace(source.client, node=node, allows_gaps=skips_offsets)
+        model = _restored_model(source.model, skips_offsets=skips_offsets)
+        context.log(f"checking the restored node as {source.user.name or 'the only user'}")
+        restored = replace(context, user=source.user, model=model, restored_client=client)
+        _check_user(replace(restored, neighbors=[]), state)
+    node.kill()
+
+
+def _restored_model(source: Model, *, skips_offsets: bool) -> Model:
+    model = deepcopy(source)
+    model.is_restored, model.has_skipped_offsets = True, skips_offsets
+    model.reload()
+    for subscription in model.subscriptions:
+        # The ack ids of the original cluster are not valid on the new one.
+        for one in subscription.leased:
+            subscription.has_unknown_leases = True
+            subscription.release(one)
+    for message in model.messages if skips_offsets else ():
+        message.request = None
+    return model
+
+
+def _check_user(context: Context, before: VisibleState) -> None:
+    client, model, checker = context.client, context.model, Checker()
+    checker.check(context)
+    converge(lambda: differences(before, read_visible_state(client, model), "state"))
+    if any(one.has_unknown_leases for one in model.subscriptions):
+        return
+    for follow_up in context.random.sample([publish, resend, settle, seek, lower_retention], 3):
+        context.log(follow_up.__name__)
+        with suppress(NotApplicable):
+            follow_up(context)
+            checker.check(context)
+    for subscription in model.subscriptions:
+        context.drain(subscription)
+    checker.check(context)
