@@ -4,6 +4,7 @@ The nodes are processes (``Nodes``) or run in a simulation (``SimulatedNodes``).
 """
 
 import random
+import shutil
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -124,10 +125,15 @@ class Deployment:
             self.nodes[0].start()
         self.stopped.clear()
 
-    def add_node(self) -> NodeProcess:
-        """Start an empty node that joins the running ones, without waiting for it."""
+    def add_node(self, name: str = "") -> NodeProcess:
+        """Start an empty node that joins the running ones, without waiting for it.
+
+        ``name`` is the id of a node that was removed, whose directory is then deleted.
+        """
         self._added_count += 1
-        node = self._factory.make(f"added{self._added_count}", *self.running, **self._settings)
+        name = name or f"added{self._added_count}"
+        node = self._factory.make(name, *self.running, **self._settings)
+        shutil.rmtree(node.directory, ignore_errors=True)
         node.program = self.nodes[0].program
         node.spawn()
         self.nodes.append(node)

@@ -15,7 +15,7 @@ def parse_options() -> argparse.Namespace:
     add("--seeds", type=int, default=4, help="the number of seeds (default: 4)")
     add("--first", type=int, help="the first seed (default: random)")
     add("--seconds", type=float, default=float("inf"), help="start no seed after this time")
-    add("--steps", type=int, default=60, help="the steps of a seed (default: 60)")
+    add("--steps", type=int, default=60, help="steps on one node (default: 60); clusters run half")
     add("--replay", action="store_true", help="run twice, and require the same trace")
     add("--keep-going", action="store_true", help="continue after a failed seed")
     add("--shrink", type=float, default=0, metavar="S", help="shrink a failure for S seconds")

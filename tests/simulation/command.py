@@ -10,9 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from tests.accounting.plan import Plan, draw_plan
+from tests.accounting.plan import Plan
 from tests.simulation.isolation import Result, import_server, run_isolated
-from tests.simulation.plans import load_plan, save_plan, shrink_plan, simulate
+from tests.simulation.plans import load_plan, plan_of_seed, save_plan, shrink_plan, simulate
 from tests.simulation.self_checks import SELF_CHECKS
 
 _COMMAND: Final = ".venv/bin/python -m tests.simulation"
@@ -74,7 +74,7 @@ def _select_plans(options: Namespace) -> Iterator[tuple[str, str, Plan]]:
     first = time.time_ns() // 1_000 % 1_000_000_000 if options.first is None else options.first
     for seed in range(first, first + options.seeds) if options.seed is None else [options.seed]:
         arguments = f"--seed {seed} --steps {options.steps}"
-        yield f"seed-{seed}", arguments, draw_plan(seed, options.steps)
+        yield f"seed-{seed}", arguments, plan_of_seed(seed, options.steps)
 
 
 def _report_shrunk(plan: Plan, output: Path) -> None:

@@ -49,7 +49,8 @@ def import_server() -> None:
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not module.name.endswith("__main__"):
                 import_module(module.name)
-    import_module("pysyncobj")
+    for name in "pysyncobj", "cryptography.hazmat.backends.openssl":
+        import_module(name)
     gc.collect()
     gc.freeze()
 

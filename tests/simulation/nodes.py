@@ -35,6 +35,7 @@ from tests.simulation.scheduler import Process, Scheduler
 from tests.support.nodes.process import READY_S, NodeProcess, StartFailed
 
 _PROCESS_START_NS: Final = 100_000_000
+_RELEASE: Final = {Environment: Environment.close, Directory: Directory.release}
 
 
 class SimulatedNodes:
@@ -48,6 +49,7 @@ class SimulatedNodes:
         self.buckets: Final = Buckets(self.scheduler)
         self.all: Final[list[SimulatedNode]] = []
         self._folder: Final = folder
+        self._resources: list[Environment | Directory] = []
         self._first_ports: Final = count(20_000, 10)
         # Finalizers would run at arbitrary times, and in the wrong process.
         gc.disable()
@@ -73,9 +75,14 @@ class SimulatedNodes:
             status = sprawlctl(arguments)
         return CompletedProcess(arguments, status, out.getvalue(), err.getvalue())
 
-    def close(self) -> None:
-        for node in self.all:
-            node.kill()
+    def release_files(self, directory: Path) -> None:
+        """Release the lock and the LMDB environments that a node has left open."""
+        self._resources += [one for one in gc.get_objects() if type(one) in _RELEASE]
+        # The next search then finds only newer objects.
+        gc.freeze()
+        for one in [one for one in self._resources if one.path.is_relative_to(directory)]:
+            self._resources.remove(one)
+            _RELEASE[type(one)](one)
 
 
 class SimulatedNode:
@@ -221,13 +228,7 @@ class SimulatedNode:
         self.status = status
         self.write_log("INFO", f"the process ended with status {status}")
         self._processes[-1].loop.close()
-        for one in gc.get_objects():
-            kind = type(one)
-            if (kind is Environment or kind is Directory) and self._owns(one.path):
-                one.close() if kind is Environment else one.release()
-
-    def _owns(self, path: Path) -> bool:
-        return path.is_relative_to(self.directory)
+        self._nodes.release_files(self.directory)
 
 
 class _LogHandler(logging.Handler):
@@ -247,3 +248,4 @@ class _LogHandler(logging.Handler):
         for node in self._nodes.all:
             if scheduler.current is not None and node.name == scheduler.current.name:
                 node.write_log(record.levelname, text)
+                break

@@ -1,4 +1,4 @@
-"""Shorter timers, with which background work that takes hours in production meets the workload."""
+"""Lower limits, with which background work that takes hours in production meets the workload."""
 
 from typing import Final
 
@@ -11,9 +11,12 @@ _LIMITS: Final = {
     "CLOUD_MERGE_INTERVAL_S": 3,
     "CLOUD_RECLAIM_INTERVAL_S": 5,
     "COMPACTION_REPLICA_AGE_S": 0,
+    # Raft snapshots then occur in every cluster, and a restart replays few entries.
+    "CONTROL_JOURNAL_BYTES_COMPACT": 128 * 1024,
     "COVERED_KEPT_S": 0,
     "JANITOR_INTERVAL_S": 20,
     "JANITOR_LATE_S": 10,
+    "JOURNAL_BYTES": 1024 * 1024,
     "LOG_RECLAIM_DELAY_S": 2,
     "REPLICA_STEP_TICKS": 5,
     "SCRUB_START_S": 10,
