@@ -1853,6 +1853,21 @@ class Engine:
         A call covers the topics that have changed since the last one, and a few others in turn.
         """
 
+    def partition_bounds(self, partition_id: tuple[int, int]) -> tuple[int, int, int] | None:
+        """Return a partition's log start offset, last stable offset and visible end, if it exists."""
+
+    def delay_hold(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the offset from which delayed messages suspend a partition's limits, if any."""
+
+    def partitions_held_by_delays(self, count_max: int) -> list[tuple[int, int]]:
+        """List the led partitions whose limits stop at a delay hold, among the next ``count_max``."""
+
+    def release_delay_holds(self, partition_id: tuple[int, int], offset: int) -> None:
+        """Release a partition's delay holds below ``offset``, which must be durably settled."""
+
+    def limit_offset(self, partition_id: tuple[int, int]) -> int:
+        """Estimate the log start offset that the size and count limits call for without delays."""
+
     def remove_acknowledged(self, partition_id: tuple[int, int], offset: int) -> None:
         """Raise the log start offset of a partition that ``acknowledged_partitions`` lists."""
 
@@ -2712,6 +2727,20 @@ class Subscription:
 
     def kept_from(self, partition_id: tuple[int, int]) -> int | None:
         """Return the first offset that is still needed, or None if the partition is remote."""
+
+    def mark_start_positions(self) -> None:
+        """Mark the current position of each partition as its start position, after the first seek."""
+
+    def start_position(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the offset at which it started to read a partition, or None if that is remote."""
+
+    def settled_ranges(
+        self, partition_id: tuple[int, int], first: int, count_max: int
+    ) -> tuple[list[tuple[int, int]], int | None]:
+        """Return the settled offset ranges at or above ``first``, and where to continue, if needed.
+
+        It visits about ``count_max`` unsettled messages per state. A remote partition has none.
+        """
 
     def cancel(
         self,

@@ -413,6 +413,27 @@ impl Subscription {
         self.lock().subscription.kept_from(partition_id)
     }
 
+    fn mark_start_positions(&self) {
+        self.lock().subscription.mark_start_positions();
+    }
+
+    fn start_position(&self, partition_id: PartitionId) -> Option<u64> {
+        self.lock().subscription.progress_in(partition_id).map(Progress::start_position)
+    }
+
+    fn settled_ranges(
+        &self,
+        partition_id: PartitionId,
+        first: u64,
+        count_max: usize,
+    ) -> (Vec<(u64, u64)>, Option<u64>) {
+        let inner = self.lock();
+        let found =
+            inner.subscription.progress_in(partition_id).map(|it| it.settled_ranges(first, count_max));
+        let (ranges, next) = found.unwrap_or_default();
+        (ranges.into_iter().map(|range| (range.start, range.end)).collect(), next)
+    }
+
     fn cancel(
         &self,
         partition_id: PartitionId,

@@ -9,6 +9,7 @@ message, ``search`` finds one by key, and ``cancellation`` withdraws one. Start 
 Publishing to and reading from a topic are implemented in Rust, behind ``engine.Engine``. HTTP
 requests for these two operations never enter Python; see ``messages.publish``.
 
+``claims`` computes who still needs a message.
 ``diagnosis`` explains stuck subscriptions, ``loss_warnings`` checks changes of settings, and
 ``activity`` has recent rates. ``mirrors`` promotes and monitors mirror topics.
 """

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from sprawl.broker.claims.delays import DelayHolds
 from sprawl.broker.disk_waits import DiskCallbacks
 from sprawl.broker.explain.listing import list_local_messages
 from sprawl.broker.explain.message_state import inspect_message
@@ -52,9 +53,13 @@ class LocalBroker(BrokerServices):
         self.redrives.start()
         self.schedule_publisher.start()
         self.transactions.start(self._blocking_transactions)
-        retention = AcknowledgedRetention(self.engine, self.delivery, self.disk_waits)
+        retention = AcknowledgedRetention(self.engine, self.claims)
         group_expiry = GroupExpiry(
-            self.engine, self.groups, self.delivery.table.by_name, self.view.now_ns
+            self.engine,
+            self.groups,
+            self.delivery.table.by_name,
+            self.claims.waits_for_groups,
+            self.view.now_ns,
         )
         self._tasks = [
             self._spawn("broker.mirrors", self.mirrors.run()),
@@ -63,6 +68,7 @@ class LocalBroker(BrokerServices):
             self._spawn("broker.group-expiry", group_expiry.run()),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
+            self._spawn("broker.delay-holds", DelayHolds(self.engine, self.claims).run()),
             self._spawn("broker.job-ids", self.settled_offsets.run()),
             self._spawn("broker.partitioner-warnings", log_partitioner_mismatches(self.engine)),
             self._spawn("broker.replies", self._reply_forwarder.run()),

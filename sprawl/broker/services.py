@@ -10,6 +10,7 @@ from sprawl.broker.activity.recorder import ActivityRecorder
 from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
 from sprawl.broker.cancellation import Cancellation
+from sprawl.broker.claims.service import Claims
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
@@ -145,7 +146,12 @@ class BrokerServices(ABC):
         )
         self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
         self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
-        self.settled_offsets: Final = SettledOffsets(engine, view, self.delivery, router)
+        self.claims: Final = Claims(
+            engine, view, self.delivery, self.groups, self.disk_waits, authenticator
+        )
+        self.settled_offsets: Final = SettledOffsets(
+            engine, view, self.delivery, router, self.claims
+        )
         self.key_checks: Final = KeyChecks(self.settled_offsets, self.disk_waits, spawn)
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
         self.schedules: Final = ScheduleAdmin(

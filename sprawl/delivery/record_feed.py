@@ -38,8 +38,8 @@ _POLL_S: Final = 0.02
 # Long-running work yields to the event loop at this interval.
 _TIME_SLICE_S: Final = 0.005
 _RECORDS_PER_STEP: Final = 64
-# Key types of the log start offsets and the released idempotency keys.
-_ENGINE_KEY_PREFIXES: Final = (kind_code("START_OFFSET"), kind_code("RELEASED_KEY"))
+# The kinds of records that the engine itself writes and applies.
+_ENGINE_KEY_PREFIXES: Final = tuple(map(kind_code, ("START_OFFSET", "RELEASED_KEY", "DELAY_HOLD")))
 
 CommittedRecords = Iterable[tuple[bytes, bytes | None]]
 """Committed keys and values in log order. None is a tombstone."""

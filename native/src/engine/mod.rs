@@ -1,6 +1,7 @@
 //! The `Engine` class: one node's log and edge, shared by all connections.
 //!
 //! This file creates and configures an engine. Each submodule adds the methods for one subject.
+mod claims;
 mod durability;
 mod follower_commit;
 mod http_transactions;

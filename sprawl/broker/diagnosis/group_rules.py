@@ -22,6 +22,7 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
     - ``idle_s``: the time since the group last used the topic, or 0 while a member subscribes to it.
     - ``stalled_s``: how long an active group has stayed at this offset although records follow.
     - ``removed``: the offsets from the committed one to the log start offset.
+    - ``delays_removal``: whether the topic has acknowledged retention, which waits for the group.
     """
 
     topic: str
@@ -34,6 +35,7 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
     removed: int = 0
     is_past_end: bool = False
     retention_s: float = inf
+    delays_removal: bool = False
 
     @property
     def label(self) -> str:
@@ -42,8 +44,8 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether Kafka would have expired the offset."""
-        return self.idle_s >= GROUP_ABANDONED_S
+        """Whether Kafka would have expired the offset, and it does no harm."""
+        return self.idle_s >= GROUP_ABANDONED_S and not self.delays_removal
 
 
 class GroupObservation(Struct, frozen=True):
@@ -96,10 +98,12 @@ def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
     first = max(idle, key=lambda one: (not one.is_abandoned, one.lag_s))
     lag = sum(one.lag for one in idle if one.topic == first.topic)
     loss = _messages_lost(seen) or _loss_imminent(seen)
+    kept = " Acknowledged retention keeps them for this group." if first.delays_removal else ""
     return finding(
         "no_consumer",
         f"Topic {first.topic} has had no consumer for {format_duration(first.idle_s)}, "
-        f"with {format_messages(lag)} waiting.{f' {loss.detail}' if loss else ''}",
+        f"with {format_messages(lag)} waiting.{kept if seen.may_see_retention else ''}"
+        f"{f' {loss.detail}' if loss else ''}",
         f"Start a consumer. If the group is unused, delete it with: {seen.command('delete')}",
         warns=first.lag_s >= seen.stall_threshold_s and not first.is_abandoned,
     )

@@ -167,7 +167,7 @@ def _webhook_failing(seen: Observation) -> Diagnosis | None:
         return None
     return finding(
         "webhook_failing",
-        f"The last {seen.webhook_failures:,} requests to the webhook's host failed, "
+        f"The last {seen.webhook_failures:,} requests to the webhook failed, "
         f"which holds up {format_messages(seen.stats.backlog)}.",
         "Repair the endpoint or correct its URL; delivery then resumes automatically.",
         warns=seen.overdue_s >= DIAGNOSIS_STALL_S,

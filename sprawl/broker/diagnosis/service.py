@@ -32,6 +32,7 @@ from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.features import Feature
 from sprawl.limits import (
     DIAGNOSIS_PAGE_S,
     DIAGNOSIS_RECENT_S,
@@ -213,6 +214,9 @@ class Diagnoses:
         """Return a topic whose retention age is certain to end before a delay or a retry does."""
         states = stats.states
         if live.config.hold_retention or not states.last_due:
+            return None
+        if not states.retrying and self._engine.supports(Feature.CLAIMS):
+            # The log keeps a message that was published with a delay.
             return None
         # If nothing else is unsettled, the oldest message waits at least until this time.
         is_all_delayed = stats.is_dated and states.delayed == stats.backlog

@@ -1,11 +1,13 @@
-"""Delete abandoned consumer groups when a node is about to run out of groups or offsets.
+"""Expire the offsets of abandoned consumer groups where they cost something.
 
-Kafka clients often use a random group id and rely on the broker to expire it. Offsets are kept
-without a time limit while there is space, and a group is kept if all its topics use little.
+An offset in a topic with acknowledged retention keeps messages, so it expires by Kafka's rule. Other
+offsets have no time limit until a node is about to run out of groups or offsets, because Kafka clients
+often use a random group id. Even then, a group is kept if all its topics use little.
 """
 
 import logging
 from collections.abc import Callable, Container
+from itertools import islice
 from typing import Final
 
 from sprawl import jobs
@@ -21,31 +23,64 @@ from sprawl.limits import (
 )
 
 _INTERVAL_S: Final = 60
+_GROUPS_PER_ROUND: Final = 2_000
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
 class GroupExpiry:
-    """Expires the groups that this node coordinates, least recently used first."""
+    """Expires the groups that this node coordinates.
+
+    ``keeps_messages`` tells whether an offset in a topic delays acknowledged retention.
+    """
 
     def __init__(
         self,
         engine: Engine,
         groups: Groups,
         subscription_names: Container[str],
+        keeps_messages: Callable[[str], bool],
         now_ns: Callable[[], int],
     ) -> None:
         self._engine: Final = engine
         self._groups: Final = groups
         self._subscription_names: Final = subscription_names
+        self._keeps_messages: Final = keeps_messages
         self._now_ns: Final = now_ns
+        self._last_checked_name = ""
 
     async def run(self) -> None:
         """Expire groups periodically until cancelled."""
-        await jobs.every("broker.group-expiry", _INTERVAL_S, self.expire)
+        await jobs.every("broker.group-expiry", _INTERVAL_S, self._run_round)
+
+    async def _run_round(self) -> None:
+        await self.expire_offsets()
+        await self.expire()
+
+    async def expire_offsets(self) -> None:
+        """Check the next groups in name order, and delete their expired offsets that keep messages."""
+        groups = self._groups
+        names = islice(groups.sorted_names(after=self._last_checked_name), _GROUPS_PER_ROUND)
+        checked_count = 0
+        async for name in paced(names):
+            checked_count, self._last_checked_name = checked_count + 1, name
+            for topic in groups.committed_topics(name):
+                if self._keeps_messages(topic) and self._is_unused(
+                    name, groups.unused_since_ns(name, topic)
+                ):
+                    groups.delete_offsets_in(name, topic)
+                    _log.warning(
+                        "deleted the offsets of consumer group %r in topic %s, which were unused for "
+                        "%d days and delayed its acknowledged retention",
+                        name[:256],
+                        topic,
+                        GROUP_ABANDONED_S // 86_400,
+                    )
+        if checked_count < _GROUPS_PER_ROUND:
+            self._last_checked_name = ""
 
     async def expire(self) -> int:
-        """Delete abandoned groups if a table is nearly full, and return how many."""
+        """Delete abandoned groups, oldest first, if a table is nearly full. Return how many."""
         groups, deleted_count = self._groups, 0
         if groups.used_percent() < GROUP_EXPIRY_PERCENT:
             return 0
@@ -72,18 +107,18 @@ class GroupExpiry:
 
     def _abandoned_since_ns(self, name: str) -> int | None:
         """Return the time of a group's last use, or None if the group must be kept."""
-        groups = self._groups
-        if (
-            not groups.is_expirable(name)
-            or group_subscription_name(name) in self._subscription_names
-        ):
-            return None
+        used_ns = self._groups.last_used_ns(name) if self._groups.is_expirable(name) else None
+        return used_ns if self._is_unused(name, used_ns) else None
+
+    def _is_unused(self, name: str, used_ns: int | None) -> bool:
+        """Return True if a group's last use at ``used_ns`` is long enough ago. None means in use."""
+        if used_ns is None or group_subscription_name(name) in self._subscription_names:
+            return False
         # Members that the stored snapshot lacks need time to rejoin after a failover or restore.
-        loaded_ns = groups.loaded_at_ns(name)
+        loaded_ns = self._groups.loaded_at_ns(name)
         if loaded_ns is not None and not self._has_elapsed(loaded_ns, GROUP_EXPIRY_GRACE_S):
-            return None
-        used_ns = groups.last_used_ns(name)
-        return used_ns if self._has_elapsed(used_ns, GROUP_ABANDONED_S) else None
+            return False
+        return self._has_elapsed(used_ns, GROUP_ABANDONED_S)
 
     def _has_elapsed(self, since_ns: int, duration_s: int) -> bool:
         """Return True if ``duration_s`` has passed since ``since_ns``, not counting downtime."""

@@ -184,6 +184,7 @@ class GroupMonitor:
                 removed=0 if known.retention.compacts else max(0, known.start - offset),
                 is_past_end=offset > known.end,
                 retention_s=known.retention.age_s or inf,
+                delays_removal=known.retention.is_acknowledged,
             )
 
         # Members that were listed through the legacy API need not be running.

@@ -13,13 +13,13 @@ from msgspec import Struct
 
 from sprawl import jobs
 from sprawl._native import slot_of
+from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.idempotency_keys import FindSettledOffsets
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
-from sprawl.broker.topics.subscribers import subscriber_ids
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
@@ -35,6 +35,7 @@ class SettledOffsets(Struct, frozen=True):
     view: NodeView
     delivery: Subscriptions
     router: OperationRouter
+    claims: Claims
 
     async def run(self) -> None:
         """Update the offsets of some partitions every two seconds, until cancelled."""
@@ -46,17 +47,7 @@ class SettledOffsets(Struct, frozen=True):
 
     def local_offset(self, partition: Partition) -> int | None:
         """Return None unless the partition has subscriptions, and all have their progress here."""
-        if (topic := topic_name(self.engine, partition[0])) is None:
-            return None
-        table, offsets = self.delivery.table, []
-        numbers = subscriber_ids(self.delivery, topic)
-        for number in numbers:
-            live = table.find(number)
-            if live is None or (offset := live.native.kept_from(partition)) is None:
-                table.request_shard(number)
-            else:
-                offsets.append(offset)
-        return min(offsets) if offsets and len(offsets) == len(numbers) else None
+        return self.claims.local(partition).settled_offset
 
     async def _update(self) -> None:
         engine = self.engine
@@ -67,7 +58,7 @@ class SettledOffsets(Struct, frozen=True):
         async for partition in paced(engine.partitions_with_job_ids(_PARTITIONS_PER_ROUND)):
             if (topic := topic_name(engine, partition[0])) is None:
                 continue
-            if subscriber_ids(self.delivery, topic):
+            if self.claims.has_subscriptions(topic):
                 slot = slot_of(topic, partition[1])
                 by_leader[self.view.cluster.slots([slot])[0].leader].append((slot, partition))
             else:

@@ -6,17 +6,26 @@ from operator import attrgetter
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.names import reads_topic, subscribed_names
 from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, subscription_id_of
 from sprawl.delivery.subscriptions.manager import Subscriptions
 
 
 def subscriber_ids(delivery: Subscriptions, topic: str) -> set[int]:
     """Return the ids of the subscriptions that may read a topic, in the whole cluster."""
+    return set(subscribers_by_id(delivery, topic))
+
+
+def subscribers_by_id(delivery: Subscriptions, topic: str) -> dict[int, SubscriptionInfo]:
+    """Return the subscriptions that may read a topic, in the whole cluster."""
     names = subscribed_names(topic)
+    invalid = {
+        number: SubscriptionInfo(one.name, one.config, slot_of_subscription(one.name))
+        for number, one in delivery.table.invalid.by_id.items()
+        if reads_topic(one.config, names)
+    }
     # An uncommitted edit of an owned subscription may fail, so both configurations count.
-    found = {number for number, _ in (*_owned(delivery, names), *_committed(delivery, names))}
-    invalid = delivery.table.invalid.by_id.items()
-    return found | {number for number, one in invalid if reads_topic(one.config, names)}
+    return dict(_owned(delivery, names)) | dict(_committed(delivery, names)) | invalid
 
 
 async def subscribers_of(delivery: Subscriptions, topic: str) -> list[SubscriptionInfo]:
@@ -38,7 +47,8 @@ def _owned(delivery: Subscriptions, names: set[str]) -> Iterator[tuple[int, Subs
     for numbers in delivery.table.ids_by_topic.matches(list(names)):
         for live in map(delivery.table.find, numbers):
             if live is not None and reads_topic(live.config, names):
-                yield live.number, SubscriptionInfo(live.name, live.config, live.slot)
+                info = SubscriptionInfo(live.name, live.config, live.slot, creator=live.creator)
+                yield live.number, info
 
 
 def _committed(delivery: Subscriptions, names: set[str]) -> Iterator[tuple[int, SubscriptionInfo]]:

@@ -193,6 +193,7 @@ class Groups:
         self._offsets: OrderedDict[Place, Committed] = OrderedDict()
         # The partitions that have an offset, by group and topic.
         self._committed_partitions: NameMap[dict[str, set[int]]] = NameMap()
+        self._names_by_topic: Final[dict[str, set[str]]] = {}
         self._metadata_bytes = 0
         # A commit needs no membership, so it has no credential and counts against its topic.
         self._group_shares: Final = FairShare(GROUPS_MAX, "consumer groups")
@@ -322,9 +323,7 @@ class Groups:
     def is_expirable(self, name: str) -> bool:
         """Return True if a group consists only of offsets, some in a topic with many of them."""
         is_in_use = (
-            name in self._groups
-            or name in self.configs.names
-            or name in self.pending.names
+            self._never_expires(name)
             or self.memberships.members_count(name)
             # A node without a Kafka listener has no live members, but the next leader may.
             or self.memberships.stored(name).members
@@ -334,6 +333,26 @@ class Groups:
             for topic in self._committed_partitions.get(name, ())
             for shares in (self._group_shares, self._offset_shares)
         )
+
+    def _never_expires(self, name: str) -> bool:
+        return name in self._groups or name in self.configs.names or name in self.pending.names
+
+    def unused_since_ns(self, name: str, topic: str) -> int | None:
+        """Return when the retention of a group's offsets in a topic began, or None if it has not.
+
+        As in Kafka, that is when the group became empty, or else its last commit in a topic to which
+        no member subscribes.
+        """
+        stored = self.memberships.stored(name)
+        is_subscribed = topic in self.memberships.topics(name) or topic in stored.topics
+        if is_subscribed or self._never_expires(name):
+            return None
+        # The subscriptions of other protocols, such as Kafka Connect's, are unknown.
+        if stored.members and stored.protocol_type not in ("", "consumer"):
+            return None
+        numbers = self._committed_partitions[name][topic]
+        committed_ns = max(self._offsets[name, topic, number].at_ns for number in numbers)
+        return committed_ns if stored.members else max(committed_ns, stored.saved_at_ns)
 
     def last_used_ns(self, name: str) -> int:
         """Return the time of the latest commit or membership change of a group that has offsets."""
@@ -446,6 +465,11 @@ class Groups:
             self._write(place[0], [(kind + digest, None) for kind in COMMITTED_OFFSET_KINDS])
             self._uncache_offset(place)
 
+    def delete_offsets_in(self, name: str, topic: str) -> None:
+        """Delete a group's offsets in a topic."""
+        for number in tuple(self._committed_partitions[name][topic]):
+            self.delete_offset((name, topic, number))
+
     def _offset_keys(self, name: str) -> list[Place]:
         by_topic = self._committed_partitions.get(name, {})
         return [(name, topic, number) for topic, numbers in by_topic.items() for number in numbers]
@@ -462,6 +486,7 @@ class Groups:
             self._offset_shares.add(Owner("topic", topic))
             if topic not in by_topic:
                 self._group_shares.add(Owner("topic", topic))
+                self._names_by_topic.setdefault(topic, set()).add(name)
             by_topic.setdefault(topic, set()).add(partition)
         self._offsets[place] = committed
 
@@ -475,6 +500,9 @@ class Groups:
         if not by_topic[topic]:
             del by_topic[topic]
             self._group_shares.add(Owner("topic", topic), -1)
+            self._names_by_topic[topic].remove(name)
+            if not self._names_by_topic[topic]:
+                del self._names_by_topic[topic]
         if not by_topic:
             del self._committed_partitions[name]
 
@@ -504,6 +532,10 @@ class Groups:
     def committed_topics(self, group: str) -> set[str]:
         """Return the topics in which a group has an offset."""
         return set(self._committed_partitions.get(group, ()))
+
+    def names_in_topic(self, topic: str) -> list[str]:
+        """Return the groups that have an offset in a topic."""
+        return list(self._names_by_topic.get(topic, ()))
 
     def listed_topics(self, name: str) -> set[str]:
         """Return the topics that a group's definition lists or its Kafka members subscribe to."""
@@ -688,8 +720,7 @@ class Groups:
             self._group_shares.require(Owner("topic", topic), len(self._committed_partitions))
         if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
             for topic in [topic for topic in known if not self.offsets_in(name, topic)]:
-                for number in tuple(known[topic]):
-                    self.delete_offset((name, topic, number))
+                self.delete_offsets_in(name, topic)
         if len(known) + added_count > SUBSCRIPTION_TOPICS_MAX:
             raise RateLimited(
                 f"consumer group {name[:64]!r} would have offsets in more than "

@@ -249,7 +249,29 @@ class Prefetch(Pull, tag=23):
     """Like ``Pull``, and mark the leases as unstarted."""
 
 
-Query = Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor
+class FindClaims(_Request, tag=40):
+    """Return the claims on a topic's partitions, and count their messages below an offset, if any.
+
+    It needs ``Feature.CLAIMS``.
+    """
+
+    topic_id: _U64
+    count_below: dict[_U16, _U64 | None]
+
+
+class FindGroupOffsets(_Request, tag=41):
+    """Return the lowest offsets of the receiver's consumer groups, in partitions by topic id.
+
+    It needs ``Feature.CLAIMS``.
+    """
+
+    partitions: dict[_U64, list[_U16]]
+    groups_max: _U16
+
+
+Query = (
+    Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor | FindClaims | FindGroupOffsets
+)
 """A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
 
 Request = (

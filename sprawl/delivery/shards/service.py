@@ -25,6 +25,8 @@ from sprawl.delivery.rpc.messages import (
     ClampOffsets,
     CommitLeases,
     Directive,
+    FindClaims,
+    FindGroupOffsets,
     FlushDeadLetters,
     GetStats,
     GetStatsWithLeases,
@@ -274,6 +276,8 @@ class LocalShards:
                 return self._delivery.positions.resolve_locally(slots, query)
             case ClampOffsets(offsets):
                 return self._delivery.positions.clamp_locally(offsets)
+            case FindClaims() | FindGroupOffsets():
+                return await self._broker.claims.serve(query)
             case _:
                 return await self._broker.rewind_cursor(query.entries)
 

@@ -172,8 +172,12 @@ class LossMonitor:
             yield lost_by_age(times.append_ns, times.expiry_ns, now_ns)
         limits = self._limits_of(one.topic)
         count = one.behind
-        if not live.config.hold_retention and (limits.count_max or limits.bytes_max):
-            place = (one.topic_id, one.partition)
+        place = (one.topic_id, one.partition)
+        delayed_from = self._engine.delay_hold(place)
+        is_held = live.config.hold_retention or (
+            delayed_from is not None and delayed_from <= one.floor
+        )
+        if not is_held and (limits.count_max or limits.bytes_max):
             mean_per_s = average_rate(count, since_ns, now_ns)
             known = before.get(place) or RateEstimator(one.end, now_ns, mean_per_s)
             pace = self._publish_rates.setdefault(place, known)

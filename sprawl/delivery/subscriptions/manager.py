@@ -22,6 +22,8 @@ from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.rpc.messages import (
     Cancel,
     CursorEntry,
+    FindClaims,
+    FindGroupOffsets,
     Form,
     Inspect,
     ListMessages,
@@ -82,12 +84,23 @@ _CONSUMER_ID_MAX: Final = WORKER_ID_BIT - 1
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
+class ClaimQueries(Protocol):
+    """Serves the queries about who needs a partition's messages. Implemented by ``broker.claims``."""
+
+    async def serve(self, query: FindClaims | FindGroupOffsets) -> object:
+        """Return the result of a query. Raises Unavailable or Timeout."""
+
+
 class Broker(Protocol):
     """The broker operations needed to handle subscription requests from other nodes."""
 
     @property
     def follower_commits(self) -> CommitConfirmation:
         """The commits that a follower confirms."""
+
+    @property
+    def claims(self) -> ClaimQueries:
+        """The claims on partitions."""
 
     async def wait_durable(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
@@ -312,6 +325,9 @@ class Subscriptions:
                 live.native.seek_in([one for one in offsets if live.native.reads(*one[:2])])
             else:
                 live.native.seek_to([position for _, position in positions])
+            # The offsets of a consumer group follow messages that it has consumed.
+            if config.start != "earliest" and not offsets and self._engine.supports(Feature.CLAIMS):
+                live.native.mark_start_positions()
             if known is not None:
                 # An added topic may have been read before, so its seek count must not restart.
                 live.native.set_seeks(secrets.randbits(24))

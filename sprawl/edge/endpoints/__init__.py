@@ -8,6 +8,7 @@ from typing import Final
 
 from sprawl.edge.endpoints import (
     dead_letters,
+    diagnoses,
     groups,
     legacy_api,
     mirrors,
@@ -32,6 +33,7 @@ ENDPOINTS: Final[tuple[Endpoint, ...]] = (
     *schedules.endpoints(),
     *users.endpoints(),
     *groups.endpoints(),
+    *diagnoses.endpoints(),
     *dead_letters.endpoints(),
     *legacy_api.endpoints(),
     *predictor.endpoints(),

@@ -75,6 +75,7 @@ _PARTITION_KINDS: Final = frozenset(
         "SHARD_PROGRESS",
         "RELEASED_KEY",
         "START_OFFSET",
+        "DELAY_HOLD",
     )
 )
 

@@ -4,9 +4,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from sprawl.broker.groups import expiry as expiry_module
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import offsets
+from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import Commit, Groups, group_subscription_name
 from sprawl.delivery.state.records import Records
@@ -27,9 +29,11 @@ class Node:
         records = Records(self.log, has_disk=True, now_ns=int)
         self.groups = Groups(self.log.records, records, self.log, now_ns=lambda: self.now_ns)
         engine = Mock(kept_until=lambda _, until_ns: until_ns + self.downtime_ns)
-        self.expire = GroupExpiry(
-            engine, self.groups, self.subscriptions, lambda: self.now_ns
-        ).expire
+        keeps_messages = {"jobs", "mails"}.__contains__
+        expiry = GroupExpiry(
+            engine, self.groups, self.subscriptions, keeps_messages, lambda: self.now_ns
+        )
+        self.expire, self.expire_offsets = expiry.expire, expiry.expire_offsets
 
     def commit(self, group, topic, partitions=1, metadata=""):
         self.now_ns += 1
@@ -121,3 +125,56 @@ async def test_a_group_is_kept_while_http_consumers_share_its_subscription(full_
     assert await full_node.expire() == 0
     full_node.subscriptions.clear()
     assert await full_node.expire() == 1
+
+
+async def topics_after(node, days, name="billing"):
+    """Let time pass, expire offsets, and return the topics in which the group still has some."""
+    node.now_ns += days * 86_400 * SECOND_NS
+    await node.expire_offsets()
+    return node.groups.committed_topics(name)
+
+
+async def test_only_offsets_that_keep_messages_expire_seven_days_after_their_last_commit():
+    node = Node()
+    for topic in ("jobs", "mails", "clicks"):
+        node.commit("billing", topic, 2)
+    assert await topics_after(node, 6) == {"jobs", "mails", "clicks"}
+    node.commit("billing", "mails")
+    node.downtime_ns = SECOND_NS
+    assert await topics_after(node, 1) == {"jobs", "mails", "clicks"}
+    assert await topics_after(node, 1) == {"mails", "clicks"}
+    node.restart()
+    assert (node.groups.names_in_topic("jobs"), node.groups.names_in_topic("mails")) == (
+        [],
+        ["billing"],
+    )
+
+
+async def test_offsets_in_a_subscribed_topic_expire_seven_days_after_the_group_became_empty():
+    node = Node()
+    node.commit("billing", "jobs")
+    node.commit("billing", "mails")
+    member = Member(
+        member_id="a", session_timeout_s=1, rebalance_timeout_s=1, topics=frozenset({"jobs"})
+    )
+    node.groups.memberships.save(Membership("billing", "Stable", 1, "consumer", members=(member,)))
+    assert await topics_after(node, 30) == {"jobs"}
+    node.groups.memberships.save(Membership("billing", "Empty", 2, "consumer"))
+    assert await topics_after(node, 6) == {"jobs"}
+    assert await topics_after(node, 1) == set()
+
+
+async def test_a_group_with_a_config_keeps_its_offsets():
+    node = Node()
+    node.commit("billing", "jobs")
+    node.groups.configure("billing", GroupConfig(session_timeout_ms=9_000))
+    assert await topics_after(node, 30) == {"jobs"}
+
+
+async def test_each_round_checks_the_offsets_of_a_bounded_number_of_groups(monkeypatch):
+    monkeypatch.setattr(expiry_module, "_GROUPS_PER_ROUND", 2)
+    node = Node()
+    for name, topic in (("a", "clicks"), ("b", "clicks"), ("c", "jobs")):
+        node.commit(name, topic)
+    assert await topics_after(node, 8, "c") == {"jobs"}
+    assert await topics_after(node, 0, "c") == set()

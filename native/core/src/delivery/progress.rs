@@ -52,6 +52,7 @@ mod promotion;
 mod removal;
 mod replay;
 mod rescan;
+mod settled_ranges;
 mod settlements;
 mod turns;
 mod upcoming;

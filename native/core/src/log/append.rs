@@ -202,6 +202,7 @@ impl Log {
         if let Some(new) = remember {
             self.remember_key(handle, new, offset, append_ns);
         }
+        self.hold_if_delayed(handle, offset, record.headers.iter().copied());
         if let Some(producer) = options.producer {
             self.storage.record_producer(handle, producer, 1, offset, append_ms);
         }
@@ -463,6 +464,9 @@ impl Log {
         }
         for keyed in keys {
             self.remember_key(handle, (keyed, is_reused), base, now_ns);
+        }
+        if verified.has_delays {
+            self.hold_delayed_batch(handle, base, bytes);
         }
         self.storage.partitions.counters.records += u64::from(count);
         self.storage.partitions.counters.value_bytes += bytes.len() as u64;

@@ -1,4 +1,4 @@
-"""Fetch and print the warnings about subscriptions and consumer groups for ``sprawlctl doctor``."""
+"""Fetch and print the warnings about subscriptions, groups and topics for ``sprawlctl doctor``."""
 
 import time
 from collections import Counter
@@ -12,7 +12,11 @@ from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.responses import read
 from sprawl.client import Client
 
-PATH_BY_KIND: Final = {"subscription": "/v1/diagnoses", "group": "/v1/group-diagnoses"}
+PATH_BY_KIND: Final = {
+    "subscription": "/v1/diagnoses",
+    "group": "/v1/group-diagnoses",
+    "topic": "/v1/topic-diagnoses",
+}
 _FETCH_S_MAX: Final = 20
 _PRINTED_PER_CODE_MAX: Final = 10
 
@@ -23,6 +27,11 @@ class _Warning(Struct):
     action: str
     subscription: str = ""
     group: str = ""
+    topic: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.subscription or self.group or self.topic
 
 
 class _Page(Struct):
@@ -32,7 +41,7 @@ class _Page(Struct):
 
 
 class ConsumerWarnings(Struct):
-    """The warnings about one kind of consumer. ``omission`` says which were not checked, if any."""
+    """The warnings about one kind of object. ``omission`` says which were not checked, if any."""
 
     kind: str
     warnings: list[_Warning] = []
@@ -53,7 +62,7 @@ class ConsumerWarnings(Struct):
                 "status": "warning",
                 "detail": one.detail,
                 "action": one.action,
-                self.kind: one.subscription or one.group,
+                self.kind: one.name,
             }
             for one in self.warnings
         ]
@@ -64,8 +73,7 @@ class ConsumerWarnings(Struct):
         for one in self.warnings:
             counts[one.code] += 1
             if counts[one.code] <= _PRINTED_PER_CODE_MAX:
-                name = one.subscription or one.group
-                heading = f"WARNING {one.code} in {self.kind} {name}: {one.detail}"
+                heading = f"WARNING {one.code} in {self.kind} {one.name}: {one.detail}"
                 out.line(f"\n{escape_line(heading)}\n  {escape_line(one.action)}")
         for code, count in counts.items():
             if (rest := count - _PRINTED_PER_CODE_MAX) > 0:

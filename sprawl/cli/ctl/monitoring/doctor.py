@@ -22,6 +22,7 @@ from sprawl.cli.ctl.monitoring.consumer_warnings import (
     fetch_warnings,
 )
 from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
+from sprawl.cli.ctl.monitoring.schedule_warnings import describe_failing_schedules
 from sprawl.client import Client
 from sprawl.errors import Conflict, NotFound, SprawlError
 from sprawl.model import TENANT_PROBLEMS
@@ -203,15 +204,17 @@ class _Report:
         # Any node reports on the whole cluster. A stuck queue is no broker fault, so it only warns.
         if kind in self._consumers:
             return
+        # The check "topics" only lists them.
+        check = "retention" if kind == "topic" else f"{kind}s"
         try:
             self._consumers[kind] = await fetch_warnings(client, kind)
         except NotFound:
             detail = f"the node is too old to diagnose {kind}s"
-            self._add_check_result(url, f"{kind}s", "unknown", detail)
+            self._add_check_result(url, check, "unknown", detail)
         except SprawlError as error:
-            self._add_check_result(url, f"{kind}s", "unknown", error.detail)
+            self._add_check_result(url, check, "unknown", error.detail)
         else:
-            self._add_check_result(url, f"{kind}s", *self._consumers[kind].summarize())
+            self._add_check_result(url, check, *self._consumers[kind].summarize())
 
     async def check_mirrors(self, url: str, client: Client) -> None:
         # A stopped copier is no broker fault either. Other checks report an old or failed node.
@@ -221,6 +224,14 @@ class _Report:
                 self._add_check_result(url, "mirrors", "warning" if warnings else "ok", summary)
             for code, detail, action in warnings:
                 problem = _Problem(code, "warning", None, detail, action)
+                self._problems[problem.identity] = problem
+
+    async def check_schedules(self, url: str, client: Client) -> None:
+        with suppress(SprawlError):
+            if detail := await describe_failing_schedules(client):
+                self._add_check_result(url, "schedules", "warning", "schedule_failing")
+                action = "Correct the cause and put the schedule again, or delete it."
+                problem = _Problem("schedule_failing", "warning", None, detail, action)
                 self._problems[problem.identity] = problem
 
     def print(self, output: str) -> None:
@@ -272,9 +283,10 @@ def doctor(ignored: tuple[str, ...], nodes: tuple[str, ...], output: str) -> Non
 
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
-    It also warns about stuck subscriptions and consumer groups, mirrors that are not being
-    copied, an upgrade that is not finalized, and certificates that expire within 14 days. These
-    warnings do not change the exit status.
+    It also warns about stuck subscriptions and consumer groups, topics that keep finished jobs
+    without a bound, failing schedules, mirrors that are not being copied, an upgrade that is not
+    finalized, and certificates that expire within 14 days. These warnings do not change the exit
+    status.
     """
     run(_run_checks(nodes, output, is_thorough=True, ignored=ignored))
 
@@ -294,6 +306,7 @@ async def _run_checks(
                 for kind in PATH_BY_KIND:
                     await report.check_consumers(url, client, kind)
                 await report.check_mirrors(url, client)
+                await report.check_schedules(url, client)
     report.print(output)
     return report.status
 

@@ -14,7 +14,7 @@ const RANGES_MAX: usize = 65_536;
 pub enum Settlement {
     /// A consumer acknowledged it.
     Acknowledged,
-    /// A seek or the start position passed it.
+    /// A seek passed it.
     Skipped,
     /// `drop_oldest` displaced it, or its dead letter would have closed a loop.
     Dropped,
@@ -22,19 +22,27 @@ pub enum Settlement {
     DeadLettered,
     /// The cause was not stored, or is no longer.
     Unknown,
+    /// It precedes the position at which the subscription started to read the topic.
+    BeforeStart,
 }
 
 impl Settlement {
     /// The causes by the number that stores them.
-    pub(super) const ALL: [Self; 5] =
-        [Self::Acknowledged, Self::Skipped, Self::Dropped, Self::DeadLettered, Self::Unknown];
+    pub(super) const ALL: [Self; 6] = [
+        Self::Acknowledged,
+        Self::Skipped,
+        Self::Dropped,
+        Self::DeadLettered,
+        Self::Unknown,
+        Self::BeforeStart,
+    ];
 
     /// Returns the name that the Python bindings use.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Acknowledged => "acknowledged",
-            Self::Skipped => "skipped",
+            Self::Skipped | Self::BeforeStart => "skipped",
             Self::Dropped => "dropped",
             Self::DeadLettered => "dead_lettered",
             Self::Unknown => "unknown",
@@ -61,6 +69,22 @@ impl Progress {
         }
     }
 
+    /// Marks the records that the first seek has skipped as preceding the start position.
+    pub(crate) fn mark_start_position(&mut self) {
+        if let Some(&(end, Settlement::Skipped)) = self.settlements.ranges.get(&0) {
+            self.put_range(0, end, Settlement::BeforeStart);
+        }
+    }
+
+    /// Returns the offset below which the subscription never had the records, or 0.
+    #[must_use]
+    pub fn start_position(&self) -> u64 {
+        match self.settlements.ranges.get(&0) {
+            Some(&(end, Settlement::BeforeStart)) => end,
+            _ => 0,
+        }
+    }
+
     /// Stops reporting the records below `end` as acknowledged.
     pub(crate) fn forget_acks_below(&mut self, end: u64) {
         self.settlements.known_from = self.settlements.known_from.max(end);
@@ -81,7 +105,9 @@ impl Progress {
         }
         self.put_range(start, end, cause);
         while self.settlements.ranges.len() > RANGES_MAX {
-            let first = *self.settlements.ranges.keys().next().expect("there are ranges");
+            // Retention depends on the start position, so that range stays.
+            let mut evictable = self.settlements.ranges.range(self.start_position()..);
+            let first = *evictable.next().expect("there are ranges").0;
             let end = self.remove_range(first);
             self.forget_acks_below(end);
         }

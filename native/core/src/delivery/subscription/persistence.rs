@@ -145,7 +145,13 @@ impl Subscription {
     /// partition is not served here.
     #[must_use]
     pub fn kept_from(&self, partition_id: PartitionId) -> Option<u64> {
-        self.by_partition_id.get(&partition_id).map(|at| self.sources[*at as usize].progress.kept_from())
+        self.progress_in(partition_id).map(Progress::kept_from)
+    }
+
+    /// Returns the progress in a partition, or `None` if the partition is not served here.
+    #[must_use]
+    pub fn progress_in(&self, partition_id: PartitionId) -> Option<&Progress> {
+        self.by_partition_id.get(&partition_id).map(|at| &self.sources[*at as usize].progress)
     }
 
     /// Notes that the progress of these partitions, or else of all, was restored after a crash or failover.

@@ -106,6 +106,11 @@ impl Subscription {
         Ok(())
     }
 
+    /// Marks the current position of each partition as its start position, after the first seek.
+    pub fn mark_start_positions(&mut self) {
+        self.sources.iter_mut().for_each(|source| source.progress.mark_start_position());
+    }
+
     /// Returns the slot and position of each partition with an unpersisted seek.
     pub fn seek_positions(&self) -> impl Iterator<Item = (u16, Position)> + '_ {
         let moved = self.sources.iter().filter(|source| source.unwritten == Unwritten::Settled);

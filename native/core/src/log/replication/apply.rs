@@ -24,6 +24,7 @@ use crate::log::dedup::released::KeyRelease;
 use crate::log::disk::durability_level::Level;
 use crate::log::partitions::partition::IndexEntry;
 use crate::log::partitions::visibility::VisibilityUpdate;
+use crate::log::retention::holds::delays::DelayRecord;
 use crate::log::storage::Storage;
 use crate::log::topics::config::Config;
 use crate::log::topics::internal::{internal_id, state_bytes_max};
@@ -238,7 +239,7 @@ impl Log {
     }
 
     fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
-        let InternalBatch { topics: records, starts, releases } =
+        let InternalBatch { topics: records, starts, releases, delays } =
             read_internal_batch(envelope.kind, &bytes[ENVELOPE_LEN..])?;
         let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
         let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
@@ -260,6 +261,9 @@ impl Log {
         }
         for release in &releases {
             self.storage.dedup.apply_release(release);
+        }
+        for record in &delays {
+            self.retention.delays.apply(record);
         }
         for start in starts {
             self.replication.start_offsets.track(slot, envelope.sequence, start);
@@ -385,6 +389,7 @@ struct InternalBatch {
     topics: Vec<TopicRecord>,
     starts: Vec<StartOffset>,
     releases: Vec<KeyRelease>,
+    delays: Vec<DelayRecord>,
 }
 
 /// Validates and decodes an internal-topic batch, which window sealing later trusts.
@@ -403,6 +408,7 @@ fn read_internal_batch(kind: u8, batch: &[u8]) -> Result<InternalBatch, Problem>
         found.topics.extend(topic);
         found.starts.extend(StartOffset::decode(key, record.value));
         found.releases.extend(KeyRelease::decode(key, record.value));
+        found.delays.extend(DelayRecord::decode(key, record.value));
     }
     Ok(found)
 }

@@ -2,7 +2,9 @@
 //!
 //! Each holding subscription registers one floor offset per partition and must release it.
 //! Retention stops at the lowest floor. It is suspended while a new topic has not yet been
-//! announced to subscriptions.
+//! announced to subscriptions. `delays` holds the records that are not due yet.
+
+pub(in crate::log) mod delays;
 
 use super::Retention;
 use crate::log::partitions::Partitions;

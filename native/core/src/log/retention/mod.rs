@@ -26,6 +26,7 @@ use super::replication::Replication;
 use super::storage::Storage;
 use super::topics::Topics;
 use hashbrown::HashMap;
+use holds::delays::{DelayHolds, DelayRecord};
 use holds::Holds;
 use plan::Plan;
 use schedule::RetentionSchedule;
@@ -36,6 +37,7 @@ pub struct Retention {
     /// The topics that maintenance visits, because they may have records to remove.
     pub schedule: RetentionSchedule,
     holds: Holds,
+    pub(super) delays: DelayHolds,
     /// Plans for the partitions that the last `Log::overdue` call returned, by handle.
     plans: HashMap<u32, Plan>,
     /// Where the next `Log::overdue` call resumes: a topic index and a partition number.
@@ -238,7 +240,7 @@ impl Retention {
     }
 
     /// Loads a committed `$sys.subscriptions` record from a checkpoint or a snapshot, if it is a
-    /// start offset.
+    /// start offset or a delay hold.
     pub(super) fn restore_start(
         &mut self,
         key: &[u8],
@@ -246,6 +248,9 @@ impl Retention {
         topics: &Topics,
         partitions: &mut Partitions,
     ) {
+        if let Some(record) = DelayRecord::decode(key, value) {
+            self.delays.apply(&record);
+        }
         let Some(start) = StartOffset::decode(key, value) else { return };
         if let Some(handle) = topics.find_partition(start.topic_id, start.partition) {
             partitions[handle].raise_committed_start(start.offset);

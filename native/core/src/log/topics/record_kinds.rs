@@ -104,6 +104,8 @@ record_kinds! {
 
     /// A partition's log start offset.
     START_OFFSET = b't', 19, Slot;
+    /// The offsets that a partition's delayed messages keep, and until when.
+    DELAY_HOLD = b'D', 19, Slot;
     /// A page of a partition's time index.
     TIME_INDEX = b'T', 20, Disk;
     /// Releases the idempotency key of a cancelled message.

@@ -1,0 +1,9 @@
+"""Compute who still needs the messages of a partition.
+
+A *claim* is the first offset that a subscription, a consumer group, a pending delay or an open
+transaction needs. Acknowledged retention, job ids, previews and ``doctor`` all use these claims.
+
+Start with ``model``. ``service`` collects the claims on a partition's leader, ``groups`` has those
+of a group coordinator, and ``release`` decides whose acknowledgements can cause a removal.
+``delays`` releases the engine's holds on delayed messages that are settled.
+"""

@@ -1,0 +1,29 @@
+"""Find the claims of the consumer groups that this node coordinates."""
+
+from heapq import nsmallest
+
+from sprawl.broker.pacing import paced
+from sprawl.delivery.groups.offsets import Groups, group_subscription_name
+from sprawl.delivery.subscriptions.manager import Subscriptions
+
+GroupOffsets = dict[int, list[tuple[int, str]]]
+"""The first offset that each group needs and the group's name, by partition, lowest first."""
+
+
+async def slowest_groups(
+    groups: Groups, delivery: Subscriptions, topic: str, partitions: list[int], count_max: int
+) -> GroupOffsets:
+    """Return up to ``count_max`` groups per partition, of those with an offset in the topic."""
+    found: GroupOffsets = {}
+    async for name in paced(groups.names_in_topic(topic)):
+        has_joined = name in groups.memberships.names
+        # HTTP consumers that share a subscription advance that, and not the offsets.
+        if not has_joined and group_subscription_name(name) in delivery:
+            continue
+        committed = groups.offsets_in(name, topic).items()
+        offsets = {number: one.offset for number, one in committed if one.offset >= 0}
+        for number in partitions if offsets else ():
+            # Members get every partition, but commit only where they have received a record.
+            if has_joined or number in offsets:
+                found.setdefault(number, []).append((offsets.get(number, 0), name))
+    return {number: nsmallest(count_max, claims) for number, claims in found.items()}

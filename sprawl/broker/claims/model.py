@@ -1,0 +1,93 @@
+"""The claims on a partition, and what retention may remove given them. Does no I/O."""
+
+from collections.abc import Sequence
+from typing import Literal
+
+from msgspec import Struct
+
+from sprawl.delivery.state.records import Partition
+
+Range = tuple[int, int]
+"""The offsets from a start up to an exclusive end."""
+
+
+class Claim(Struct, frozen=True, array_like=True):
+    """The messages of a partition that one consumer, its delays or its open transactions need.
+
+    - ``name``: the subscription or the group; empty for the other kinds.
+    - ``offset``: the first offset that it needs. None means unknown, which keeps every message.
+    - ``count``: an upper bound on the messages that it needs. Only ``Claims.of_topic`` sets it.
+    - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
+      None for a claim that can only delay one.
+    - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
+    """
+
+    kind: Literal["subscription", "group", "delay", "transaction"]
+    name: str
+    offset: int | None
+    count: int = 0
+    release_start: int | None = None
+    holds_retention: bool = False
+
+
+class PartitionClaims(Struct, frozen=True, array_like=True):
+    """The claims on a partition whose messages have the offsets from ``start`` up to ``end``.
+
+    ``has_all_groups`` is False if the group coordinators were not asked, or one did not respond.
+    """
+
+    partition: Partition
+    start: int
+    end: int
+    claims: list[Claim]
+    has_all_groups: bool = False
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every claim and its offset are known."""
+        return self.has_all_groups and all(one.offset is not None for one in self.claims)
+
+    @property
+    def settled_offset(self) -> int | None:
+        """The offset below which all subscriptions have settled; None if unknown or there are none."""
+        offsets = [one.offset for one in self.claims if one.kind == "subscription"]
+        return None if None in offsets else min((one or 0 for one in offsets), default=None)
+
+    @property
+    def release_start(self) -> int | None:
+        """The first offset that acknowledged retention can remove, or None if it removes nothing."""
+        starts = (one.release_start for one in self.claims)
+        return min((one for one in starts if one is not None), default=None)
+
+    @property
+    def settled_end(self) -> int:
+        """The end of the released prefix that the subscriptions and transactions do not need.
+
+        It is an upper bound for ``removable_end`` that needs no other node.
+        """
+        if (first := self.release_start) is None or first > self.start:
+            return self.start
+        return max(self.start, self.needed_from("subscription", "transaction"))
+
+    @property
+    def removable_end(self) -> int:
+        """The log start offset that acknowledged retention calls for."""
+        return max(self.start, min(self.settled_end, self.needed_from("group")))
+
+    def needed_from(self, *kinds: str) -> int:
+        """Return the first offset that a claim of these kinds may need, or else ``end``."""
+        if "group" in kinds and not self.has_all_groups:
+            return 0
+        return min([self.end, *(one.offset or 0 for one in self.claims if one.kind in kinds)])
+
+
+def intersect_ranges(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
+    """Return the offsets that are in both lists of sorted, disjoint ranges."""
+    common, at_left, at_right = [], 0, 0
+    while at_left < len(left) and at_right < len(right):
+        (left_start, left_end), (right_start, right_end) = left[at_left], right[at_right]
+        if (start := max(left_start, right_start)) < (end := min(left_end, right_end)):
+            common.append((start, end))
+        at_left += left_end <= right_end
+        at_right += right_end <= left_end
+    return common

@@ -1,0 +1,36 @@
+"""Decide whose acknowledgements can cause acknowledged retention to remove a topic's messages.
+
+Any reader may subscribe, so a subscription must show that it is the topic's worker. Every other
+subscription can delay a removal, but cannot cause one.
+"""
+
+from sprawl.broker.topics.names import subscribed_names
+from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.errors import Unavailable
+from sprawl.security import rights
+from sprawl.security.acls import Operation
+from sprawl.security.authenticator import RuleAuthenticator
+
+
+def releases_messages(
+    subscription: SubscriptionInfo, topic: str, rules: RuleAuthenticator | None
+) -> bool:
+    """Return True if a subscription names the topic, and its creator may do more than read it."""
+    name, creator = subscription.name, subscription.creator
+    if subscribed_names(topic).isdisjoint(subscription.config.topics):
+        return False
+    if rules is None or not creator:
+        return True
+    try:
+        principal = rules.current_rights(creator)
+    except Unavailable:
+        return False
+    if principal is rights.ANONYMOUS:
+        # The creator was revoked. A credential that was granted the name takes its place.
+        return rules.is_granted_to_others(principal, name)
+    return bool(
+        rights.is_granted_name(principal, name)
+        or rights.check_subscription_acls(principal, name, Operation.READ)
+        or rights.may_publish(principal, topic)
+        or rights.may_manage(principal, topic)
+    )

@@ -1,0 +1,272 @@
+"""Collect the claims on a partition, on its leader.
+
+The leader has the progress of every subscription in the partition. A group's offsets are on its
+coordinator, so the leader asks every node that serves slots, once for a whole list of partitions.
+Anything that is unknown keeps the partition's messages.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from sprawl._native import slot_of
+from sprawl.broker.claims.groups import GroupOffsets, slowest_groups
+from sprawl.broker.claims.model import Claim, PartitionClaims, Range, intersect_ranges
+from sprawl.broker.claims.release import releases_messages
+from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.engine import Engine
+from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.pacing import paced
+from sprawl.broker.topics.subscribers import subscribers_by_id
+from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.rpc.messages import FindClaims, FindGroupOffsets
+from sprawl.delivery.rpc.router import at_all_leaders, query_leader
+from sprawl.delivery.state.records import Partition
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import SprawlError
+from sprawl.features import Feature
+from sprawl.limits import SHARD_LEADER_WAIT_S
+from sprawl.model import ALL_SLOTS, Slots, slots_of
+from sprawl.security.authenticator import RuleAuthenticator
+
+_T = TypeVar("_T")
+_Query = TypeVar("_Query", FindClaims, FindGroupOffsets)
+
+# Groups per partition and coordinator that ``of_topic`` lists.
+_LISTED_GROUPS_MAX: Final = 100
+# Unsettled messages per state that ``of_topic`` visits in a partition. The rest are estimated.
+_COUNTED_MESSAGES_MAX: Final = 1_000
+# ``of_topic`` waits this many times, for this long, until subscriptions have loaded their progress.
+_LOAD_POLLS_MAX: Final = 10
+_LOAD_POLL_S: Final = 0.05
+
+
+class Claims:
+    """The claims on partitions. Only ``of_topic`` works for those that another node leads."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        view: NodeView,
+        delivery: Subscriptions,
+        groups: Groups,
+        disk: DiskWaits,
+        rules: RuleAuthenticator | None,
+    ) -> None:
+        self._engine: Final = engine
+        self._view: Final = view
+        self._delivery: Final = delivery
+        self._groups: Final = groups
+        self._disk_waits: Final = disk
+        self._rules: Final = rules
+
+    def local(self, partition: Partition) -> PartitionClaims:
+        """Return all claims on a led partition except those of groups."""
+        topic = topic_name(self._engine, partition[0])
+        if topic is None or (bounds := self._engine.partition_bounds(partition)) is None:
+            return PartitionClaims(partition, 0, 0, [])
+        (start, stable_offset, end), table, claims = bounds, self._delivery.table, []
+        for number, one in subscribers_by_id(self._delivery, topic).items():
+            live, release_start = table.find(number), None
+            if live is None or (offset := live.native.kept_from(partition)) is None:
+                table.request_shard(number)
+                offset = None
+            elif self.releases(one, topic):
+                release_start = live.native.start_position(partition)
+            holds = one.config.hold_retention
+            claims.append(Claim("subscription", one.name, offset, 0, release_start, holds))
+        if stable_offset < end:
+            claims.append(Claim("transaction", "", stable_offset, holds_retention=True))
+        found = PartitionClaims(partition, start, end, claims)
+        held = self._engine.delay_hold(partition)
+        if held is not None and (offset := max(held, found.settled_offset or 0)) < end:
+            claims.append(Claim("delay", "", offset, holds_retention=True))
+        return found
+
+    def releases(self, subscription: SubscriptionInfo, topic: str) -> bool:
+        """Return True if a subscription's acknowledgements can cause a removal from a topic."""
+        releases_any = self._view.settings.any_subscription_releases
+        return releases_any or releases_messages(subscription, topic, self._rules)
+
+    def has_subscriptions(self, topic: str) -> bool:
+        """Return True if a subscription may read the topic. Any node knows this."""
+        return bool(subscribers_by_id(self._delivery, topic))
+
+    def waits_for_groups(self, topic: str) -> bool:
+        """Return True if a group's offset in the topic can keep messages from being removed."""
+        return self._engine.has_acknowledged_topic(topic) and self.has_subscriptions(topic)
+
+    async def with_groups(
+        self, found: Sequence[PartitionClaims], groups_max: int = 1
+    ) -> list[PartitionClaims]:
+        """Add the claims of each coordinator's ``groups_max`` slowest groups to results of ``local``.
+
+        Until an upgrade is finalized, a cluster node knows only the groups that it coordinates.
+        """
+        if not found:
+            return []
+        numbers: defaultdict[int, list[int]] = defaultdict(list)
+        for one in found:
+            numbers[one.partition[0]].append(one.partition[1])
+        query = FindGroupOffsets(dict(numbers), groups_max)
+        try:
+            responses = await self._ask_leaders(
+                ALL_SLOTS, lambda _: query, self._serve_group_offsets, dict[int, GroupOffsets], 0
+            )
+        except SprawlError:
+            return list(found)
+
+        def add_groups(one: PartitionClaims) -> PartitionClaims:
+            topic_id, number = one.partition
+            offsets = (each for it in responses for each in it.get(topic_id, {}).get(number, ()))
+            groups = [Claim("group", name, offset) for offset, name in sorted(offsets)]
+            return replace(one, claims=[*one.claims, *groups], has_all_groups=True)
+
+        return [add_groups(one) async for one in paced(found)]
+
+    def removable_ranges(
+        self, found: PartitionClaims, first: int, count_max: int
+    ) -> tuple[list[Range], int | None]:
+        """Return the released ranges at or above ``first`` that no claim needs, in order.
+
+        ``found`` is a result of ``with_groups``. The search ends after about ``count_max`` unsettled
+        messages, and then also returns the offset at which to continue.
+        """
+        if (release_start := found.release_start) is None:
+            return [], None
+        first = max(first, found.start, release_start)
+        end = found.needed_from("group", "transaction")
+        subscriptions = self._loaded_subscriptions(found.partition)
+        if first >= end or not subscriptions or None in subscriptions.values():
+            return [], None
+        ranges, next_offset = [(first, end)], end
+        for live in filter(None, subscriptions.values()):
+            settled, more = live.native.settled_ranges(found.partition, first, count_max)
+            ranges = intersect_ranges(ranges, settled)
+            next_offset = next_offset if more is None else min(next_offset, more)
+        return ranges, next_offset if next_offset < end else None
+
+    async def persist(self, found: Iterable[PartitionClaims]) -> None:
+        """Make the current progress of the partitions' subscriptions durable. Raises Timeout."""
+        writes = set()
+        async for one in paced(found):
+            for live in filter(None, self._loaded_subscriptions(one.partition).values()):
+                live.native.mark_dirty(one.partition)
+                writes.add(self._delivery.writer.write_soon(live))
+        for written in writes:
+            await asyncio.shield(written)
+        await self._disk_waits.synced(self._engine.mark())
+
+    async def of_topic(
+        self, name: str, below: Mapping[int, int] | None = None
+    ) -> list[PartitionClaims]:
+        """Return the claims on each partition of a topic, with their counts. Raises Unavailable.
+
+        ``below`` limits the counts to the messages below an offset, by partition. Until an upgrade
+        is finalized, a cluster node returns only what it knows itself, as incomplete.
+        """
+        if (known := self._engine.topic_id_and_partitions(name)) is None:
+            return []
+        topic_id, slots = known[0], {number: slot_of(name, number) for number in range(known[1])}
+
+        def query(led: Slots) -> FindClaims:
+            numbers = (number for number, slot in slots.items() if led >> slot & 1)
+            return FindClaims(topic_id, {one: (below or {}).get(one) for one in numbers})
+
+        responses = await self._ask_leaders(
+            slots_of(slots.values()),
+            query,
+            self._serve_claims,
+            list[PartitionClaims],
+            SHARD_LEADER_WAIT_S,
+        )
+        found = sorted((one for some in responses for one in some), key=lambda one: one.partition)
+        if self._delivery.positions.is_local or self._engine.supports(Feature.CLAIMS):
+            return found
+        return [replace(one, has_all_groups=False) for one in found]
+
+    async def serve(self, query: FindClaims | FindGroupOffsets) -> object:
+        """Handle a peer's query. Raises Unavailable or Timeout."""
+        if isinstance(query, FindClaims):
+            return await self._serve_claims(query)
+        return await self._serve_group_offsets(query)
+
+    async def _ask_leaders(
+        self,
+        slots: Slots,
+        query: Callable[[Slots], _Query],
+        serve_locally: Callable[[_Query], Awaitable[_T]],
+        kind: type[_T],
+        wait_s: float,
+    ) -> list[_T]:
+        """Return the response of each leader of ``slots``. Raises Unavailable or Timeout."""
+        router, responses = self._delivery.positions.router, []
+        if router is None or not self._engine.supports(Feature.CLAIMS):
+            # A cluster node that has just started has no links yet.
+            if router is None and self._delivery.table.served != ALL_SLOTS:
+                raise not_leader_error()
+            return [await serve_locally(query(slots))]
+
+        async def ask(node_id: str | None, led: Slots) -> None:
+            responses.append(await query_leader(router, node_id, led, query(led), kind))
+
+        await at_all_leaders(router, slots, ask, wait_s)
+        return responses
+
+    async def _serve_group_offsets(self, query: FindGroupOffsets) -> dict[int, GroupOffsets]:
+        found, served = {}, self._delivery.table.served
+        async for topic_id, numbers in paced(query.partitions.items()):
+            if (topic := topic_name(self._engine, topic_id)) is not None:
+                found[topic_id] = await slowest_groups(
+                    self._groups, self._delivery, topic, numbers, query.groups_max
+                )
+        if any(found.values()):
+            # A failover would undo a commit that is not durable yet.
+            await self._disk_waits.synced(self._engine.mark())
+        if served & ~self._delivery.table.served:
+            raise not_leader_error()
+        return found
+
+    async def _serve_claims(self, query: FindClaims) -> list[PartitionClaims]:
+        partitions = [(query.topic_id, number) for number in query.count_below]
+        for _ in range(_LOAD_POLLS_MAX):
+            found = [self.local(one) async for one in paced(partitions)]
+            if all(claim.offset is not None for one in found for claim in one.claims):
+                break
+            await asyncio.sleep(_LOAD_POLL_S)
+        found = await self.with_groups(found, _LISTED_GROUPS_MAX)
+        return [
+            self._with_counts(one, query.count_below[one.partition[1]])
+            async for one in paced(found)
+        ]
+
+    def _with_counts(self, found: PartitionClaims, below: int | None) -> PartitionClaims:
+        end = found.end if below is None else min(below, found.end)
+        subscriptions = self._loaded_subscriptions(found.partition)
+
+        def count(claim: Claim) -> int:
+            first = max(claim.offset or 0, found.start)
+            live = subscriptions.get(claim.name) if claim.kind == "subscription" else None
+            if live is None or first >= end:
+                return max(end - first, 0)
+            settled, _ = live.native.settled_ranges(found.partition, first, _COUNTED_MESSAGES_MAX)
+            return end - first - sum(b - a for a, b in intersect_ranges(settled, [(first, end)]))
+
+        return replace(found, claims=[replace(one, count=count(one)) for one in found.claims])
+
+    def _loaded_subscriptions(self, partition: Partition) -> dict[str, LiveSubscription | None]:
+        """Return a partition's subscriptions by name, with None for one whose progress is not here."""
+        topic, found = topic_name(self._engine, partition[0]), {}
+        for number, one in subscribers_by_id(self._delivery, topic).items() if topic else ():
+            live = self._delivery.table.find(number)
+            is_loaded = live is not None and live.native.serves(partition)
+            # A subscription that was deleted and created again briefly has two ids.
+            found[one.name] = live if is_loaded and one.name not in found else None
+        return found
