@@ -1,4 +1,4 @@
-"""Parse the counts, sizes and durations of settings and command-line options.
+"""Parse and format the counts, sizes and durations of settings and command-line options.
 
 Each parser raises ValueError with a predicate such as "is not a size". The caller prefixes the
 value and its source.
@@ -88,3 +88,31 @@ def approximate_duration(seconds: float) -> str:
         if seconds >= 3 * size:
             return f"{seconds / size:.0f} {unit}"
     return f"{seconds:.0f} s"
+
+
+def format_seconds(seconds: float) -> str:
+    """Format a duration in the units that ``parse_seconds`` accepts.
+
+    >>> format_seconds(90_000), format_seconds(7), format_seconds(0.5)
+    ('1d1h', '7s', '0.5s')
+    """
+    if seconds < 60:
+        return f"{seconds:g}s"
+    parts, rest = [], round(seconds)
+    for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
+        count, rest = divmod(rest, size)
+        if count:
+            parts.append(f"{count}{unit}")
+    return "".join(parts)
+
+
+def format_bytes(size: float) -> str:
+    """Format a size to four digits, in the units that ``parse_bytes`` accepts.
+
+    >>> format_bytes(1_536), format_bytes(10)
+    ('1.5KiB', '10 bytes')
+    """
+    for unit, power in (("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)):
+        if size >= 2**power:
+            return f"{size / 2**power:.4g}{unit}"
+    return "1 byte" if size == 1 else f"{size:g} bytes"

@@ -3,6 +3,7 @@
 import shutil
 import signal
 from typing import Any
+from unittest.mock import ANY
 
 import httpx
 import pytest
@@ -145,7 +146,12 @@ def test_a_paused_node_resumes(nodes: Nodes) -> None:
 def test_a_member_is_removed_permanently(nodes: Nodes) -> None:
     first, second = pair(nodes)
     removed = httpx.post(f"{first.url}/v1/cluster/members/two:remove", timeout=60)
-    assert removed.json() == {"node_id": "two", "status": "removed"}
+    assert removed.json() == {
+        "node_id": "two",
+        "status": "removed",
+        "dry_run": False,
+        "effects": ANY,
+    }
     assert ask(first, "/status")["cluster_members"] == ["one"]
     assert takes(first, "0")
     assert second.wait(60) == 1

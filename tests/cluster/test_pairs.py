@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import httpx
 import pytest
@@ -223,7 +224,12 @@ def test_the_survivor_continues_after_permanent_loss_of_its_peer(pair: Pair) -> 
     plain = httpx.post(f"{left.url}/v1/cluster/members/one:remove", timeout=60)
     assert (plain.status_code, plain.json()["code"]) == (409, "no_majority")
     assert "sprawlctl cluster remove one --force -n http://localhost:" in plain.json()["detail"]
-    assert remove(left, "one").json() == {"node_id": "one", "status": "removed"}
+    assert remove(left, "one").json() == {
+        "node_id": "one",
+        "status": "removed",
+        "dry_run": False,
+        "effects": ANY,
+    }
     store(left, "t", "1")
     # The survivor now runs alone and rejects the old node and its stale data.
     left.kill()
@@ -276,7 +282,12 @@ def test_a_wiped_node_rejoins_as_a_new_member(pair: Pair) -> None:
     shutil.rmtree(lost.directory)
     lost.start("/health")
     refusal(left)
-    assert remove(left, "two").json() == {"node_id": "two", "status": "removed"}
+    assert remove(left, "two").json() == {
+        "node_id": "two",
+        "status": "removed",
+        "dry_run": False,
+        "effects": ANY,
+    }
     until(lost.is_ready)
     until_both_replicate(pair)
     assert payloads(lost, "t") == ["0"]

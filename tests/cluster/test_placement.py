@@ -1,5 +1,7 @@
 """Replica placement, leader spreading and decommissioning, on real processes."""
 
+from unittest.mock import ANY
+
 import httpx
 import pytest
 
@@ -65,7 +67,12 @@ def test_a_decommissioned_node_confirms_its_own_removal(nodes):
     assert decommission(gone, gone.name).is_success
     until_settled(others)
     removed = httpx.post(f"{gone.url}/v1/cluster/members/{gone.name}:remove", timeout=60)
-    assert removed.json() == {"node_id": gone.name, "status": "removed"}
+    assert removed.json() == {
+        "node_id": gone.name,
+        "status": "removed",
+        "dry_run": False,
+        "effects": ANY,
+    }
     assert gone.wait(60) == 1
     for node in others:
         until(lambda node=node: len(ask(node, "/v1/cluster")["members"]) == 3)

@@ -5,6 +5,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import ANY
 
 import httpx
 import pytest
@@ -249,7 +250,12 @@ def test_a_disk_from_before_removal_is_stale(nodes: Nodes) -> None:
     three.stop()
     before = three.directory.rename(three.directory.with_suffix(".before"))
     removed = httpx.post(f"{one.url}/v1/cluster/members/three:remove", timeout=60)
-    assert removed.json() == {"node_id": "three", "status": "removed"}
+    assert removed.json() == {
+        "node_id": "three",
+        "status": "removed",
+        "dry_run": False,
+        "effects": ANY,
+    }
     three.start()
     until_all_replicate(made)
     published = Publisher()

@@ -19,11 +19,11 @@ from sprawl.broker.diagnosis.rules import (
 )
 from sprawl.broker.diagnosis.spelling import differs_by_substitution, similar_names
 from sprawl.broker.engine import Engine, PartitionInfo
-from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.monitoring import Diagnosis, DiagnosisPage, ListDiagnoses
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, totals
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions

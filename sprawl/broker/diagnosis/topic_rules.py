@@ -9,8 +9,8 @@ from msgspec import Struct
 
 from sprawl.broker.claims.model import Claim, PartitionClaims
 from sprawl.broker.diagnosis.findings import finding, format_messages
-from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.operations.requests.monitoring import Diagnosis
+from sprawl.broker.topics.retention import Retention
 from sprawl.limits import MIB
 
 # A partition may exceed its size or count limit by this factor before a delay is reported.

@@ -13,9 +13,9 @@ from sprawl.broker.claims.model import Claim
 from sprawl.broker.claims.service import Claims
 from sprawl.broker.diagnosis.topic_rules import TopicObservation, diagnose_topic, exceeds_limits
 from sprawl.broker.engine import Engine, TopicSummary
-from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.monitoring import Diagnosis
+from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError

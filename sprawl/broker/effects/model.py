@@ -12,7 +12,15 @@ from sprawl.errors import SprawlError
 
 EffectKind = Literal["delete", "skip", "redeliver", "stop", "unknown"]
 Resource = Literal[
-    "topic", "subscription", "webhook", "consumer_group", "schedule", "transaction", "cluster"
+    "topic",
+    "subscription",
+    "webhook",
+    "consumer_group",
+    "schedule",
+    "transaction",
+    "user",
+    "node",
+    "cluster",
 ]
 
 TIMEOUT_S: Final = 3.0
@@ -30,6 +38,7 @@ class Effect(Struct, frozen=True):
             comma-separated list.
         name: The name of the resource, or None if the caller may not see it.
         messages: The number of affected messages, or None if it is unknown or does not apply.
+            ``text`` says whether it is an estimate or an upper bound.
     """
 
     kind: EffectKind
@@ -37,6 +46,39 @@ class Effect(Struct, frozen=True):
     text: str
     name: str | None = None
     messages: int | None = None
+
+
+class Count(Struct, frozen=True):
+    """A number of things, which is false if it is 0. ``qualifier`` is empty if it is exact."""
+
+    value: int
+    qualifier: str = ""
+
+    def __bool__(self) -> bool:
+        return self.value > 0
+
+    def of(self, noun: str) -> str:
+        """Format the count with its unit.
+
+        >>> Count(1).of("message"), Count(85, "up to").of("unread message")
+        ('1 message', 'up to 85 unread messages')
+        """
+        return f"{self.qualifier} {self.value} {noun}{'s' * (self.value != 1)}".lstrip()
+
+
+class Subject(Struct, frozen=True):
+    """The resource that an effect concerns. ``name`` is None if the caller may not see it."""
+
+    resource: Resource
+    name: str | None
+
+    def __str__(self) -> str:
+        noun = self.resource.replace("_", " ")
+        return f"a {noun}" if self.name is None else f"{noun} {self.name}"
+
+    def effect(self, kind: EffectKind, text: str, count: Count | None = None) -> Effect:
+        """Return an effect on this resource."""
+        return Effect(kind, self.resource, text, self.name, None if count is None else count.value)
 
 
 class Effects:
@@ -72,18 +114,24 @@ class Effects:
 
     @asynccontextmanager
     async def computing(
-        self, resource: Resource, subject: str, name: str | None = None
+        self,
+        resource: Resource,
+        subject: str,
+        name: str | None = None,
+        raises: tuple[type[SprawlError], ...] = (),
     ) -> AsyncIterator[None]:
         """Run a block that adds effects, and call ``add_unknown`` if it fails or times out.
 
-        All blocks share one deadline. No failure propagates, because the change may be the way out
-        of a full disk or a leaked credential.
+        All blocks share one deadline. Only the errors in ``raises`` propagate, because the change
+        may be the way out of a full disk or a leaked credential.
         """
         if self._deadline is None:
             self._deadline = asyncio.get_running_loop().time() + TIMEOUT_S
         try:
             async with asyncio.timeout_at(self._deadline):
                 yield
+        except raises:
+            raise
         except (SprawlError, TimeoutError):
             self.add_unknown(resource, subject, name)
         except Exception:  # noqa: BLE001 - a bug in a preview must not block the change

@@ -9,8 +9,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from sprawl.broker.engine import Engine, TopicInfo
-from sprawl.broker.loss_warnings.rules import Retention
 from sprawl.broker.pacing import paced
+from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions

@@ -3,58 +3,16 @@
 A warning has no comma, because ``Sprawl-Warning`` is a comma-separated list.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Self
+from collections.abc import Iterator, Sequence
 
 from sprawl.broker.engine import PartitionInfo
 from sprawl.broker.operations.requests.subscriptions import TopicBacklog
+from sprawl.broker.topics.retention import Retention
 from sprawl.client.timestamps import format_timestamp
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.limits import LOSS_WARNING_S
-
-
-class Retention(NamedTuple):
-    """The settings that remove a topic's stored messages; 0 is unlimited.
-
-    A topic's TTL is not among them, because it applies only to later messages.
-    """
-
-    age_s: int
-    bytes_max: int
-    count_max: int
-    is_acknowledged: bool
-    compacts: bool
-
-    @classmethod
-    def of(cls, config: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> Self:
-        """Return what is in effect after ``changes`` to a topic's configuration."""
-        changes = changes or {}
-        policy = changes.get("cleanup_policy", config.get("cleanup_policy", "delete"))
-        if changes.get("compaction") == (policy == "delete"):
-            policy = "compact" if changes["compaction"] else "delete"
-        limits = {**config.get("retention", {}), **(changes.get("retention") or {})}
-        if policy == "compact":
-            limits = {}
-        age_s, bytes_max, count_max = (limits.get(one) or 0 for one in ("age_s", "bytes", "count"))
-        return cls(
-            age_s, bytes_max, count_max, bool(limits.get("acknowledged")), policy != "delete"
-        )
-
-    def stricter_than(self, old: "Retention") -> "Retention":
-        """Return only the settings that remove more than ``old`` does."""
-
-        def lowered(new: int, before: int) -> int:
-            return 0 if 0 < before <= new else new
-
-        return Retention(
-            lowered(self.age_s, old.age_s),
-            lowered(self.bytes_max, old.bytes_max),
-            lowered(self.count_max, old.count_max),
-            self.is_acknowledged and not old.is_acknowledged,
-            self.compacts and not old.compacts,
-        )
 
 
 def retention_losses(

@@ -14,10 +14,11 @@ import orjson
 from sprawl._native import topic_id_parse
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, TopicInfo
-from sprawl.broker.loss_warnings.rules import Retention, edit_losses, retention_losses
+from sprawl.broker.loss_warnings.rules import edit_losses, retention_losses
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.subscriptions import DescribeBacklog, TopicBacklog
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import partition_keys, refresh_topic
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.client.timestamps import milliseconds

@@ -39,9 +39,14 @@ from sprawl.delivery.schedules.table import Schedule
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict, InvalidRequest, NotFound, TooLarge
+from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, TooLarge
 from sprawl.features import Feature, require_feature
-from sprawl.limits import KEY_BYTES_MAX, SCHEDULE_DEDUP_WINDOW_S_MIN, SCHEDULE_PAYLOAD_BYTES_MAX
+from sprawl.limits import (
+    KEY_BYTES_MAX,
+    SCHEDULE_DEDUP_WINDOW_S_MIN,
+    SCHEDULE_PAYLOAD_BYTES_MAX,
+    SCHEDULES_MAX,
+)
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -90,6 +95,31 @@ class ScheduleAdmin:
         pages = await asyncio.gather(*(self._router.run(one, caller) for one in requests))
         found = sorted((one for page in pages for one in page), key=attrgetter("name"))
         return found[:limit], found[limit - 1].name if len(found) > limit else None
+
+    async def find(
+        self, *, topic: str = "", author: str = "", prefix: str = ""
+    ) -> list[ScheduleStatus]:
+        """Return all schedules that match, in name order. Raises NotAvailable or Unavailable."""
+        cluster = self._node_view.cluster
+        by_leader = cluster.slots_by_leader()
+        if by_leader.keys() - {self._node_view.node_id}:
+            # An older node would ignore the filters.
+            require_feature(cluster, Feature.PREVIEWS, "previewing a change of schedules")
+        requests = (
+            ListSchedules(slots, prefix, "", SCHEDULES_MAX, topic, author)
+            for slots in by_leader.values()
+        )
+        pages = await asyncio.gather(*map(self._router.run, requests))
+        return sorted((one for page in pages for one in page), key=attrgetter("name"))
+
+    async def check_delete(self, caller: Caller, name: str) -> None:
+        """Raise the error that deleting a schedule would, and change nothing."""
+        await self._router.run(DescribeSchedule(name), caller)
+        if (principal := caller.principal) is None or principal.admin:
+            return
+        own = await self.find(author=principal.name, prefix=name)
+        if not (rights.may_publish_any(principal) and any(one.name == name for one in own)):
+            raise _not_author_error(principal, name)
 
     async def execute(self, operation: ScheduleOperation, principal: Principal | None) -> object:
         """Run an operation with the rights of ``principal``. A change is durable when it returns."""
@@ -140,6 +170,8 @@ class ScheduleAdmin:
             if one.slot in slots
             and name > request.after
             and name.startswith(request.prefix)
+            and request.topic in ("", one.definition.config.topic)
+            and request.author in ("", one.definition.author)
             and _may_see(principal, one)
         )
         found = (_status(self._table.by_name[name]) for name in nsmallest(request.limit, names))
@@ -208,5 +240,8 @@ def _may_see(principal: Principal | None, schedule: Schedule) -> bool:
 
 def _require_author(principal: Principal | None, schedule: Schedule) -> None:
     if not _is_author(principal, schedule):
-        name = schedule.definition.name
-        raise rights.forbidden(principal, f"change schedule {name!r}, which is not its own")
+        raise _not_author_error(principal, schedule.definition.name)
+
+
+def _not_author_error(principal: Principal | None, name: str) -> NotAllowed:
+    return rights.forbidden(principal, f"change schedule {name!r}, which is not its own")

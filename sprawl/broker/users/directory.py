@@ -70,6 +70,13 @@ class UserDirectory:
             self.check_name(name)
         return (await self.write(names, edit)).before
 
+    async def plan(self, name: str, edit: Edit) -> UserUpdate:
+        """Return what ``write`` would do to one user, and change nothing."""
+        require_feature(self._view.cluster, Feature.USERS, "storing users in the cluster")
+        await self.refresh()
+        old = self.records.get(name) or UserRecord(name)
+        return UserUpdate({name: old}, {name: edit(old)}, [])
+
     async def write(self, names: Collection[str], edit: Edit) -> UserUpdate:
         """Edit some users with one compare-and-swap, and wait for the connected nodes.
 

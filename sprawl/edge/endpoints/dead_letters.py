@@ -6,6 +6,7 @@ from typing import Final
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
+from sprawl.edge.schemas.effects import Preview
 from sprawl.edge.schemas.explain import (
     Cancellation,
     CancelRequest,
@@ -159,10 +160,11 @@ def endpoints() -> Iterator[Endpoint]:
         permission="own",
         handler=dead_letters.purge,
         request=DeadLetterRequest,
-        responses={200: DeadLetterJob},
+        responses={200: DeadLetterJob | Preview},
         errors=(*_JOB_ERRORS, "forbidden"),
         guard="local",
         since="0.2.0",
+        has_preview=True,
     )
     yield Endpoint(
         method="GET",

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Final, Literal
 
 from msgspec import Meta, Struct
 
-from sprawl.edge.access.permissions import Permission
+from sprawl.broker.operation_table.permissions import Permission
 from sprawl.edge.request.call import Handler
 from sprawl.edge.request.problems import ErrorFormat
 from sprawl.edge.schemas.effects import Preview

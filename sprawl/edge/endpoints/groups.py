@@ -59,6 +59,7 @@ def endpoints() -> Iterator[Endpoint]:
         responses={204: None},
         errors=("group_not_found", "group_not_empty", "invalid_parameter"),
         since="0.2.0",
+        has_preview=True,
     )
     yield Endpoint(
         method="POST",
@@ -67,7 +68,6 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Move a consumer group without members to a time or an offset.",
         permission="consume",
         handler=group_reset.reset,
-        parameters=(Parameter("dry_run", bool, "Only return the offsets, and change nothing."),),
         request=OffsetReset,
         responses={200: OffsetChanges},
         errors=(
@@ -83,6 +83,7 @@ def endpoints() -> Iterator[Endpoint]:
             "not_available",
         ),
         since="0.5.0",
+        has_preview=True,
     )
     yield Endpoint(
         method="GET",

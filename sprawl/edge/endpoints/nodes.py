@@ -107,6 +107,7 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: responses.Clock},
         errors=("forbidden",),
         guard="local",
+        has_preview=True,
     )
     yield Endpoint(
         method="GET",
@@ -206,6 +207,7 @@ def endpoints() -> Iterator[Endpoint]:
             "publish_timeout",
         ),
         guard="local",
+        has_preview=True,
     )
     yield Endpoint(
         method="POST",
@@ -229,6 +231,7 @@ def endpoints() -> Iterator[Endpoint]:
         errors=("last_replica", "older_version", "unavailable", "not_available"),
         guard="local",
         since="0.3.0",
+        has_preview=True,
     )
     yield Endpoint(
         method="POST",

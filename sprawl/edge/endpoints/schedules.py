@@ -66,4 +66,5 @@ def endpoints() -> Iterator[Endpoint]:
         responses={204: None},
         errors=("invalid_parameter", "older_version", "schedule_not_found"),
         since="0.3.0",
+        has_preview=True,
     )

@@ -62,6 +62,7 @@ def endpoints() -> Iterator[Endpoint]:
         request=schemas.UserPatch,
         responses={200: schemas.ChangedUser},
         errors=(*change_errors, "user_not_found"),
+        has_preview=True,
     )
     yield endpoint(
         method="POST",
@@ -72,6 +73,7 @@ def endpoints() -> Iterator[Endpoint]:
         request=schemas.Rotation,
         responses={200: schemas.ChangedUser},
         errors=(*change_errors, "user_not_found"),
+        has_preview=True,
     )
     yield endpoint(
         method="DELETE",
@@ -81,4 +83,5 @@ def endpoints() -> Iterator[Endpoint]:
         handler=users.revoke,
         responses={200: schemas.UserPropagation},
         errors=(*errors, "user_conflict", "user_not_found"),
+        has_preview=True,
     )

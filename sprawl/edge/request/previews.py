@@ -5,7 +5,8 @@ applies the change unless ``is_dry_run``. Every release rejects an unknown param
 route, so an older node never applies a dry run.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from msgspec import to_builtins
 from starlette.responses import Response
@@ -14,6 +15,10 @@ from sprawl.broker.effects.model import Effects
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.query import flag
+
+# These leave space for other warnings, and keep the header within the buffer of a proxy.
+_WARNINGS_MAX: Final = 6
+_WARNING_LENGTH_MAX: Final = 400
 
 
 def is_dry_run(call: Call) -> bool:
@@ -28,15 +33,20 @@ def effects_response(
 
     A dry run always gets 200. A 204 gets a body only with ``Prefer: return=representation``.
     """
-    # A consumer group's name may contain any character.
-    call.warnings.extend(
-        text.encode("unicode_escape").decode().replace(",", r"\x2c") for text in effects.texts
-    )
+    call.warnings.extend(_header_texts(effects.texts))
     is_dry = is_dry_run(call)
     if status == 204 and not (is_dry or _prefers_representation(call)):
         return Response(status_code=204)
     fields = {**(document or {}), "dry_run": is_dry, "effects": to_builtins(list(effects))}
     return json_response(fields, 200 if is_dry or status == 204 else status)
+
+
+def _header_texts(texts: Sequence[str]) -> list[str]:
+    """Shorten the list, and escape it, because a group's name may contain any character."""
+    if len(texts) > _WARNINGS_MAX:
+        texts = [*texts[: _WARNINGS_MAX - 1], f"and {len(texts) - _WARNINGS_MAX + 1} more effects"]
+    escaped = (one.encode("unicode_escape").decode().replace(",", r"\x2c") for one in texts)
+    return [one[:_WARNING_LENGTH_MAX] for one in escaped]
 
 
 def _prefers_representation(call: Call) -> bool:

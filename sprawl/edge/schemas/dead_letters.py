@@ -6,6 +6,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from sprawl import limits
 from sprawl.broker.dead_letters.redrive_ledger import Action, State
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time, TopicName
 from sprawl.edge.schemas.responses import Message
 
@@ -36,7 +37,7 @@ class DeadLetterRequest(Struct, forbid_unknown_fields=True):
     id: _Id | UnsetType = UNSET
 
 
-class DeadLetterJob(TypedDict):
+class DeadLetterJob(WithEffects):
     """A redrive or purge. It has `scanned` of `total` offsets and handled `messages` letters."""
 
     id: str

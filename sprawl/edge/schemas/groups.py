@@ -6,6 +6,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.broker.groups.report import State
 from sprawl.edge.schemas.diagnosis import Diagnosis
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Seconds, Time
 from sprawl.limits import OFFSET_MAX, PARTITIONS_MAX, TOPIC_BYTES_MAX
 
@@ -111,7 +112,7 @@ class OffsetChange(TypedDict):
     end_offset: Count
 
 
-class OffsetChanges(TypedDict):
+class OffsetChanges(WithEffects):
     """The result of a reset, or its preview."""
 
     offsets: list[OffsetChange]

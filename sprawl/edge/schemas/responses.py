@@ -272,7 +272,7 @@ class Verdicts(TypedDict):
     results: list[AckResult]
 
 
-class Clock(TypedDict):
+class Clock(WithEffects):
     """The node's time compared with the wall clock."""
 
     node_time: Time
@@ -455,7 +455,7 @@ class Upgrade(TypedDict):
     feature_level: Count
 
 
-class DataLossAccepted(TypedDict):
+class DataLossAccepted(WithEffects):
     """The number of slots that may have lost messages, and the topics with a partition in them."""
 
     slots: Count
@@ -463,7 +463,7 @@ class DataLossAccepted(TypedDict):
     affected_topics_count: Count
 
 
-class MemberMarked(TypedDict):
+class MemberMarked(WithEffects):
     """The status of a member after a drain, decommission or remove request.
 
     After a forced removal, `detail` says what may be lost and `affected_topics` names topics with a

@@ -5,6 +5,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.edge.schemas.credentials import Quotas, QuotaUsage
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import COLD_BODY_BYTES_MAX, TOPIC_BYTES_MAX, TTL_S_MAX
 from sprawl.security.rules import QUOTA_MAX
@@ -113,7 +114,7 @@ class UserPage(TypedDict):
     next_page_token: str | None
 
 
-class UserPropagation(TypedDict):
+class UserPropagation(WithEffects):
     """The members that have not confirmed a change. Each applies it within its `-userCacheTtl`."""
 
     unconfirmed_nodes: list[str]

@@ -6,6 +6,7 @@ from itertools import chain, groupby
 
 from starlette.responses import Response
 
+from sprawl.broker.effects.cluster import preview_data_loss, preview_member_removal
 from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
@@ -14,8 +15,9 @@ from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import flag
-from sprawl.errors import NotAvailable
+from sprawl.errors import NotAvailable, NotFound
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.model import start_of
@@ -167,8 +169,14 @@ async def slots(call: Call) -> Response:
 
 async def remove(call: Call) -> Response:
     """Remove a member permanently. It can rejoin only as a new node."""
-    node_id = call.path["id"]
-    removal = await _require_cluster(call).remove(node_id, is_forced=flag(call.query, "force"))
+    node_id, is_forced, peers = call.path["id"], flag(call.query, "force"), _require_cluster(call)
+    cluster = call.view.cluster
+    effects = preview_member_removal(node_id, cluster.slots(), is_forced=is_forced)
+    if is_dry_run(call):
+        if all(member.node_id != node_id for member in cluster.members):
+            raise NotFound(f"{node_id} is not a member", code="member_not_found")
+        return effects_response(call, effects, {"node_id": node_id, "status": "unchanged"})
+    removal = await peers.remove(node_id, is_forced=is_forced)
     status = "pending" if removal.is_pending else "removed"
     fields: dict[str, object] = {"node_id": node_id, "status": status}
     if removal.detail:
@@ -177,7 +185,7 @@ async def remove(call: Call) -> Response:
         topics = await topics_in_slots(call.engine, slots)
         fields["affected_topics"] = topics[:TOPIC_NAMES_LISTED_MAX]
         fields["affected_topics_count"] = len(topics)
-    return json_response(fields, 202 if removal.is_pending else 200)
+    return effects_response(call, effects, fields, 202 if removal.is_pending else 200)
 
 
 async def drain(call: Call) -> Response:
@@ -197,15 +205,18 @@ async def decommission(call: Call) -> Response:
 
 async def accept_data_loss(call: Call) -> Response:
     """Let the slots that wait for corrupt logs continue from the replicas that remain."""
-    slots = await _require_cluster(call).accept_data_loss()
+    peers = _require_cluster(call)
+    if is_dry_run(call):
+        slots = set(call.view.cluster.slots_by_leader().get(None, ()))
+    else:
+        slots = await peers.accept_data_loss()
     topics = await topics_in_slots(call.engine, slots) if slots else []
-    return json_response(
-        {
-            "slots": len(slots),
-            "affected_topics": topics[:TOPIC_NAMES_LISTED_MAX],
-            "affected_topics_count": len(topics),
-        }
-    )
+    fields = {
+        "slots": len(slots),
+        "affected_topics": topics[:TOPIC_NAMES_LISTED_MAX],
+        "affected_topics_count": len(topics),
+    }
+    return effects_response(call, preview_data_loss(len(slots)), fields)
 
 
 async def upgrade(call: Call) -> Response:

@@ -11,8 +11,9 @@ from starlette.responses import Response
 
 from sprawl._native import cursor_decode
 from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
+from sprawl.broker.effects.messages import preview_dead_letter_purge
 from sprawl.broker.engine import Engine
-from sprawl.broker.subscriptions.access import may_read_dead_letters
+from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
 from sprawl.decoding import prepared
@@ -20,6 +21,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.dead_letters import DeadLetterRequest
 from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
@@ -51,12 +53,18 @@ async def page(call: Call) -> Response:
 
 async def redrive(call: Call) -> Response:
     """Start returning dead letters to their subscription."""
-    return await _start_job(call, "redrive")
+    return json_response(await _start_job(call, *_read_job(call, "redrive")))
 
 
 async def purge(call: Call) -> Response:
     """Start discarding dead letters."""
-    return await _start_job(call, "purge")
+    (spec, job_id), live = _read_job(call, "purge"), _subscription(call)
+    effects = await preview_dead_letter_purge(call.broker, live, spec, _readable_topics(call, live))
+    if is_dry_run(call):
+        return effects_response(call, effects)
+    # The subscription may have been replaced during the wait.
+    require_own(call.principal, call.broker.delivery, live.name)
+    return effects_response(call, effects, await _start_job(call, spec, job_id))
 
 
 async def cancel(call: Call) -> Response:
@@ -69,40 +77,47 @@ async def cancel(call: Call) -> Response:
 
 async def status(call: Call) -> Response:
     """Return the progress of the latest redrive or purge."""
+    return json_response(await _describe_job(call))
+
+
+async def _describe_job(call: Call) -> dict[str, object]:
     live = _subscription(call)
     job = (await call.broker.redrives.ledger(live)).job
     if job is None:
         raise NotFound(f"subscription {live.name} has had no redrive or purge")
     spans = [span for scan in job.scans for span in scan.spans]
-    return json_response(
-        {
-            "id": job.id,
-            "state": job.state,
-            "messages": job.messages,
-            "scanned": sum(span.next - span.start for span in spans),
-            "total": sum(span.end - span.start for span in spans),
-            **msgspec.to_builtins(job.spec, order="deterministic"),
-            "started": rfc3339(job.started_ns),
-            "finished": rfc3339_or_none(job.finished_ns),
-            "error": job.error,
-        }
-    )
+    return {
+        "id": job.id,
+        "state": job.state,
+        "messages": job.messages,
+        "scanned": sum(span.next - span.start for span in spans),
+        "total": sum(span.end - span.start for span in spans),
+        **msgspec.to_builtins(job.spec, order="deterministic"),
+        "started": rfc3339(job.started_ns),
+        "finished": rfc3339_or_none(job.finished_ns),
+        "error": job.error,
+    }
 
 
-async def _start_job(call: Call, action: Action) -> Response:
+def _read_job(call: Call, action: Action) -> tuple[JobSpec, str | None]:
     request = decode(call.body, DeadLetterRequest)
     selection = msgspec.convert(msgspec.to_builtins(request.filter), prepared(Selection))
-    spec = JobSpec(action, selection, request.limit or None, request.rate or None)
+    return JobSpec(
+        action, selection, request.limit or None, request.rate or None
+    ), request.id or None
+
+
+async def _start_job(call: Call, spec: JobSpec, job_id: str | None) -> dict[str, object]:
     await flush_dead_letters(call.broker.delivery, _subscription(call).name)
     live = _subscription(call)
     runner = call.broker.redrives.runner(live)
-    await runner.start(spec, request.id or None, _readable_topics(call, live))
+    await runner.start(spec, job_id, _readable_topics(call, live))
     try:
         await runner.wait(_JOB_WAIT_S)
-        return await status(call)
+        return await _describe_job(call)
     except Unavailable as error:
         # That error would wrongly tell the client that nothing changed.
-        detail = f"the {action} has started, but its progress is unknown: {error.detail}"
+        detail = f"the {spec.action} has started, but its progress is unknown: {error.detail}"
         raise Timeout(detail, code="leader_lost") from error
 
 

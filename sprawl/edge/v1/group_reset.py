@@ -14,9 +14,12 @@ from msgspec import UNSET
 from msgspec.structs import replace
 from starlette.responses import Response
 
+from sprawl.broker.effects.groups import preview_group_reset
+from sprawl.broker.effects.model import Effects
 from sprawl.broker.groups.access import require_group
 from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.groups.report import Bounds, PartitionReport, fetch_bounds, report_group
+from sprawl.broker.subscriptions.access import require_manage
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.delivery.groups.offsets import (
     Commit,
@@ -25,9 +28,8 @@ from sprawl.delivery.groups.offsets import (
     is_name_too_long,
 )
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.request.query import flag
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.schemas.groups import OffsetChange, OffsetReset
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.features import Feature, require_feature
@@ -48,24 +50,26 @@ class _Position(NamedTuple):
 async def reset(call: Call) -> Response:
     """Set a group's offsets, or only return the changes. Runs on the group's coordinator."""
     name, broker = call.path["group"], call.broker
-    request, is_dry_run = decode(call.body, OffsetReset), flag(call.query, "dry_run")
+    request, is_dry = decode(call.body, OffsetReset), is_dry_run(call)
     if is_name_too_long(name):
         detail = f"the group name exceeds {GROUP_NAME_LENGTH_MAX} bytes"
         raise InvalidRequest(detail, code="invalid_parameter")
-    changes = await _plan_changes(call, _select_positions(call, request))
+    changes, effects = await _plan_changes(call, _select_positions(call, request))
     commits: dict[str, dict[int, Commit]] = {}
     for one in changes:
         commits.setdefault(one["topic"], {})[one["partition"]] = Commit(one["offset"])
     # During each wait, a member may join or the group may move.
     _require_resettable(call, commits)
-    if not is_dry_run:
+    if group_subscription_name(name) in broker.delivery:
+        require_manage(call.principal, broker.delivery, group_subscription_name(name))
+    if not is_dry:
         await seek_shared_subscription(
             call.principal, broker.delivery, broker.groups, name, commits
         )
         _require_resettable(call, commits)
         broker.groups.store_offsets(name, commits)
         await broker.wait_durable()
-    return json_response({"offsets": changes})
+    return effects_response(call, effects, {"offsets": changes})
 
 
 def _require_resettable(call: Call, topics: Collection[str]) -> None:
@@ -125,7 +129,7 @@ def _parse_position(text: str, now_ns: int) -> _Position:
 
 async def _plan_changes(
     call: Call, positions: Mapping[_Partition, _Position]
-) -> list[OffsetChange]:
+) -> tuple[list[OffsetChange], Effects]:
     bounds = await _fetch_bounds(call, positions)
     queries = {
         (topic, number): (bounds[topic][number].target, one.value)
@@ -150,7 +154,8 @@ async def _plan_changes(
                 "end_offset": known.end,
             }
         )
-    return changes
+    new = {(one["topic"], one["partition"]): one["offset"] for one in changes}
+    return changes, preview_group_reset(call.path["group"], previous, new, bounds)
 
 
 async def _fetch_bounds(call: Call, partitions: Collection[_Partition]) -> Bounds:

@@ -5,6 +5,7 @@ from typing import cast
 from msgspec import structs
 from starlette.responses import Response
 
+from sprawl.broker.effects.groups import preview_group_delete
 from sprawl.broker.groups.access import require_delete_group, require_describe_group
 from sprawl.broker.groups.listing import next_page_token
 from sprawl.broker.groups.report import (
@@ -18,6 +19,7 @@ from sprawl.broker.operations.requests.groups import GroupEntry, ListGroups
 from sprawl.delivery.groups.offsets import group_not_found, group_subscription_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import flag, integer
 from sprawl.edge.schemas.groups import (
     ConsumerGroup,
@@ -90,12 +92,24 @@ async def get(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete a group and its offsets."""
-    name = call.path["group"]
-    call.broker.delivery.require_local_slot(group_subscription_name(name))
-    require_delete_group(call.principal, call.broker.authenticator, call.broker.groups, name)
-    call.broker.groups.delete(name, force=flag(call.query, "force"))
-    await call.broker.wait_durable()
-    return Response(status_code=204)
+    name, broker, is_forced = call.path["group"], call.broker, flag(call.query, "force")
+
+    def check() -> None:
+        broker.delivery.require_local_slot(group_subscription_name(name))
+        require_delete_group(call.principal, broker.authenticator, broker.groups, name)
+        if not broker.groups.exists(name):
+            raise group_not_found(name)
+        if not is_forced:
+            broker.groups.require_no_members(name)
+
+    check()
+    effects = await preview_group_delete(broker, call.principal, name)
+    if not is_dry_run(call):
+        # During the wait, the group may have moved or changed.
+        check()
+        broker.groups.delete(name, force=is_forced)
+        await broker.wait_durable()
+    return effects_response(call, effects, status=204)
 
 
 def _summary(group: GroupEntry) -> GroupSummary:

@@ -7,12 +7,14 @@ import msgspec
 from starlette.responses import Response
 
 from sprawl.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
+from sprawl.broker.effects.cluster import preview_clock_accept
 from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.clock import SECOND_NS
 from sprawl.decoding import prepared
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import choice, integer
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.features import Feature
@@ -57,8 +59,10 @@ def get(call: Call) -> Response:
 
 async def accept_clock(call: Call) -> Response:
     """Make the node's message clock follow the wall clock, and return the new clock state."""
-    await call.view.accept_clock()
-    return json_response(_clock(call.view.clock_state()))
+    effects = preview_clock_accept(call.view.clock_state())
+    if not is_dry_run(call):
+        await call.view.accept_clock()
+    return effects_response(call, effects, _clock(call.view.clock_state()))
 
 
 def _clock(state: ClockState) -> dict[str, object]:

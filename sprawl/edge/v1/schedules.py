@@ -8,6 +8,7 @@ import orjson
 from msgspec import UNSET
 from starlette.responses import Response
 
+from sprawl.broker.effects.schedules import preview_schedule_delete
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.schedules import (
     DeleteSchedule,
@@ -22,6 +23,7 @@ from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import convert, parse
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.schedules import ScheduleRequest
 from sprawl.errors import InvalidRequest
@@ -43,8 +45,13 @@ async def get(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete a schedule. The messages that it has published remain."""
-    await call.broker.operations.run(DeleteSchedule(_name(call)), _caller(call))
-    return Response(status_code=204)
+    name, caller = _name(call), _caller(call)
+    effects = await preview_schedule_delete(call.broker, name)
+    if is_dry_run(call):
+        await call.broker.schedules.check_delete(caller, name)
+    else:
+        await call.broker.operations.run(DeleteSchedule(name), caller)
+    return effects_response(call, effects, status=204)
 
 
 async def page(call: Call) -> Response:

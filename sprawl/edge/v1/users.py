@@ -8,12 +8,15 @@ from dataclasses import asdict
 from msgspec import UNSET, structs, to_builtins
 from starlette.responses import Response
 
+from sprawl.broker.effects.model import Effects
+from sprawl.broker.effects.users import preview_user_change
 from sprawl.broker.pacing import paced
-from sprawl.broker.users.directory import UserDirectory
+from sprawl.broker.users.directory import UserDirectory, UserUpdate
 from sprawl.clock import SECOND_NS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import integer
 from sprawl.edge.request.user_edits import Secret, new_secret, with_fields, with_secret
 from sprawl.edge.schemas.users import NewUser, Rotation, UserFields, UserImport, UserPatch
@@ -79,7 +82,9 @@ async def create(call: Call) -> Response:
             raise Conflict(detail, code="user_conflict")
         return new
 
-    return await _change(users, request.name, apply, secret.token, 201)
+    users.check_name(request.name)
+    update = await users.write([request.name], apply)
+    return _not_cached(json_response(_changed_user(users, request.name, update, secret.token), 201))
 
 
 async def edit(call: Call) -> Response:
@@ -91,7 +96,7 @@ async def edit(call: Call) -> Response:
             old if name == ALL_USERS else _require_existing(old), request, request.mode
         )
 
-    return await _change(users, name, apply)
+    return await _change(call, users, name, apply)
 
 
 async def rotate(call: Call) -> Response:
@@ -107,15 +112,16 @@ async def rotate(call: Call) -> Response:
         rotated = with_secret(old, secret, request.overlap_s)
         return with_fields(rotated, UserFields(expires=request.expires))
 
-    return await _change(users, name, apply, secret.token)
+    return await _change(call, users, name, apply, secret.token)
 
 
 async def revoke(call: Call) -> Response:
     """Delete a user."""
     users, name = _directory(call), call.path["user"]
-    users.check_name(name)
-    update = await users.write([name], lambda old: UserRecord(_require_existing(old).name))
-    return json_response({"unconfirmed_nodes": update.unconfirmed_nodes})
+    update, effects = await _apply(
+        call, users, name, lambda old: UserRecord(_require_existing(old).name)
+    )
+    return effects_response(call, effects, {"unconfirmed_nodes": update.unconfirmed_nodes})
 
 
 async def import_rules(call: Call) -> Response:
@@ -201,13 +207,32 @@ async def _prepare_secret(
     return current, secret
 
 
-async def _change(
-    users: UserDirectory, name: str, apply: Edit, token: str = "", status: int = 200
-) -> Response:
+async def _apply(
+    call: Call, users: UserDirectory, name: str, apply: Edit
+) -> tuple[UserUpdate, Effects]:
+    """Change a user, unless this is a dry run. The effects come last, so they delay no revocation."""
     users.check_name(name)
-    update = await users.write([name], apply)
+    update = await (users.plan(name, apply) if is_dry_run(call) else users.write([name], apply))
+    return update, await preview_user_change(call.broker, update.before[name], update.after[name])
+
+
+async def _change(
+    call: Call, users: UserDirectory, name: str, apply: Edit, token: str = ""
+) -> Response:
+    update, effects = await _apply(call, users, name, apply)
+    if is_dry_run(call):
+        update, token = update._replace(after=update.before), ""
+    return _not_cached(effects_response(call, effects, _changed_user(users, name, update, token)))
+
+
+def _changed_user(
+    users: UserDirectory, name: str, update: UserUpdate, token: str
+) -> dict[str, object]:
     body = _summary(users, update.after[name]) | {"unconfirmed_nodes": update.unconfirmed_nodes}
-    response = json_response(body | ({"token": token} if token else {}), status)
+    return body | ({"token": token} if token else {})
+
+
+def _not_cached(response: Response) -> Response:
     response.headers["Cache-Control"] = "no-store"
     return response
 

@@ -1,5 +1,7 @@
 """``/v1/node`` and the clock of a node."""
 
+from unittest.mock import ANY
+
 import httpx
 import pytest
 
@@ -26,4 +28,4 @@ async def test_suspect_clock_is_reported_and_only_accepted_locally(
         after = (await http.get("/v1/node")).json()["clock"]
     assert after["suspect"] == (status == 403)
     if status == 200:
-        assert response.json() == after
+        assert response.json() == after | {"dry_run": False, "effects": ANY}

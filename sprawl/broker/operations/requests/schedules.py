@@ -37,13 +37,18 @@ class DeleteSchedule(Operation[None], tag=15, frozen=True):
     name: str
 
 
-class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True):
-    """List the schedules in ``slots``, which one node must serve, without their messages."""
+class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True, omit_defaults=True):
+    """List the schedules in ``slots``, which one node must serve, without their messages.
+
+    A ``topic`` or an ``author`` needs ``Feature.PREVIEWS``.
+    """
 
     slots: Annotated[list[Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]], Meta(min_length=1)]
     prefix: str
     after: str
     limit: Annotated[int, Meta(ge=1)]
+    topic: str = ""
+    author: str = ""
 
 
 ScheduleOperation = PutSchedule | DescribeSchedule | DeleteSchedule | ListSchedules

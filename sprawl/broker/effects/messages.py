@@ -1,0 +1,100 @@
+"""The effects of cancelling a message, purging dead letters and aborting a transaction."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from sprawl.broker.dead_letters.redrive_ledger import JobSpec, Selection
+from sprawl.broker.effects.model import Count, Effects, Subject
+from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operations.requests.subscriptions import CancelResult, ExplainDelivery
+from sprawl.broker.operations.requests.transactions import TransactionDescription
+from sprawl.broker.services import BrokerServices
+from sprawl.broker.topics.stats import current_topic
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import Unavailable
+from sprawl.features import Feature, require_feature
+
+_PAGES_READ_MAX: Final = 40
+_CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
+    **dict.fromkeys(("waiting", "delayed", "blocked", "cancelled"), "cancelled"),
+    "leased": "leased",
+    "unknown": "uncertain",
+}
+
+
+async def predict_cancel(
+    broker: BrokerServices, message_id: str, names: Sequence[str]
+) -> dict[str, CancelResult]:
+    """Return the results that ``Cancellation.cancel`` would have now. Raises as it does."""
+    require_feature(broker.engine, Feature.CANCELLATION, "a cancellation")
+    results: dict[str, CancelResult] = {}
+    for name in sorted(names):
+        found = await broker.operations.run(ExplainDelivery(name, message_id))
+        results[name] = _CANCEL_RESULT_BY_STATE.get(found.state, "settled")
+    return results
+
+
+def cancel_effects(results: Mapping[str, CancelResult]) -> Effects:
+    """Return the effects of a cancellation with these results by subscription."""
+    names = (name for name, result in results.items() if result in ("cancelled", "uncertain"))
+    return Effects(
+        subject.effect("skip", f"{subject} does not deliver the cancelled message", Count(1))
+        for subject in (Subject("subscription", name) for name in names)
+    )
+
+
+def preview_abort(transaction: TransactionDescription) -> Effects:
+    """Return the effects of aborting a transaction."""
+    if transaction.state != "Ongoing":
+        return Effects()
+    subject = Subject("transaction", transaction.transactional_id)
+    partitions = Count(len(transaction.partitions)).of("partition")
+    text = (
+        f"{subject} is aborted: its messages in {partitions} are discarded and its producer fails"
+    )
+    return Effects([subject.effect("delete", text)])
+
+
+async def preview_dead_letter_purge(
+    broker: BrokerServices, live: LiveSubscription, spec: JobSpec, topics: Sequence[str]
+) -> Effects:
+    """Return the effects of purging a subscription's dead letters in ``topics``."""
+    effects, subject = Effects(), Subject("subscription", live.name)
+    async with effects.computing("subscription", f"the dead letters of {subject}", live.name):
+        count, qualifier = None, ""
+        if spec.filter != Selection() or len(topics) < len(live.dead_letter_topics):
+            count = await _count_matching_letters(broker, live, spec.filter, topics)
+            qualifier = "up to" if count is None else ""
+        if count is None and (count := await broker.dead_letter_depth.measure(live)) is None:
+            raise Unavailable("the dead letters are still being counted")
+        if purged := Count(min(count, spec.limit or count), qualifier):
+            text = f"the purge removes {purged.of('dead letter')} of {subject}"
+            effects.add(subject.effect("delete", text, purged))
+    return effects
+
+
+async def _count_matching_letters(
+    broker: BrokerServices, live: LiveSubscription, selection: Selection, topics: Sequence[str]
+) -> int | None:
+    """Count the pending dead letters that match, or return None if there are too many to read."""
+    ledger, headers = await broker.redrives.ledger(live), {"dead-letter-subscription": live.name}
+    count = pages = 0
+    for name in topics:
+        if (topic := await current_topic(broker.engine, broker.partitions, name)) is None:
+            continue
+        for one in topic["partitions"]:
+            handled = ledger.handled_offsets(topic["topic_id"], one["partition"])
+            offset, end = one["low_offset"], one.get("last_stable_offset", one["high_offset"])
+            while one["records"] and (offset := handled.next_missing(offset)) < end:
+                if (pages := pages + 1) > _PAGES_READ_MAX:
+                    return None
+                # A read from memory does not yield by itself.
+                await asyncio.sleep(0)
+                page = await read_partition(
+                    broker.operations, name, one["partition"], offset, headers
+                )
+                pending = (letter for letter in page.messages if letter.offset not in handled)
+                count += sum(map(selection.matches, pending))
+                offset = page.next_offset
+    return count

@@ -1,0 +1,200 @@
+"""Find the unread messages that retention limits remove."""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import orjson
+
+from sprawl._native import topic_id_parse
+from sprawl.broker.effects.backlogs import TopicBacklogs, Unread
+from sprawl.broker.effects.model import Count, Effect, Effects, Subject
+from sprawl.broker.engine import TopicInfo
+from sprawl.broker.operations.requests.subscriptions import TopicBacklog
+from sprawl.broker.services import BrokerServices
+from sprawl.broker.topics.retention import Retention
+from sprawl.broker.topics.stats import partition_keys
+from sprawl.client.timestamps import format_timestamp, milliseconds
+from sprawl.clock import SECOND_NS
+from sprawl.delivery.transactions.records import TopicPartition
+from sprawl.limits import LOSS_WARNING_S, MIB
+from sprawl.units import format_bytes, format_seconds
+
+_SAMPLE_MESSAGES: Final = 1_000
+
+
+async def add_retention_effects(
+    broker: BrokerServices,
+    backlogs: TopicBacklogs,
+    limits: Retention,
+    effects: Effects,
+    released_hold: str | None = None,
+) -> None:
+    """Add what each limit removes. ``released_hold`` names a subscription whose hold ends."""
+    partitions = backlogs.topic["partitions"]
+    held = _held_offsets(backlogs, released_hold)
+
+    async def add_removal(
+        limit: str, below: Mapping[int, int], when: str = "now", *, is_estimate: bool = False
+    ) -> bool:
+        below = {number: min(offset, held.get(number, offset)) for number, offset in below.items()}
+        found = await backlogs.count(below, is_estimate=is_estimate)
+        for one in found:
+            text = f"{limit} deletes {one.count.of('unread message')} {_whose(one)} {when}"
+            effects.add(one.subject.effect("delete", text, one.count))
+        return bool(found)
+
+    if limits.age_s:
+        cutoff_ns = broker.view.now_ns() - limits.age_s * SECOND_NS
+        for ahead_s in (0, LOSS_WARNING_S):
+            below, is_estimate = await _offsets_at(
+                broker, backlogs.topic, cutoff_ns + ahead_s * SECOND_NS
+            )
+            when = f"within {format_seconds(ahead_s)}" if ahead_s else "now"
+            if await add_removal(_describe_age(limits), below, when, is_estimate=is_estimate):
+                break
+    if limits.count_max:
+        over = (one for one in partitions if one["records"] > limits.count_max)
+        below = {one["partition"]: one["high_offset"] - limits.count_max for one in over}
+        await add_removal(_describe_count(limits), below)
+    if limits.bytes_max:
+        below = {
+            one["partition"]: one["high_offset"] - one["records"] * limits.bytes_max // one["bytes"]
+            for one in partitions
+            if one["bytes"] > limits.bytes_max
+        }
+        await add_removal(_describe_size(limits), below, is_estimate=True)
+    ends = {one["partition"]: one["high_offset"] for one in partitions}
+    for one in await backlogs.count(ends | held) if limits.compacts else ():
+        text = f"compaction deletes unread messages {_whose(one)} if a later one has the same key"
+        effects.add(one.subject.effect("delete", text))
+    if limits.age_s or limits.count_max or limits.bytes_max:
+        await _add_delay_effects(broker, backlogs, limits, effects, released_hold)
+
+
+def _held_offsets(backlogs: TopicBacklogs, released_hold: str | None) -> dict[int, int]:
+    """Return the first offset that is exempt from the limits, in the partitions that have one."""
+    held = {}
+    for one in backlogs.claims:
+        offsets = [
+            claim.offset
+            for claim in one.claims
+            if (claim.holds_retention or claim.kind == "delay")
+            and claim.offset is not None
+            and (claim.kind, claim.name) != ("subscription", released_hold)
+        ]
+        if offsets:
+            held[one.partition[1]] = min(offsets)
+    return held
+
+
+async def _offsets_at(
+    broker: BrokerServices, topic: TopicInfo, cutoff_ns: int
+) -> tuple[dict[int, int], bool]:
+    """Return the first offset from a time on by partition, and whether that is an estimate."""
+    topic_id = topic_id_parse(topic["topic_id"]) or 0
+    # A partition reports append times, whereas the search goes by record timestamps.
+    uses_append_time = topic["config"].get("time_basis", "append") == "append"
+    offsets, queries = {}, {}
+    for one in topic["partitions"]:
+        number, oldest_ns, newest_ns = one["partition"], one["oldest_ns"], one["newest_ns"]
+        if oldest_ns is None or newest_ns is None or (uses_append_time and oldest_ns >= cutoff_ns):
+            continue
+        offsets[number] = one["high_offset"]
+        if newest_ns >= cutoff_ns or not uses_append_time:
+            target = TopicPartition(topic_id, number, one["slot"])
+            queries[target, max(cutoff_ns // 1_000_000, 0)] = one
+    for query, offset in (await broker.time_lookup.find_offsets(queries)).items():
+        one = queries[query]
+        if offset > one["low_offset"] or not uses_append_time:
+            offsets[one["partition"]] = offset
+    return offsets, bool(queries)
+
+
+async def _add_delay_effects(
+    broker: BrokerServices,
+    backlogs: TopicBacklogs,
+    limits: Retention,
+    effects: Effects,
+    released_hold: str | None,
+) -> None:
+    """Add the delayed messages that a limit can remove later, unless their delay is a claim."""
+    topic, now_ns = backlogs.topic, broker.view.now_ns()
+    if any(claim.kind == "delay" for one in backlogs.claims for claim in one.claims):
+        return
+    if not backlogs.subscriptions:
+        if limits.age_s and await _sample_longest_delay_s(broker, topic) >= limits.age_s:
+            text = f"{_describe_age(limits)} deletes delayed messages before they are due"
+            effects.add(Subject("topic", topic["name"]).effect("delete", text))
+        return
+    for name, backlog in (await backlogs.describe_subscriptions()).items():
+        is_held = backlogs.subscriptions[name].hold_retention and name != released_hold
+        if backlog.messages and not is_held:
+            effects.add(*_delay_effects(limits, backlogs.subject_of(name), backlog, now_ns))
+
+
+def _delay_effects(
+    limits: Retention, subject: Subject, backlog: TopicBacklog, now_ns: int
+) -> Iterator[Effect]:
+    whose = f"of {subject} (backlog {backlog.messages})"
+    if limits.age_s:
+        limit, start_ns = (
+            _describe_age(limits),
+            (backlog.oldest_ns or now_ns) + limits.age_s * SECOND_NS,
+        )
+        start = "now" if start_ns <= now_ns else f"at {format_timestamp(start_ns // 1_000_000)}"
+        if backlog.last_due_ns >= start_ns:
+            text = f"{limit} can delete delayed messages {whose} before they are due: it starts {start}"
+            yield subject.effect("delete", text)
+        elif not backlog.has_all_due_times and start_ns > now_ns + LOSS_WARNING_S * SECOND_NS:
+            text = f"{limit} starts to delete messages {whose} {start} even if they are not due"
+            yield subject.effect("delete", text)
+    for value, describe in (
+        (limits.count_max, _describe_count),
+        (limits.bytes_max, _describe_size),
+    ):
+        if value and backlog.last_due_ns:
+            text = f"{describe(limits)} can delete delayed messages {whose} as newer ones arrive"
+            yield subject.effect("delete", text)
+
+
+async def _sample_longest_delay_s(broker: BrokerServices, topic: TopicInfo) -> float:
+    """Return the longest pending delay among a topic's first messages."""
+    engine, now_ns = broker.engine, broker.view.now_ns
+    if broker.partitions is not None and not engine.leads_topic(topic["name"]):
+        # The reader ends at the offsets that the leaders have last reported.
+        await broker.partitions.offsets(partition_keys(topic["topic_id"], len(topic["partitions"])))
+    reader = engine.reader(topic["name"], b"", "json", None, now_ns())
+    messages: list[dict[str, str]] = []
+    bytes_left = MIB
+    while bytes_left > 0 and (count_left := _SAMPLE_MESSAGES - len(messages)):
+        if page := reader.pull(bytes_left, count_left, now_ns()):
+            messages += orjson.loads(page)["messages"]
+            bytes_left -= len(page)
+        if not reader.more:
+            break
+        if not await broker.disk_waits.fetch(reader):
+            await asyncio.sleep(0)
+    now_ms = now_ns() // 1_000_000
+    delays_ms = (
+        due_ms - milliseconds(one["timestamp"])
+        for one in messages
+        if "at" in one and (due_ms := milliseconds(one["at"])) > now_ms
+    )
+    return max(delays_ms, default=0) / 1000
+
+
+def _describe_age(limits: Retention) -> str:
+    return f"the retention age of {format_seconds(limits.age_s)}"
+
+
+def _describe_count(limits: Retention) -> str:
+    return f"the retention count of {Count(limits.count_max).of('message')}"
+
+
+def _describe_size(limits: Retention) -> str:
+    return f"the retention size of {format_bytes(limits.bytes_max)}"
+
+
+def _whose(unread: Unread) -> str:
+    return f"of {unread.subject} (backlog {unread.backlog})"
