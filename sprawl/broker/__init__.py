@@ -10,6 +10,6 @@ Publishing to and reading from a topic are implemented in Rust, behind ``engine.
 requests for these two operations never enter Python; see ``messages.publish``.
 
 ``claims`` computes who still needs a message.
-``diagnosis`` explains stuck subscriptions, ``loss_warnings`` checks changes of settings, and
+``diagnosis`` explains stuck subscriptions, ``effects`` previews destructive changes, and
 ``activity`` has recent rates. ``mirrors`` promotes and monitors mirror topics.
 """

@@ -22,7 +22,6 @@ from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.groups.monitor import GroupMonitor
 from sprawl.broker.idempotency.key_checks import KeyChecks
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
-from sprawl.broker.loss_warnings.service import LossWarnings
 from sprawl.broker.mirrors.status import MirrorMonitor
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation
@@ -182,9 +181,6 @@ class BrokerServices(ABC):
         )
         self.diagnoses: Final = Diagnoses(
             engine, view, router, self.delivery, self.push, partitions
-        )
-        self.loss_warnings: Final = LossWarnings(
-            engine, view, router, self.delivery, partitions, self.disk_waits
         )
         self.time_lookup: Final = TimeLookup(engine, view, router, self.timestamps, self.disk_waits)
         self.group_monitor: Final = GroupMonitor(

@@ -36,6 +36,7 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import decode_parameters, normalize_path, reject_escaped_literals
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
+from sprawl.edge.request.query import flag
 from sprawl.edge.transport.asgi import BODY, GUARD, TABLE_EPOCH
 from sprawl.edge.transport.interfaces import Guard
 from sprawl.errors import (
@@ -257,6 +258,9 @@ async def _authorize_and_read_call(
         raise TooLarge(f"body of {len(body)} bytes exceeds {endpoint.body_bytes_max}")
     if endpoint.error_format == "problem" and endpoint.implementation == "python":
         _reject_unexpected_input(endpoint, request, body)
+    elif request.method not in SAFE_METHODS and flag(request.query_params, "dry_run"):
+        # The legacy API ignores unknown parameters, so it would apply the change.
+        raise InvalidRequest("the legacy API has no dry_run; use /v1", code="invalid_parameter")
     return Call(
         context=context,
         method=request.method,

@@ -16,6 +16,7 @@ from sprawl.edge.access.origin import SAFE_METHODS
 from sprawl.edge.endpoints.endpoint import Endpoint
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.json_body import parse
+from sprawl.edge.request.previews import is_dry_run
 from sprawl.errors import InvalidRequest
 from sprawl.predictor.thresholds import ROWS
 from sprawl.security import audit
@@ -29,6 +30,11 @@ UNAUDITED: Final = frozenset(
     }
 )
 """Message and mirror traffic, and POST routes that change nothing."""
+
+# Version 0.5.0 already recorded the dry runs of these routes.
+_RECORDED_DRY_RUNS: Final = frozenset(
+    {"put_topic", "patch_subscription", "reset_offsets", "rebalance", "finish_upgrade"}
+)
 
 
 def is_audited(endpoint: Endpoint) -> bool:
@@ -49,7 +55,7 @@ async def run_audited(endpoint: Endpoint, call: Call) -> Response:
 
 def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> None:
     body = _known_fields(endpoint, call.body)
-    if _is_routine(endpoint, body):
+    if _is_routine(endpoint, body) or _is_unrecorded_dry_run(endpoint, call):
         return
     user = None if call.principal is None else call.principal.name
     fields = audit.request_fields(user, call.peer, call.method, call.url_path)
@@ -69,6 +75,13 @@ def _is_routine(endpoint: Endpoint, body: Mapping[str, object]) -> bool:
         return body.get("generation") is not None
     starts_session = body.get("step", "begin") in ("begin", "pause")
     return endpoint.name == "run_backup_step" and not starts_session
+
+
+def _is_unrecorded_dry_run(endpoint: Endpoint, call: Call) -> bool:
+    if endpoint.has_preview and endpoint.name not in _RECORDED_DRY_RUNS:
+        with suppress(InvalidRequest):
+            return is_dry_run(call)
+    return False
 
 
 def _known_fields(endpoint: Endpoint, body: bytes) -> dict[str, object]:

@@ -15,6 +15,14 @@ _WAIT_S: Final = 5
 _POLL_S: Final = 0.05
 
 
+def find_mirror(engine: Engine, name: str) -> dict[str, object]:
+    """Return a topic's ``mirror`` setting. Raises NotFound or Conflict."""
+    mirror = find_topic(engine, name)["config"].get("mirror")
+    if not isinstance(mirror, dict):
+        raise Conflict(f"topic {name} is not a mirror", code="not_mirror")
+    return mirror
+
+
 async def promote_topic(
     engine: Engine, topics: TopicAdmin, router: OperationRouter, name: str
 ) -> None:
@@ -23,10 +31,7 @@ async def promote_topic(
     Raises NotFound, Conflict if the topic was not created as a mirror, and Unavailable if a leader
     has not confirmed the promotion. Repeating the call is safe.
     """
-    mirror = find_topic(engine, name)["config"].get("mirror")
-    if not isinstance(mirror, dict):
-        raise Conflict(f"topic {name} is not a mirror", code="not_mirror")
-    promoted = mirror | {"promoted": True}
+    promoted = find_mirror(engine, name) | {"promoted": True}
     await topics.put(name, {"mirror": promoted}, "update")
     partitions = (await router.run(DescribeTopic(name))).partitions
     deadline_s = time.monotonic() + _WAIT_S

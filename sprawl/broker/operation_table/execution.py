@@ -6,6 +6,7 @@ from typing import Any, Final, cast
 
 from msgspec.structs import asdict
 
+from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table import permissions
 from sprawl.broker.operation_table.row import Audit, Execution
 from sprawl.broker.operation_table.rows import OPERATIONS
@@ -41,6 +42,13 @@ async def execute(execution: Execution, operation: Operation[Result]) -> Result:
     """Authorize and run an operation for a front end that writes the audit record itself."""
     authorize(execution, operation)
     return await _handle(execution, operation)
+
+
+async def preview(execution: Execution, operation: Operation[Any]) -> Effects:
+    """Authorize and validate a change, and return its effects without applying it."""
+    authorize(execution, operation)
+    compute = OPERATIONS[type(operation)].preview
+    return Effects() if compute is None else await compute(execution, operation)
 
 
 async def execute_audited(execution: Execution, operation: Operation[Any]) -> object:

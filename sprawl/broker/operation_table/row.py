@@ -1,9 +1,10 @@
 """The columns of the operation table."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Generic, NamedTuple
 
+from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table.permissions import Permission
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.routing import Request, Routing
@@ -24,6 +25,8 @@ class Execution:
     status: int = 200
     warnings: list[str] = field(default_factory=list)
     after_response: Callable[[], None] | None = None
+    validated: object = None
+    """What the preview has derived from the request, so that the handler need not repeat it."""
 
     @property
     def principal(self) -> Principal | None:
@@ -56,3 +59,5 @@ class Row(Routing[Request], Generic[Request]):
     audit: Audit | None = None
     audit_fields: Callable[[Request], Mapping[str, object]] | None = None
     """Makes the leader record a routed change. Without it, only an HTTP request is recorded."""
+    preview: Callable[[Execution, Request], Awaitable[Effects]] | None = None
+    """Validates a change as the handler does, and returns what it would destroy or stop."""

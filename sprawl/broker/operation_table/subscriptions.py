@@ -6,6 +6,13 @@ from functools import partial
 from typing import Any, Final
 
 from sprawl.broker.diagnosis.workers import count_consumers
+from sprawl.broker.effects.backlogs import describe_backlog
+from sprawl.broker.effects.model import Effects
+from sprawl.broker.effects.subscriptions import (
+    preview_subscription_delete,
+    preview_subscription_put,
+    preview_subscription_seek,
+)
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import subscriptions as requests
 from sprawl.broker.operations.routing import BY_SUBSCRIPTION
@@ -53,7 +60,7 @@ def _require_put(it: Execution, op: _Put, config: SubscriptionConfig) -> None:
     )
 
 
-async def validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
+async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
     """Return the requested settings with their defaults, if the caller may store them."""
     broker, name, fields, replaces = it.broker, op.subscription, op.fields, op.replaces
     check_name(name)
@@ -101,11 +108,26 @@ def _require_supported_options(cluster: ClusterView, config: SubscriptionConfig)
         )
 
 
+async def _preview_put(it: Execution, op: _Put) -> Effects:
+    delivery, name = it.broker.delivery, op.subscription
+    config = it.validated = await _validated_config(it, op)
+    delivery.require_local_slot(name)
+    if (known := delivery.table.by_name.get(name)) is None:
+        delivery.table.invalid.require_valid(name)
+        delivery.require_capacity(name, config, it.principal.name if it.principal else "")
+    elif known.config != config and not op.replaces:
+        delivery.put(name, config)  # Raises the Conflict that names the differing settings.
+    return await preview_subscription_put(
+        it.broker, it.principal, name, config, replaces=op.replaces
+    )
+
+
 async def _put(it: Execution, op: _Put) -> None:
     delivery, name, replaces = it.broker.delivery, op.subscription, op.replaces
-    config = await validated_config(it, op)
-    if replaces:
-        it.warnings += await it.broker.loss_warnings.check_subscription(name, config)
+    validated = it.validated
+    config = (
+        validated if isinstance(validated, SubscriptionConfig) else await _validated_config(it, op)
+    )
     known = delivery.table.by_name.get(name)
     if replaces and known is not None and known.config.dead_letter != config.dead_letter:
         # A dead letter that is being stored during the change could reach both topics.
@@ -140,11 +162,23 @@ async def _describe(
     )
 
 
+async def _preview_delete(it: Execution, op: requests.DeleteSubscription) -> Effects:
+    if it.broker.delivery.table.invalid.find(op.subscription) is None:
+        it.broker.delivery.table.get(op.subscription)
+    return await preview_subscription_delete(it.broker, op.subscription)
+
+
 async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
     it.broker.delivery.delete(op.subscription)
     it.status = 204
     it.broker.push.sync_subscription(op.subscription)
     await it.broker.wait_propagated()
+
+
+async def _preview_seek(it: Execution, op: requests.SeekSubscription) -> Effects:
+    if isinstance(op.start, str) and op.subscription in it.broker.delivery:
+        await _check_cursor(it.broker, op.start)
+    return await preview_subscription_seek(it.broker, op.subscription, op.start)
 
 
 async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
@@ -177,6 +211,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _change(
         requests.PutSubscription,
         handler=_put,
+        preview=_preview_put,
         permission="consume",
         audit=Audit("put_subscription", "PUT", PATH),
         audit_fields=lambda op: (
@@ -186,6 +221,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _change(
         requests.PatchSubscription,
         handler=_put,
+        preview=_preview_put,
         permission="consume",
         check=_check_patch,
         audit=Audit("patch_subscription", "PATCH", PATH),
@@ -201,6 +237,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _change(
         requests.DeleteSubscription,
         handler=_delete,
+        preview=_preview_delete,
         permission="own",
         is_host_only=True,
         audit=Audit("delete_subscription", "DELETE", PATH),
@@ -208,6 +245,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _change(
         requests.SeekSubscription,
         handler=_seek,
+        preview=_preview_seek,
         audit=Audit("seek", "POST", f"{PATH}:seek"),
         audit_fields=lambda op: body_fields(
             {"from" if isinstance(op.start, str) else "offsets": op.start}
@@ -226,7 +264,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         requests.DescribeBacklog,
         BY_SUBSCRIPTION,
-        lambda it, op: it.broker.loss_warnings.describe_backlog(op),
+        lambda it, op: describe_backlog(it.broker, op),
         feature=Feature.TOPIC_BACKLOGS,
     ),
 )

@@ -3,9 +3,17 @@
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from sprawl._native import slot_of
+from sprawl.broker.effects.model import Effects
+from sprawl.broker.effects.topics import (
+    log_effects,
+    preview_topic_delete,
+    preview_topic_edit,
+    preview_topic_purge,
+)
 from sprawl.broker.engine import Engine, TopicInfo
-from sprawl.broker.loss_warnings.service import log_topic_warnings
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
@@ -49,19 +57,35 @@ def _allowed_mode(it: Execution, op: requests.PutTopic) -> requests.PutMode:
     return "create" if it.broker.engine.topic_get(op.topic) is None else "update"
 
 
-async def put_topic(it: Execution, op: requests.PutTopic) -> TopicInfo:
-    """Apply an authorized request, and return the topic with the details that HTTP shows."""
-    mode = _allowed_mode(it, op)
-    if mode != "create":
-        it.warnings += await it.broker.loss_warnings.check_topic(op.topic, op.config, it.principal)
-    topic, is_created = await it.broker.topics.put(op.topic, op.config, mode)
-    log_topic_warnings(op.topic, it.warnings)
+async def put_topic(it: Execution, op: requests.PutTopic, effects: Effects) -> TopicInfo:
+    """Apply a request that was just authorized, and return the topic as the engine has it."""
+    topic, is_created = await it.broker.topics.put(op.topic, op.config, _allowed_mode(it, op))
+    log_effects(op.topic, effects)
     it.status = 201 if is_created else 200
     return topic
 
 
 async def _put(it: Execution, op: requests.PutTopic) -> requests.TopicDescription:
-    return describe_topic(await put_topic(it, op), it.broker.view.cluster)
+    # The topic may be created or deleted during the preview.
+    op = replace(op, mode=_allowed_mode(it, op))
+    effects = await _preview_put(Execution(it.broker, None), op)
+    return describe_topic(await put_topic(it, op, effects), it.broker.view.cluster)
+
+
+async def _preview_put(it: Execution, op: requests.PutTopic) -> Effects:
+    if op.mode == "create":
+        return Effects()
+    return await preview_topic_edit(it.broker, it.principal, op.topic, op.config)
+
+
+async def _preview_delete(it: Execution, op: requests.DeleteTopic) -> Effects:
+    it.broker.topics.check_delete(op.topic, op.topic_id)
+    return await preview_topic_delete(it.broker, it.principal, op.topic)
+
+
+async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
+    await it.broker.topics.check_purge(op.topic, op.below, op.topic_id)
+    return await preview_topic_purge(it.broker, it.principal, op.topic, op.below)
 
 
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
@@ -112,15 +136,22 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         permission="manage",
         permission_parts=(Operation.CREATE, Operation.ALTER, Operation.ALTER_CONFIGS),
         check=_check_put,
+        preview=_preview_put,
         audit=Audit("put_topic", "PUT", _PATH),
         audit_fields=lambda op: (
             ({} if op.mode == "any" else {"query.mode": op.mode}) | body_fields(op.config)
         ),
     ),
-    _removal(requests.DeleteTopic, handler=_delete, audit=Audit("delete_topic", "DELETE", _PATH)),
+    _removal(
+        requests.DeleteTopic,
+        handler=_delete,
+        preview=_preview_delete,
+        audit=Audit("delete_topic", "DELETE", _PATH),
+    ),
     _removal(
         requests.PurgeTopic,
         handler=_purge,
+        preview=_preview_purge,
         audit=Audit("purge_topic", "POST", f"{_PATH}:purge"),
         audit_fields=lambda op: body_fields({"topic_id": op.topic_id, "below": op.below}),
     ),

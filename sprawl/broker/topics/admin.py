@@ -94,16 +94,21 @@ class TopicAdmin:
             await self._disk_tier.save_start_offsets()
         return topic, is_created
 
+    def check_delete(self, name: str, topic_id: str | None) -> str:
+        """Return the id of the topic that ``delete`` would delete, or raise as it does."""
+        reject_redrive_topic(check_topic_name(name))
+        current_id = find_topic(self._engine, name)["topic_id"]
+        if topic_id not in (None, current_id):
+            raise NotFound(_id_mismatch_message(name, topic_id), code="topic_not_found")
+        return current_id
+
     async def delete(self, name: str, topic_id: str | None = None) -> str:
         """Delete a topic and return its id. It keeps its messages until the grace period ends.
 
         Raises NotFound if it does not exist or, given ``topic_id``, has another id. Raises
         InvalidRequest if it is private.
         """
-        reject_redrive_topic(check_topic_name(name))
-        current_id = find_topic(self._engine, name)["topic_id"]
-        if topic_id not in (None, current_id):
-            raise NotFound(_id_mismatch_message(name, topic_id), code="topic_not_found")
+        current_id = self.check_delete(name, topic_id)
         if not self._engine.topic_delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
         await self._wait_propagated()
@@ -120,12 +125,10 @@ class TopicAdmin:
         await self._wait_propagated()
         return topic
 
-    async def purge(self, name: str, below: Sequence[int] | None, topic_id: str | None) -> bool:
-        """Purge each partition up to its offset in ``below``, or to its end.
-
-        Returns False if the partition leaders are still applying the purge. Raises Conflict if the
-        topic's id is not ``topic_id``, and InvalidRequest for an unknown offset or partition.
-        """
+    async def check_purge(
+        self, name: str, below: Sequence[int] | None, topic_id: str | None
+    ) -> Sequence[int]:
+        """Return the offsets below which ``purge`` would remove messages, or raise as it does."""
         known_id = find_topic(self._engine, name)["topic_id"]
         reject_redrive_topic(name)
         topic_id = topic_id or known_id
@@ -135,6 +138,15 @@ class TopicAdmin:
         ends = [one.end_offset for one in current.partitions]
         offsets = ends if below is None else below
         _check_purge_offsets(name, offsets, ends)
+        return offsets
+
+    async def purge(self, name: str, below: Sequence[int] | None, topic_id: str | None) -> bool:
+        """Purge each partition up to its offset in ``below``, or to its end.
+
+        Returns False if the partition leaders are still applying the purge. Raises Conflict if the
+        topic's id is not ``topic_id``, and InvalidRequest for an unknown offset or partition.
+        """
+        offsets = await self.check_purge(name, below, topic_id)
         self._engine.topic_purge(name, offsets)
         await self._wait_propagated()
         with suppress(TimeoutError, SprawlError):

@@ -64,6 +64,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Withdraw a delayed or waiting message from its subscriptions.",
         permission="read",
         handler=messages.cancel,
+        has_preview=True,
         request=CancelRequest,
         responses={200: Cancellation},
         errors=(*_CHANGE_ERRORS, "subscription_conflict"),

@@ -41,6 +41,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Make a mirror topic writable, and reject further imports.",
         permission="manage",
         handler=topics.promote,
+        has_preview=True,
         responses={200: responses.Topic},
         errors=("invalid_topic", "topic_not_found", "not_mirror", "unavailable"),
         since="0.5.0",

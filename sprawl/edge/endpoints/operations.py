@@ -10,5 +10,6 @@ def operation_endpoint(audit_name: str, /, **fields: Any) -> Endpoint:
     """Build the endpoint of an operation. A further route of it overrides the name and the route."""
     row = BY_AUDIT_NAME[audit_name]
     assert row.audit is not None
+    fields.setdefault("has_preview", row.preview is not None)
     fields["guard"] = "local" if row.is_host_only else "none"
     return Endpoint(**row.audit._asdict() | fields, permission=row.permission)

@@ -9,6 +9,7 @@ from sprawl.edge.endpoints.endpoint import PAGE, TICKET, Endpoint, Parameter, in
 from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.diagnosis import DiagnosisPage, Workers
+from sprawl.edge.schemas.effects import Preview
 from sprawl.edge.v1 import diagnosis as v1_diagnosis
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.limits import (
@@ -63,13 +64,12 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(Parameter("replace", bool, "Update the subscription if it exists."),),
         handler=v1_subscriptions.put,
         request=requests.SubscriptionConfig,
-        responses={200: responses.Subscription, 201: responses.Subscription},
+        responses={200: responses.Subscription | Preview, 201: responses.Subscription},
         errors=_SETTINGS_ERRORS,
     )
     yield operation_endpoint(
         "patch_subscription",
         summary="Change the given settings of a subscription, and keep the others.",
-        parameters=(Parameter("dry_run", bool, "Only return the `warnings`, and change nothing."),),
         handler=v1_subscriptions.patch,
         request=requests.SubscriptionPatch,
         responses={200: responses.PatchedSubscription},

@@ -17,6 +17,7 @@ from sprawl.edge.endpoints.endpoint import (
 from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.dead_letters import TopicPurge
+from sprawl.edge.schemas.effects import Preview
 from sprawl.edge.schemas.fields import Binary
 from sprawl.edge.v1 import messages, topics
 from sprawl.limits import (
@@ -170,7 +171,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Remove a topic's messages, keeping its settings and offsets. Host-only without authentication.",
         handler=topics.purge,
         request=TopicPurge,
-        responses={200: responses.Topic, 202: responses.Topic},
+        responses={200: responses.Topic | Preview, 202: responses.Topic},
         errors=(
             "bad_json",
             "invalid_member",
@@ -194,11 +195,6 @@ def endpoints() -> Iterator[Endpoint]:
                 "mode",
                 Literal["any", "create", "update"],
                 "`create` fails if the topic exists, and `update` fails if it does not.",
-            ),
-            Parameter(
-                "dry_run",
-                bool,
-                "Only return the unchanged topic with the `warnings` of this update.",
             ),
         ),
         request=requests.TopicConfig,

@@ -84,6 +84,7 @@ def endpoints() -> Iterator[Endpoint]:
         "abort_transaction",
         summary="Abort an open transaction and fence its producer.",
         handler=transactions.abort,
+        has_preview=True,
         request=Nothing,
         responses={200: Transaction},
         errors=("not_available", "transaction_not_found", "transaction_not_open"),

@@ -3,18 +3,21 @@
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
+from sprawl.broker.effects.model import Effects
 from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operation_table.execution import execute
+from sprawl.broker.operation_table.execution import execute, preview
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operations.requests.base import Caller, Operation, Result
+from sprawl.edge.request.query import flag
 from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
 from sprawl.security.principal import Principal
@@ -132,6 +135,14 @@ class Call(Struct, kw_only=True):
     async def run(self, operation: Operation[Result]) -> Result:
         """Authorize and run an operation on this node, to which the engine routed the request."""
         return await execute(self.execution(), operation)
+
+    async def change(self, operation: Operation[Any]) -> tuple[Effects, int]:
+        """Preview a change and, unless this is a dry run, apply it. Return its effects and status."""
+        execution, is_dry_run = self.execution(), flag(self.query, "dry_run")
+        effects = await preview(execution, operation)
+        if not is_dry_run:
+            await execute(execution, operation)
+        return effects, execution.status
 
     def take_body(self) -> bytes:
         """Return the body and release it. A handler that waits must not keep it in memory."""

@@ -11,6 +11,7 @@ from sprawl.broker.operations.requests.subscriptions import (
     PromoteResult,
 )
 from sprawl.delivery.rpc.states import UnsettledState
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import TOPIC_BYTES_MAX
 
@@ -71,7 +72,7 @@ class SubscriptionCancellation(TypedDict):
     uncertain: NotRequired[bool]
 
 
-class Cancellation(TypedDict):
+class Cancellation(WithEffects):
     """`cancelled` is true if the message has subscriptions and was cancelled in all of them."""
 
     id: str

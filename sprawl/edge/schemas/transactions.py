@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal, TypedDict
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl import limits
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Seconds, Time, TopicName
 from sprawl.edge.schemas.responses import Receipt
 
@@ -53,7 +54,7 @@ class TransactionPartition(TypedDict):
     partition: Count
 
 
-class Transaction(TypedDict):
+class Transaction(WithEffects):
     """The latest transaction of a transactional id. `age_s` is null unless it is still in progress.
 
     `producer_id` is a string because it exceeds the integers that JSON represents exactly.

@@ -9,6 +9,7 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
+from sprawl.broker.effects.messages import cancel_effects, predict_cancel
 from sprawl.broker.explain.message import expiry_of
 from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
@@ -24,6 +25,7 @@ from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
 from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import choice
 from sprawl.edge.schemas.explain import (
     Cancellation,
@@ -165,7 +167,10 @@ async def explain_delivery(call: Call) -> Response:
 async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
     message_id, names = await _authorize_change(call, decode(call.body, CancelRequest), "cancel")
-    results = await call.broker.cancellation.cancel(message_id, names)
+    if is_dry_run(call):
+        results = await predict_cancel(call.broker, message_id, names)
+    else:
+        results = await call.broker.cancellation.cancel(message_id, names)
     document: Cancellation = {
         "id": message_id,
         "cancelled": set(results.values()) == {"cancelled"},
@@ -176,7 +181,7 @@ async def cancel(call: Call) -> Response:
             for name, result in results.items()
         ],
     }
-    return json_response(document)
+    return effects_response(call, cancel_effects(results), document)
 
 
 async def promote(call: Call) -> Response:

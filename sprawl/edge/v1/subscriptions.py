@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from sprawl._native import topic_id_text
 from sprawl.broker.operation_table.execution import authorize, execute
-from sprawl.broker.operation_table.subscriptions import ConcurrentEdit, validated_config
+from sprawl.broker.operation_table.subscriptions import ConcurrentEdit
 from sprawl.broker.operations.requests import subscriptions as operations
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.subscriptions.access import visible_config
@@ -22,6 +22,7 @@ from sprawl.edge.request.consumer_requests import ack_command, encode_pull_respo
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
@@ -32,11 +33,15 @@ from sprawl.limits import LEASE_S_MAX, PULL_MESSAGES_MAX, READ_BYTES_MAX, SUBSCR
 
 async def put(call: Call) -> Response:
     """Create (201) or update (200) a subscription."""
-    name, execution = call.path["name"], call.execution()
+    name = call.path["name"]
     check_name(name)
     fields = decode_fields(call.body, requests.SubscriptionConfig)
-    await execute(execution, operations.PutSubscription(name, fields, flag(call.query, "replace")))
-    return await _describe_change(call, execution.status)
+    effects, status = await call.change(
+        operations.PutSubscription(name, fields, flag(call.query, "replace"))
+    )
+    if is_dry_run(call) and name not in call.broker.delivery:
+        return effects_response(call, effects)
+    return effects_response(call, effects, await _describe_change(call), status)
 
 
 async def patch(call: Call) -> Response:
@@ -51,15 +56,12 @@ async def patch(call: Call) -> Response:
             name, changes, base.document(), apply_patch(base, changes)
         )
         try:
-            if flag(call.query, "dry_run"):
-                config = await validated_config(call.execution(), operation)
-                losses = await call.broker.loss_warnings.check_subscription(name, config)
-                call.warnings.extend(losses)
-                return json_response(await _describe(call) | {"warnings": losses})
-            await call.run(operation)
-            return await _describe_change(call)
+            effects, _ = await call.change(operation)
         except ConcurrentEdit:
             del call.warnings[warnings_count:]
+        else:
+            warnings = {"warnings": effects.texts} if is_dry_run(call) else {}
+            return effects_response(call, effects, await _describe_change(call) | warnings)
 
 
 async def get(call: Call) -> Response:
@@ -88,8 +90,8 @@ async def page(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete a subscription."""
-    await call.run(operations.DeleteSubscription(call.path["name"]))
-    return Response(status_code=204)
+    effects, _ = await call.change(operations.DeleteSubscription(call.path["name"]))
+    return effects_response(call, effects, status=204)
 
 
 async def pull(call: Call) -> Response:
@@ -158,8 +160,8 @@ def stream(call: Call) -> Response:
 async def seek(call: Call) -> Response:
     """Move a subscription to a new position."""
     start = _seek_target(decode(call.body, requests.Seek))
-    await call.run(operations.SeekSubscription(call.path["name"], start))
-    return await _describe_change(call)
+    effects, _ = await call.change(operations.SeekSubscription(call.path["name"], start))
+    return effects_response(call, effects, await _describe_change(call))
 
 
 def _seek_target(request: requests.Seek) -> str | list[tuple[str, int, int]]:
@@ -184,13 +186,15 @@ async def change(kind: Callable[[str], Operation[None]], call: Call) -> Response
     """Run an operation that has no parameters, such as a pause, and return the subscription."""
     decode(call.body, requests.Nothing)
     await call.run(kind(call.path["name"]))
-    return await _describe_change(call)
+    return json_response(await _describe_change(call))
 
 
-async def _describe_change(call: Call, status: int = 200) -> Response:
+async def _describe_change(call: Call) -> dict[str, object]:
     try:
-        return json_response(await _describe(call), status)
+        return await _describe(call)
     except (NotFound, Unavailable) as error:
+        if is_dry_run(call):
+            raise
         # Both errors would wrongly tell the client that nothing changed.
         detail = f"the change was stored, but the subscription's current state is unknown: {error.detail}"
         raise Timeout(detail, code="publish_timeout") from error

@@ -5,26 +5,29 @@ from typing import Final, cast, get_args
 from msgspec import UNSET
 from starlette.responses import Response
 
+from sprawl.broker.effects.topics import preview_deleted_topic_purge, preview_topic_promote
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
-from sprawl.broker.mirrors.promotion import promote_topic
-from sprawl.broker.operation_table.execution import authorize
+from sprawl.broker.mirrors.promotion import find_mirror, promote_topic
+from sprawl.broker.operation_table.execution import authorize, preview
 from sprawl.broker.operation_table.topics import put_topic
-from sprawl.broker.operations.requests.topics import DeleteTopic, PutMode, PutTopic
+from sprawl.broker.operations.requests.topics import DeleteTopic, PurgeTopic, PutMode, PutTopic
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import (
     requests_compaction,
 )
 from sprawl.broker.topics.lookup import find_topic, visible_topics_page
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import SlotView
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import choice, flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
-from sprawl.errors import InvalidRequest
+from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import (
     PARTITIONS_MAX,
     TOPICS_PAGE_DEFAULT,
@@ -41,26 +44,24 @@ async def put(call: Call) -> Response:
     config = decode_fields(call.body, TopicConfig)
     mode = cast("PutMode", choice(call.query, "mode", "any", get_args(PutMode)))
     name, execution = call.path["topic"], call.execution()
-    if flag(call.query, "dry_run"):
-        authorize(execution, PutTopic(name, config))
-        if mode != "create":
-            call.warnings += await call.broker.loss_warnings.check_topic(
-                name, config, call.principal
-            )
-        found = find_topic(call.engine, name)
-    else:
-        authorize(execution, operation := PutTopic(name, config, mode))
-        found = await put_topic(execution, operation)
-    losses = list(call.warnings)
+    operation, is_dry = PutTopic(name, config, mode), is_dry_run(call)
+    effects = await preview(execution, operation)
+    # The topic may have been created or deleted during the preview.
+    authorize(execution, operation)
+    found = (
+        find_topic(call.engine, name) if is_dry else await put_topic(execution, operation, effects)
+    )
     if requests_compaction(config) and tuple(call.engine.levels) == ("memory",):
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
         call.warnings.append(ignored("field", "replicas", reason))
     if execution.status == 201:
-        return json_response(_details(call, found), 201)
+        return effects_response(call, effects, _details(call, found), 201)
     details = await _current_details(call, found)
-    return json_response(details | {"warnings": losses} if losses else details)
+    return effects_response(
+        call, effects, details | {"warnings": effects.texts} if effects else details
+    )
 
 
 async def get(call: Call) -> Response:
@@ -91,8 +92,8 @@ async def page(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete a topic."""
-    await call.run(DeleteTopic(call.path["topic"]))
-    return Response(status_code=204)
+    effects, _ = await call.change(DeleteTopic(call.path["topic"]))
+    return effects_response(call, effects, status=204)
 
 
 async def purge(call: Call) -> Response:
@@ -105,16 +106,21 @@ async def purge(call: Call) -> Response:
         raise InvalidRequest(detail, code="invalid_member", location="/below")
     if request.deleted or (below is None and call.engine.topic_get(name) is None):
         return await _purge_deleted(call, name, request.topic_id or None)
-    is_done = await call.broker.topics.purge(name, below, request.topic_id or None)
-    status = 200 if is_done else 202
-    return json_response(await _current_details(call, find_topic(call.engine, name)), status)
+    effects, status = await call.change(PurgeTopic(name, request.topic_id or None, below))
+    details = await _current_details(call, find_topic(call.engine, name))
+    return effects_response(call, effects, details, status)
 
 
 async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Response:
+    effects = await preview_deleted_topic_purge(call.broker, check_topic_name(name), topic_id)
+    if is_dry_run(call):
+        if not effects:
+            raise NotFound(f"there is no deleted topic {name!r} to purge", code="topic_not_found")
+        return effects_response(call, effects)
     details = _details(call, await call.broker.topics.purge_deleted(name, topic_id))
     is_done = await reclaim_space(call.broker.disk_tier)
     details |= {"messages": 0, "bytes": 0, "partitions": []}
-    return json_response(details, 200 if is_done else 202)
+    return effects_response(call, effects, details, 200 if is_done else 202)
 
 
 async def undelete(call: Call) -> Response:
@@ -130,8 +136,12 @@ async def undelete(call: Call) -> Response:
 async def promote(call: Call) -> Response:
     """Make a mirror writable and return it."""
     name = call.path["topic"]
-    await promote_topic(call.engine, call.broker.topics, call.broker.operations, name)
-    return json_response(await _current_details(call, find_topic(call.engine, name)))
+    find_mirror(call.engine, name)
+    effects = await preview_topic_promote(call.broker, name)
+    if not is_dry_run(call):
+        await promote_topic(call.engine, call.broker.topics, call.broker.operations, name)
+    details = await _current_details(call, find_topic(call.engine, name))
+    return effects_response(call, effects, details)
 
 
 async def _current_details(call: Call, topic: TopicInfo) -> dict[str, object]:

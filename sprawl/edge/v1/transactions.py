@@ -5,16 +5,18 @@ from typing import Final
 
 from starlette.responses import Response
 
+from sprawl.broker.effects.messages import preview_abort
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.transactions import TransactionDescription
 from sprawl.broker.transactions.access import may_describe_id
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
+from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.transaction_receipts import encode_receipts
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.schemas.transactions import State, Transaction, TransactionList
-from sprawl.errors import InvalidRequest, NotFound
+from sprawl.errors import Conflict, InvalidRequest, NotFound
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -69,8 +71,15 @@ async def get(call: Call) -> Response:
 async def abort(call: Call) -> Response:
     """Abort an open transaction, and return it."""
     decode(call.body, Nothing)
-    before = await call.broker.transactions.force_abort(call.path["transactional_id"])
-    return json_response({**_describe(before, call.principal), "state": "aborted", "age_s": None})
+    name, transactions = call.path["transactional_id"], call.broker.transactions
+    if not is_dry_run(call):
+        found = await transactions.force_abort(name)
+        after = {**_describe(found, call.principal), "state": "aborted", "age_s": None}
+        return effects_response(call, preview_abort(found), after)
+    if not (effects := preview_abort(found := await transactions.describe(name))):
+        detail = f"transactional id {name[:256]!r} has no ongoing transaction; it is {found.state}"
+        raise Conflict(detail, code="transaction_not_open")
+    return effects_response(call, effects, _describe(found, call.principal))
 
 
 def _idempotency_key(call: Call) -> str | None:

@@ -51,6 +51,7 @@ async def test_a_change_is_recorded_if_the_client_disconnects(caplog):
         request=None,
         parameters=(),
         is_legacy=False,
+        has_preview=False,
     )
     task = asyncio.create_task(run_audited(endpoint, Mock(body=b"", url_path="/v1/topics/a")))
     await asyncio.sleep(0)

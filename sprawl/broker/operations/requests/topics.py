@@ -80,11 +80,14 @@ class DeleteTopic(Operation[str], tag=4, frozen=True):
 
 
 class PurgeTopic(Operation[None], tag=5, frozen=True):
-    """Remove the messages below one offset per partition, if the topic's id is ``topic_id``."""
+    """Remove the messages below one offset per partition, if the topic's id is ``topic_id``.
+
+    None means any id, or all messages. Nodes before 0.6.0 reject it, so it is never forwarded.
+    """
 
     topic: str
-    topic_id: str
-    below: list[Annotated[int, Meta(ge=0)]]
+    topic_id: str | None
+    below: list[Annotated[int, Meta(ge=0)]] | None
 
 
 class ExchangeStoredBytes(Operation[_BytesByUser | None], tag=85, frozen=True):
