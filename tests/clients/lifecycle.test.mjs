@@ -226,6 +226,8 @@ test("cancel takes the topic of an id that several topics have", async (context)
     ids[topic] = (await client.publish(topic, { data: "job", idempotencyKey: "order-1" })).id;
   }
   await assert.rejects(client.cancel("order-1"), { code: "ambiguous_message_id" });
+  const preview = await client.cancel("order-1", { topic: "ship", dryRun: true });
+  assert.deepEqual([preview.dry_run, preview.effects.map(({ name }) => name)], [true, ["ship"]]);
   const { id, cancelled } = await client.cancel("order-1", { topic: "ship" });
   assert.deepEqual([id, cancelled], [ids.ship, true]);
 });

@@ -6,12 +6,13 @@ import re
 from pathlib import Path
 from typing import Literal, get_args, get_origin
 
+import click
 import msgspec
 import pytest
 import yaml
 
 from sprawl.cli.ctl.queues.subscription import subscription
-from sprawl.cli.ctl.queues.subscription_config import given_options
+from sprawl.cli.ctl.queues.subscription_config import config_options, given_options
 from sprawl.cli.ctl.queues.topic import topic
 from sprawl.client import subscriptions, topics
 from sprawl.client.http import Response
@@ -135,9 +136,8 @@ def test_the_python_client_has_every_subscription_setting():
 
 
 def test_the_options_of_sprawlctl_subscription_set_their_settings():
-    others = {"name", "topics", "yes", "dry_run", "replace", "output", "context_name", "nodes"}
-    others |= {"token", "token_file", "ca_file", "cert_file", "key_file"}
-    names = {option.name for option in subscription.commands["create"].params} - others
+    names = {option.name for option in click.command("x")(config_options(lambda: None)).params}
+    assert names <= {option.name for option in subscription.commands["create"].params}
     options = given_options(dict.fromkeys(names, 1) | {"headers": ("a: b",)})
     sent = dict(_flatten(subscriptions.encode_options(options)))
     assert sent.keys() == {one.name for one in offered_by("cli", SUBSCRIPTION_SETTINGS)}
