@@ -1,5 +1,6 @@
 """Parse node URLs."""
 
+import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
@@ -20,22 +21,28 @@ class Address:
         host: Host name or IP address.
         port: TCP port.
         prefix: Path prepended to every route, such as ``/name`` behind a proxy.
-        tls: Provides the TLS context for ``https``, otherwise None.
+        tls: The initial TLS context for ``https``, otherwise None.
         token: Bearer token sent with every request, or empty.
         server_name: Name to verify the certificate against, if it is not ``host``.
         token_source: Provides a renewable token instead of ``token``.
         proxy: The HTTP proxy through which to connect, or None.
+        tls_files: Provides a newer context than ``tls`` after a certificate is renewed.
     """
 
     url: str
     host: str
     port: int
     prefix: str
-    tls: TlsFiles | None
+    tls: ssl.SSLContext | None
     token: str = field(default="", repr=False)
     server_name: str | None = None
     token_source: TokenSource | None = field(default=None, repr=False)
     proxy: HttpProxy | None = None
+    tls_files: TlsFiles | None = field(default=None, repr=False)
+
+    def current_tls(self) -> ssl.SSLContext | None:
+        """Return the TLS context for a new connection, or None for ``http``."""
+        return self.tls if self.tls_files is None else self.tls_files.current_context()
 
     @property
     def authority(self) -> str:
@@ -63,7 +70,8 @@ def parse(url: str, credentials: Credentials | None = None) -> Address:
         )
     credentials = credentials or resolve_credentials()
     credentials.reject_downgrade([text])
-    tls = TlsFiles(credentials) if parts.scheme == "https" else None
+    tls_files = TlsFiles(credentials) if parts.scheme == "https" else None
+    tls = None if tls_files is None else tls_files.current_context()
     path = parts.path.rstrip("/")
     default = 443 if tls else 80
     return Address(
@@ -72,6 +80,7 @@ def parse(url: str, credentials: Credentials | None = None) -> Address:
         port=default if port is None else port,
         prefix=path,
         tls=tls,
+        tls_files=tls_files,
         token=credentials.token,
         token_source=credentials.token_source,
         proxy=parse_proxy(credentials.proxy) if credentials.proxy else None,

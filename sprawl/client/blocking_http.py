@@ -67,12 +67,11 @@ class BlockingConnection:
             with forking.delay_fork():  # Name resolution is not fork-safe.
                 self._socket = _open_socket(address, min(timeout_s, bounds.CONNECT_TIMEOUT_S))
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if address.tls is not None:
+            if (context := address.current_tls()) is not None:
                 name = address.server_name or address.host
-                context = address.tls.current_context()
                 self._socket = context.wrap_socket(self._socket, server_hostname=name)
         except OSError as error:
-            raise connect_failure(address, error) from error
+            raise connect_failure(address.url, error, address.proxy) from error
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
 

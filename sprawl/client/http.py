@@ -282,16 +282,16 @@ async def connect(address: Address) -> Connection:
     except TimeoutError as error:
         raise ConnectionFailed(
             f"no connection to {address.url} within {bounds.CONNECT_TIMEOUT_S:g} s"
-            + proxy_note(address)
+            + proxy_note(address.proxy)
         ) from error
     except OSError as error:
-        raise connect_failure(address, error) from error
+        raise connect_failure(address.url, error, address.proxy) from error
     forking.register(connection)
     return connection
 
 
 async def _open(address: Address) -> Connection:
-    tls = address.tls and address.tls.current_context()
+    tls = address.current_tls()
     create = partial(
         asyncio.get_running_loop().create_connection,
         lambda: Connection(address),

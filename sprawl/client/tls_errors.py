@@ -6,9 +6,8 @@ import re
 import socket
 import ssl
 
-from sprawl.client.address import Address
 from sprawl.errors import ConnectionFailed
-from sprawl.http_proxy import ProxyError, unused_proxy_hint
+from sprawl.http_proxy import HttpProxy, ProxyError, unused_proxy_hint
 from sprawl.pem import describe
 
 # OpenSSL's X509_V_ERR codes for a chain that does not lead to a trusted CA.
@@ -37,9 +36,8 @@ def tls_failure(url: str, error: BaseException | None) -> ConnectionFailed | Non
     return ConnectionFailed(detail, code="tls_failed")
 
 
-def connect_failure(address: Address, error: OSError) -> ConnectionFailed:
+def connect_failure(url: str, error: OSError, proxy: HttpProxy | None = None) -> ConnectionFailed:
     """Return the exception for a connection that could not be opened."""
-    url = address.url
     if isinstance(error, ProxyError):
         return ConnectionFailed(f"no connection to {url}: {error}")
     if getattr(error, "reason", None) in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"}:
@@ -48,14 +46,14 @@ def connect_failure(address: Address, error: OSError) -> ConnectionFailed:
             code="tls_failed",
         )
     return tls_failure(url, error) or ConnectionFailed(
-        f"no connection to {url}: {_reason(error)}{proxy_note(address)}"
+        f"no connection to {url}: {_reason(error)}{proxy_note(proxy)}"
     )
 
 
-def proxy_note(address: Address) -> str:
+def proxy_note(proxy: HttpProxy | None) -> str:
     """Return a suffix for a connection error that names the proxy, or an ignored proxy variable."""
-    if address.proxy is not None:
-        return f" (through the proxy {address.proxy})"
+    if proxy is not None:
+        return f" (through the proxy {proxy})"
     return unused_proxy_hint("the proxy option or SPRAWL_PROXY")
 
 
