@@ -92,12 +92,12 @@ def resolve_credentials(
     if key_file and not cert_file:
         raise _invalid("a client key file requires a client certificate file")
     ca, cert, key = (clean_path(os.fspath(path or "")) for path in (ca_file, cert_file, key_file))
-    if proxy := clean_value(proxy or ""):
+    if proxy_url := clean_value(proxy or ""):
         try:
-            parse_proxy(proxy)
+            parse_proxy(proxy_url)
         except ValueError as error:
             raise _invalid(f"the proxy {error}") from None
-    return Credentials(clean_token(token or ""), ca, cert, key, source, proxy)
+    return Credentials(clean_token(token or ""), ca, cert, key, source, proxy_url)
 
 
 class _DefaultUrl(str):

@@ -304,4 +304,4 @@ async def _open(address: Address) -> Connection:
         _, connection = await create(
             sock=await address.proxy.open_tunnel(address.host, address.port)
         )
-    return connection
+    return cast("Connection", connection)

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import click
 
@@ -87,7 +87,7 @@ def override_credentials(fields: Mapping[str, str], overrides: Mapping[str, str]
 
 def check_credentials(fields: Mapping[str, str], nodes: tuple[str, ...]) -> Credentials:
     """Validate credentials for use with ``nodes``. Raise UsageError if they are invalid."""
-    options: dict[str, str | Path] = {k: v for k, v in fields.items() if k != "token_file"}
+    options: dict[str, Any] = {k: v for k, v in fields.items() if k != "token_file"}
     if token_file := clean_path(fields.get("token_file", "")):
         if clean_value(fields.get("token", "")):
             raise click.UsageError("use either --token or --token-file, not both")
