@@ -9,7 +9,7 @@ use sprawl_core::ids;
 
 #[pymethods]
 impl Engine {
-    #[pyo3(signature = (topic_id, partition, offset, page=None))]
+    #[pyo3(signature = (topic_id, partition, offset, page=None, *, with_headers=true))]
     fn message<'py>(
         &self,
         py: Python<'py>,
@@ -17,6 +17,7 @@ impl Engine {
         partition: u32,
         offset: u64,
         page: Option<&Page>,
+        with_headers: bool,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let Some(id) = ids::parse_topic_id(topic_id.as_bytes()) else { return Ok(None) };
         let mut inner = self.lock();
@@ -27,7 +28,7 @@ impl Engine {
         let Some(&handle) = log.topics().get(index).handles.as_slice().get(partition as usize) else {
             return Ok(None);
         };
-        stored(py, &mut inner.edge, handle, offset, page)
+        stored(py, &mut inner.edge, handle, offset, page, with_headers)
     }
 
     fn uploaded_ranges(&self, until_ns: i64) -> Vec<(String, (u64, u16), u64, u64)> {
@@ -55,6 +56,7 @@ fn stored<'py>(
     handle: u32,
     offset: u64,
     page: Option<&Page>,
+    with_headers: bool,
 ) -> PyResult<Option<Bound<'py, PyAny>>> {
     let now_ns = edge.log.now_ns();
     let page = page.map(|page| &*page.inner);
@@ -76,14 +78,15 @@ fn stored<'py>(
     }
     result.set_item("key", found.key.as_deref().map(|key| text_or_bytes(py, key)))?;
     let (headers, mut nulls) = (PyList::empty(py), Vec::new());
-    for (name, value) in &found.headers {
-        if sprawl_core::delay::is_delay_header(name, value.as_deref().unwrap_or_default()) {
+    let stored_headers = found.headers();
+    for (name, value) in stored_headers.nullable().take_while(|_| with_headers) {
+        if sprawl_core::delay::is_delay_header(name, value.unwrap_or_default()) {
             continue;
         }
         if value.is_none() {
             nulls.push(headers.len());
         }
-        headers.append((text_or_bytes(py, name), text_or_bytes(py, value.as_deref().unwrap_or_default())))?;
+        headers.append((text_or_bytes(py, name), text_or_bytes(py, value.unwrap_or_default())))?;
     }
     if !nulls.is_empty() {
         result.set_item("null_headers", nulls)?;
@@ -93,8 +96,7 @@ fn stored<'py>(
     result.set_item("timestamp_ms", found.timestamp_ms)?;
     result.set_item("ttl_s", found.ttl_s)?;
     result.set_item("append_ns", found.append_ns)?;
-    let pairs = found.headers.iter().map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default()));
-    result.set_item("due_ns", log.storage.clock.reported_due_ns(pairs, found.append_ns))?;
+    result.set_item("due_ns", log.storage.clock.reported_due_ns(stored_headers, found.append_ns))?;
     Ok(Some(result.into_any()))
 }
 

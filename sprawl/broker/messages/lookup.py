@@ -259,19 +259,25 @@ async def read_match(
 
 
 async def read_at(
-    engine: Engine, disk: DiskWaits, message_id: str, position: tuple[str, int, int]
+    engine: Engine,
+    disk: DiskWaits,
+    message_id: str,
+    position: tuple[str, int, int],
+    *,
+    with_headers: bool = True,
 ) -> FoundMessage | None:
     """Return the message at (topic id, partition, offset), or None if the topic lacks it.
 
+    A Kafka record can have millions of headers, so omit them if they are not needed.
     Raises Expired, naming ``message_id``, if it was removed.
     """
     tier: Literal["memory", "disk", "cloud"] = "memory"
     try:
-        stored = engine.message(*position)
+        stored = engine.message(*position, with_headers=with_headers)
         if isinstance(stored, ReadRequest):
             page = await disk.page(stored)
             tier = "cloud" if page.is_cold else "disk"
-            stored = engine.message(*position, page)
+            stored = engine.message(*position, page, with_headers=with_headers)
     except Expired as error:
         # The engine's error names an offset, but the caller asked for a message id.
         detail = f"message {message_id[:64]!r} has expired: {error.detail}"

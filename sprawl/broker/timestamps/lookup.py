@@ -114,7 +114,7 @@ class TimeLookup(Struct, frozen=True):
     async def _read_append_time(self, target: TopicPartition, offset: int) -> int | None:
         position = topic_id_text(target.topic_id), target.partition, offset
         with suppress(Expired):
-            found = await read_at(self.engine, self.disk, "", position)
+            found = await read_at(self.engine, self.disk, "", position, with_headers=False)
             if found is not None and found.is_committed:
                 return found.stored["append_ns"]
         return None

@@ -1,6 +1,7 @@
 //! Reads records and times from a partition's in-memory batches.
 
 use super::Partitions;
+use crate::batch::Headers;
 use crate::log::disk::DiskTier;
 use crate::log::isolation::Isolation;
 use crate::log::memory::{Batch, MemoryTier};
@@ -15,8 +16,8 @@ pub struct OwnedRecord {
     pub is_tombstone: bool,
     /// Key.
     pub key: Option<Vec<u8>>,
-    /// Headers in order. `None` is a null value.
-    pub headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The headers as they are stored. A list could be 24 times as large.
+    encoded_headers: Vec<u8>,
     /// Media type.
     pub content_type: Option<String>,
     /// The producer's time, ms since the Unix epoch.
@@ -27,6 +28,14 @@ pub struct OwnedRecord {
     pub append_ns: i64,
     /// The producer id, if the record was written in a transaction and is still stored locally.
     pub transactional_producer_id: Option<i64>,
+}
+
+impl OwnedRecord {
+    /// Returns the headers in order.
+    #[must_use]
+    pub fn headers(&self) -> Headers<'_> {
+        Headers::decode(&self.encoded_headers).expect("they were copied from a valid record")
+    }
 }
 
 impl Partitions {
@@ -170,7 +179,7 @@ impl Topics {
             value: record.value.unwrap_or_default().to_vec(),
             is_tombstone: record.value.is_none(),
             key: record.key.map(<[u8]>::to_vec),
-            headers: record.headers.nullable().map(|(n, v)| (n.to_vec(), v.map(<[u8]>::to_vec))).collect(),
+            encoded_headers: record.headers.encoded().1.to_vec(),
             content_type: record.content_type.map(str::to_owned),
             timestamp_ms: record.timestamp_ms,
             ttl_s,
