@@ -1170,6 +1170,9 @@ class Engine:
         Requests for its other led slots wait. Unless ``by_name``, all go to the coordinator.
         """
 
+    def set_trusted_proxies(self, networks: Sequence[tuple[str, int]]) -> None:
+        """Set the address and prefix length of each network of trusted reverse proxies."""
+
     def set_cors_origins(self, origins: Sequence[str]) -> None:
         """Accept publishes from pages of these origins."""
     def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
@@ -1883,7 +1886,13 @@ class Engine:
         """Restore a deleted topic and return its name. Raises NotFound or Conflict."""
 
     def message(
-        self, topic_id: str, partition: int, offset: int, page: Page | None = None
+        self,
+        topic_id: str,
+        partition: int,
+        offset: int,
+        page: Page | None = None,
+        *,
+        with_headers: bool = True,
     ) -> StoredMessage | ReadRequest | Literal["hidden"] | None:
         """Return a message, or a page request if it was evicted; call again with that ``page``.
 
@@ -2180,6 +2189,9 @@ class Connection:
 
     def request_buffer_updated(self, count: int) -> None:
         """Store the ``count`` bytes that were read into that view, without processing them."""
+
+    def trust_proxy(self, address: str) -> None:
+        """Use the ``X-Forwarded-For`` header of each request. ``address`` is the peer's."""
 
     def require_login(self) -> None:
         """Enable access checks, and authenticate the credential of the next request."""

@@ -32,6 +32,8 @@ pub const SPLIT: u8 = 11;
 pub const AUTHENTICATE: u8 = 12;
 /// A denied request, as (request, reason, topic, wait in ns, closes).
 pub const DENY: u8 = 13;
+/// The address of a trusted proxy's client, if it differs from that of the previous request.
+pub const NEW_CLIENT: u8 = 14;
 
 fn denied_tuple(py: Python<'_>, denied: Denied) -> PyResult<Bound<'_, PyTuple>> {
     let (reason, topic, wait_ns) = match denied.denial {
@@ -117,6 +119,9 @@ impl Connection {
                 (AUTHENTICATE, Some(fields.into_pyobject(py)?.into_any()), 0)
             }
             Step::Deny(denied) => (DENY, Some(denied_tuple(py, *denied)?.into_any()), 0),
+            Step::NewClient(client) => {
+                (NEW_CLIENT, Some(PyString::new(py, &client.to_string()).into_any()), 0)
+            }
             Step::Full => (FULL, None, 0),
             Step::Close => (CLOSE, None, 0),
         };
@@ -198,6 +203,11 @@ impl Connection {
         inner.edge.end_for_shutdown(&mut self.lock(), &mut out);
         inner.out = out;
         inner.take_out(py)
+    }
+
+    fn trust_proxy(&self, address: &str) -> PyResult<()> {
+        self.lock().trust_proxy(address.parse()?);
+        Ok(())
     }
 
     fn require_login(&self) {

@@ -123,6 +123,7 @@ class Listener:
     def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
 
+    def use_trusted_proxies(self, is_trusted_proxy: Callable[[str], bool]) -> None: ...
     def use_guards(self, new_guard: Callable[..., object]) -> None:
         """Restrict each connection for which ``new_guard`` returns a guard."""
 

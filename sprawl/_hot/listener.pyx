@@ -133,6 +133,10 @@ cdef class Listener:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
         self.port.client_address = client_address
 
+    def use_trusted_proxies(self, is_trusted_proxy):
+        """Use ``X-Forwarded-For`` on the connections for which ``is_trusted_proxy(socket_address)``."""
+        self.port.is_trusted_proxy = is_trusted_proxy
+
     def use_guards(self, new_guard):
         """Restrict each connection for which ``new_guard(protocol, native, transport)`` is not None."""
         self.port.new_guard = new_guard

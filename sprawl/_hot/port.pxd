@@ -30,6 +30,7 @@ cdef class Port:
     cdef object read_remote
     cdef object send_remote_requests
     cdef object client_address
+    cdef object is_trusted_proxy
     cdef object open_stream
     cdef object new_guard
     # The buffer that connections with ``BufferedInput`` read into. None until there is one.

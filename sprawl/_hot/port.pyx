@@ -58,6 +58,7 @@ cdef class Port:
         self.read_remote = None
         self.send_remote_requests = None
         self.client_address = None
+        self.is_trusted_proxy = None
         self.open_stream = None
         self.leaderless = []
         self.forwarding = deque()

@@ -71,6 +71,7 @@ cdef class Protocol(ConnectionCallbacks):
     cpdef void dismiss(self)
     cdef int receive(self, object data, Py_ssize_t size, bint is_shared) except -1
     cdef void start_buffered_input(self)
+    cdef void switch_client(self, str address)
     cdef void send(self, object data)
     cdef void flush(self)
     cdef void charge_output(self, Py_ssize_t size)

@@ -47,6 +47,7 @@ cdef enum:
     SPLIT = 11
     AUTHENTICATE = 12
     DENY = 13
+    NEW_CLIENT = 14
 
 # The part of a request being received. The values must match the native bindings.
 cdef enum:
@@ -94,6 +95,9 @@ cdef class Protocol(ConnectionCallbacks):
         self.connection = port.engine.connection(
             port.next_id, port.is_hot, self.address[0], self.hops
         )
+        if port.is_trusted_proxy is not None and not self.hops and isinstance(peer, tuple):
+            if port.is_trusted_proxy(peer[0]):
+                self.connection.trust_proxy(peer[0].partition("%")[0])
         port.next_id += 1
         port.connections.add(self)
         self.opened_ns = read_clock(CLOCK_MONOTONIC)
@@ -487,6 +491,30 @@ cdef class Protocol(ConnectionCallbacks):
             self.start_lingering_close()
         elif kind == AUTHENTICATE or kind == DENY:
             self.call_guard(kind, payload)
+        elif kind == NEW_CLIENT:
+            self.switch_client(payload)
+
+    cdef void switch_client(self, str address):
+        """Count a trusted proxy's connection against the client of its next request."""
+        cdef Port port = self.port
+        # This keeps the connection from being evicted or closed before the request is served.
+        self.in_slow_path = True
+        self.body_bytes = 0
+        if not port.caps.transfer(self.address[0], address):
+            self.send(port.caps.refusal)
+            self.finish(True)
+            return
+        self.address = (address, self.address[1])
+        if self.upstreams is not None:
+            # These idle streams carry the previous client's address.
+            self.upstreams.close()
+        # A direct call could recurse once for each pipelined request.
+        port.loop.call_soon(self._serve_new_client)
+
+    def _serve_new_client(self):
+        self.in_slow_path = False
+        if self.is_open:
+            self.resume()
 
     cdef void call_guard(self, int kind, tuple arguments):
         self.in_slow_path = True

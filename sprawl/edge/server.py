@@ -16,6 +16,7 @@ from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
 from sprawl.clock import until_next_tick
 from sprawl.edge.access.authentication import GuardFactory
+from sprawl.edge.access.client_addresses import ClientAddresses
 from sprawl.edge.access.cors import CorsConnection, with_preflights
 from sprawl.edge.access.health_port import HealthPortGuards
 from sprawl.edge.app import build_app, openapi_bytes
@@ -38,7 +39,6 @@ from sprawl.limits import (
     LINK_HEARTBEAT_S,
     LISTEN_BACKLOG_MAX,
 )
-from sprawl.security import LocalAddresses
 from sprawl.security.principal import Principal
 
 TICK_S: Final = 0.1
@@ -62,6 +62,7 @@ class EdgeServer:
         connected: Callable[[Listener], None] = lambda _: None,
         certificate: ServerCertificate | None = None,
         cors_origins: tuple[str, ...] = (),
+        client_addresses: ClientAddresses | None = None,
     ) -> None:
         self._broker = broker
         self._node_view = view = broker.view
@@ -73,7 +74,7 @@ class EdgeServer:
         self._certificate = certificate
         self._cors_origins = cors_origins
         self._tls_acceptor: TlsAcceptor | None = None
-        self._local_addresses = LocalAddresses()
+        self._client_addresses = client_addresses or ClientAddresses()
         self._guard_factory = GuardFactory(broker.authenticator, view.node_id, view.now_ns)
         self._health_connection_limits = ConnectionCaps(
             HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
@@ -104,7 +105,8 @@ class EdgeServer:
         """Start serving on sockets that are already bound."""
         main = self._create_port(is_health_port=False)
         main.listener.use_reserve(self._probe_reserve.take)
-        main.listener.use_client_address(self._local_addresses.client_address)
+        main.listener.use_client_address(self._client_addresses.client_address)
+        self._trust_proxies(main.listener)
         self._broker.start(main.listener)
         self._on_listener_ready(main.listener)
         await main.listen(self._loop, http_sockets, self._client_factory(main.listener))
@@ -137,8 +139,17 @@ class EdgeServer:
             self._connection_limits,
             self._guard_factory.sessions,
             self._certificate,
-            self._local_addresses.client_address,
+            self._client_addresses.client_address,
         )
+
+    def _trust_proxies(self, listener: Listener) -> None:
+        addresses = self._client_addresses
+        if networks := addresses.proxy_networks:
+            self._broker.engine.set_trusted_proxies(
+                [(str(network.network_address), network.prefixlen) for network in networks]
+            )
+            listener.use_trusted_proxies(addresses.is_trusted_proxy)
+            self._connection_limits.is_trusted_proxy = addresses.is_trusted_proxy
 
     def _client_factory(self, listener: Listener) -> Callable[[], asyncio.Protocol]:
         """Stack the configured layers under the HTTP protocol: socket, TLS, CORS, HTTP."""
@@ -151,7 +162,7 @@ class EdgeServer:
                 self._certificate,
                 factory,
                 self._connection_limits,
-                self._local_addresses.client_address,
+                self._client_addresses.client_address,
             )
         return factory
 

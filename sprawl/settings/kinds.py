@@ -33,6 +33,7 @@ Kind = Literal[
     "list",
     "seeds",
     "hosts",
+    "networks",
     "origins",
     "proxy",
     "identity",
@@ -268,6 +269,18 @@ def _is_host(text: str) -> bool:
     return True
 
 
+def _parse_networks(_: Setting, text: str) -> tuple[str, ...]:
+    from ipaddress import ip_network
+
+    parts = _split_list(text)
+    try:
+        for part in parts:
+            ip_network(part, strict=False)
+    except ValueError:
+        raise ValueError("is not a comma-separated list of IP addresses and networks") from None
+    return parts
+
+
 def _parse_proxy(_: Setting, text: str) -> str:
     # Imported late, because it loads asyncio.
     from sprawl.http_proxy import parse_proxy
@@ -314,6 +327,7 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "seeds": _parse_seeds,
     "hosts": _parse_hosts,
     "origins": lambda _, text: tuple(map(normalize_origin, _split_list(text))),
+    "networks": _parse_networks,
     "proxy": _parse_proxy,
     "identity": _parse_identity,
     "label": _parse_label,

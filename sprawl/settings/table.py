@@ -465,6 +465,18 @@ class Settings:
         "SPRAWL_TLS_CLIENT_CA",
         flag="tlsClientCA",
     )
+    trusted_proxies: tuple[str, ...] = _option(
+        (),
+        "networks",
+        "comma-separated addresses and networks of proxies whose X-Forwarded-For is used",
+        "SPRAWL_TRUSTED_PROXIES",
+    )
+    trust_gateway: bool = _option(
+        False,
+        "boolean",
+        "allow host-only operations from the default gateway, which is a container's host",
+        "SPRAWL_TRUST_GATEWAY",
+    )
     cors_origins: tuple[str, ...] = _option(
         (),
         "origins",

@@ -51,6 +51,7 @@ fn serve<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                 Step::Full => all.append(&mut out),
                 Step::Split(_) => panic!("a node that leads all slots never forwards"),
                 Step::Authenticate(_) | Step::Deny(_) => panic!("authentication is off"),
+                Step::NewClient(_) => panic!("no proxy is trusted"),
                 Step::Upgrade(_) => {
                     edge.take_rest(&mut connection);
                     is_open = false;

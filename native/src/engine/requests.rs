@@ -10,9 +10,11 @@ use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::query_params::Fetch;
 use sprawl_core::edge::stats::Publishes;
+use sprawl_core::edge::trusted_proxies::TrustedProxies;
 use sprawl_core::edge::{PendingRead, PublishOptions};
 use sprawl_core::http::response;
 use sprawl_core::problem::{Code, Problem};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 #[pymethods]
@@ -20,6 +22,10 @@ impl Engine {
     #[pyo3(signature = (number, is_hot, address="", hops=0))]
     fn connection(&self, number: u64, is_hot: bool, address: &str, hops: u8) -> Connection {
         Connection::new(Arc::clone(&self.state), number, address, is_hot, hops)
+    }
+
+    fn set_trusted_proxies(&self, networks: Vec<(IpAddr, u32)>) {
+        self.lock().edge.trusted_proxies = TrustedProxies::new(networks);
     }
 
     #[pyo3(signature = (topic, query, form, last_event_id, now_ns))]

@@ -6,7 +6,7 @@ unless it is a liveness probe (see ``reserve``).
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 import orjson
@@ -103,6 +103,8 @@ class ConnectionCaps:
         evictable_s: float = CONNECTION_EVICTABLE_S,
     ) -> None:
         self.idle: Final = IdleConnections(evictable_s)
+        self.is_trusted_proxy: Callable[[str], bool] = lambda _: False
+        """Exempts an address from the per-address limit, which applies to its clients instead."""
         self._connections_max = connections_max
         self._per_address_max = per_address_max
         self._by_address: dict[str, int] = {}
@@ -122,10 +124,10 @@ class ConnectionCaps:
 
     def address_usage(self) -> Usage:
         """Return the most open connections of one address, and that address."""
-        if not self._by_address:
-            return 0, ""
-        address = max(self._by_address, key=self._by_address.__getitem__)
-        return self._by_address[address], f"address {address}"
+        for address in sorted(self._by_address, key=self._by_address.__getitem__, reverse=True):
+            if not self.is_trusted_proxy(address):
+                return self._by_address[address], f"address {address}"
+        return 0, ""
 
     def admit(self, address: str, is_forwarded: bool = False) -> bool:
         """Count a new connection. Return False, without counting it, if a limit is reached.
@@ -133,7 +135,7 @@ class ConnectionCaps:
         The per-address limit of a forwarded connection is enforced by the forwarding node.
         """
         count = 0 if is_forwarded else self._by_address.get(address, 0)
-        is_address_full = count >= self._per_address_max
+        is_address_full = count >= self._per_address_max and not self.is_trusted_proxy(address)
         is_full = is_address_full or self._connection_count >= self._connections_max
         is_full = is_full or not (is_forwarded or has_spare_descriptor())
         # An evicted connection stays counted until the next iteration of the event loop.
@@ -145,19 +147,32 @@ class ConnectionCaps:
         self._all_closed.clear()
         return True
 
+    def transfer(self, previous: str, address: str) -> bool:
+        """Count an admitted connection against another address. Return False if that is at its limit."""
+        count = self._by_address.get(address, 0)
+        is_full = count >= self._per_address_max and not self.is_trusted_proxy(address)
+        if is_full and not self.idle.evict(address):
+            return False
+        self._by_address[address] = count + 1
+        self._release_address(previous)
+        return True
+
     def release(self, address: str, is_forwarded: bool = False) -> None:
         """Stop counting an admitted connection that has closed."""
         assert self._connection_count > 0
         if not is_forwarded:
-            count = self._by_address[address] - 1
-            assert count >= 0
-            if count:
-                self._by_address[address] = count
-            else:
-                del self._by_address[address]
+            self._release_address(address)
         self._connection_count -= 1
         if not self._connection_count:
             self._all_closed.set()
+
+    def _release_address(self, address: str) -> None:
+        count = self._by_address[address] - 1
+        assert count >= 0
+        if count:
+            self._by_address[address] = count
+        else:
+            del self._by_address[address]
 
     async def wait_until_empty(self) -> None:
         """Wait until no connection is open."""

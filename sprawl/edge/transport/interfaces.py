@@ -288,6 +288,9 @@ class Listener(Watcher, ReadListener, Protocol):
     def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
         """Identify each direct client by ``client_address(socket_address, now_ns)``."""
 
+    def use_trusted_proxies(self, is_trusted_proxy: Callable[[str], bool]) -> None:
+        """Use ``X-Forwarded-For`` on the connections for which ``is_trusted_proxy(socket_address)``."""
+
     def use_guards(self, new_guard: Callable[..., Guard | None]) -> None:
         """Restrict connections. ``new_guard`` has the signature of ``GuardFactory.new_guard``."""
 

@@ -77,6 +77,7 @@ def _wire_components(
     from sprawl.broker.local_broker import LocalBroker
     from sprawl.broker.tiers import Tiers
     from sprawl.cluster.reads.partitions import Partitions
+    from sprawl.edge.access.client_addresses import ClientAddresses
     from sprawl.edge.server import EdgeServer
     from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
@@ -198,6 +199,9 @@ def _wire_components(
         connected=connected,
         certificate=certificate,
         cors_origins=settings.cors_origins,
+        client_addresses=ClientAddresses(
+            settings.trusted_proxies, trusts_gateway=settings.trust_gateway
+        ),
     )
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
     broker.operations.upgrade_fallback = over_http.run

@@ -28,6 +28,7 @@ SAMPLES = {
     "duration": ["1ns", "1500ms", "1.000000001s", "7d"],
     "choice": [],
     "seeds": ["a, b:1\n::1"],
+    "networks": ["10.0.0.0/8, ::1"],
     "hosts": ["10.0.0.0/8, example.com"],
     "list": ["A://:1", "A://:1, B://[::1]:2"],
     "origins": ["*", "https://Bücher.example:443, http://[::1]:80"],

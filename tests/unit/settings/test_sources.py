@@ -67,6 +67,7 @@ def test_every_variable_of_a_setting_sets_it(row: object) -> None:
         "duration": "90s",
         "seeds": "a:1",
         "hosts": "a",
+        "networks": "10.0.0.0/8",
         "list": "a",
         "origins": "https://a",
         "size": "1GB",
@@ -251,9 +252,11 @@ def test_settings_files_merge_in_order() -> None:
 
 @pytest.mark.parametrize("name", [name for name, row in TABLE.items() if row.default == ()])
 def test_repeated_lists_are_joined(name: str) -> None:
-    items = {"seeds": ("a:1", "b:1"), "cors_origins": ("http://a", "http://b")}.get(
-        name, ("a", "b")
-    )
+    items = {
+        "seeds": ("a:1", "b:1"),
+        "cors_origins": ("http://a", "http://b"),
+        "trusted_proxies": ("::1", "10.0.0.0/8"),
+    }.get(name, ("a", "b"))
     assert getattr(loaded(*(f"-{name}='{one}'" for one in items)).settings, name) == items
 
 

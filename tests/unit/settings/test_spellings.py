@@ -28,6 +28,7 @@ SAMPLES = {
     "list": ("A://:1, B://b:2", ("A://:1", "B://b:2")),
     "origins": ("HTTPS://A:443/, http://b:81", ("https://a", "http://b:81")),
     "proxy": ("http://a:3128", "http://a:3128"),
+    "networks": ("::1, 10.0.0.0/8", ("::1", "10.0.0.0/8")),
     "hosts": ('"a","10.0.0.0/8"', ("a", "10.0.0.0/8")),
     "identity": ("Node-1", "Node-1"),
     "label": ("eu-West-1a", "eu-West-1a"),

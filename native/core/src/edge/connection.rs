@@ -15,6 +15,7 @@ use super::reservation::Reservation;
 use super::state::Edge;
 use super::stats::Publishes;
 use super::throttle::Publisher;
+use super::trusted_proxies::ProxyPeer;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
@@ -23,6 +24,7 @@ use crate::http::Head;
 use crate::log::Log;
 use crate::problem::Problem;
 use std::borrow::Cow;
+use std::net::IpAddr;
 
 /// A page read that has no response yet, or an open stream.
 #[derive(Clone, Debug)]
@@ -77,6 +79,8 @@ pub enum Step {
     Split(Box<Split>),
     /// Pass the verdict on this credential to [`Connection::set_verdict`], then call [`Edge::resume`].
     Authenticate(Box<Credential>),
+    /// Attribute the following requests to this client of a trusted proxy, then call [`Edge::resume`].
+    NewClient(IpAddr),
     /// Write an error response, then close or call [`Edge::resume`].
     Deny(Box<Denied>),
     /// Close when everything is written.
@@ -177,6 +181,8 @@ pub(super) struct HeldRun {
 pub struct Connection {
     pub(super) id: u64,
     pub(super) address: Address,
+    /// `None` unless the peer is a trusted proxy.
+    pub(super) proxy_peer: Option<Box<ProxyPeer>>,
     pub(super) requests: u64,
     /// The number of times that requests were forwarded before reaching this node.
     pub(super) hops: u8,
@@ -235,6 +241,7 @@ impl Connection {
         Self {
             id,
             address: Address::default(),
+            proxy_peer: None,
             requests: 0,
             hops: 0,
             upstream: None,
@@ -269,6 +276,12 @@ impl Connection {
     #[must_use]
     pub fn of(self, address: Address) -> Self {
         Self { address, ..self }
+    }
+
+    /// Makes each request count for the client in its `X-Forwarded-For`. `proxy` is the peer's address.
+    pub fn trust_proxy(&mut self, proxy: IpAddr) {
+        let proxy = proxy.to_canonical();
+        self.proxy_peer = Some(Box::new(ProxyPeer { proxy, client: proxy }));
     }
 
     /// Sets the number of times that the connection's requests have already been forwarded.

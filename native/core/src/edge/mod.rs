@@ -12,6 +12,7 @@
 //! | `routing` | Which node serves a request, and when |
 //! | `state`, `connection`, `auth_state` | Shared and per-connection state |
 //! | `reservation`, `fair_budget`, `rate_limits`, `throttle` | Memory budgets, and limits on publishers |
+//! | `trusted_proxies` | The client's address behind a reverse proxy |
 //! | `proxy` | Requests and streams that another node serves |
 //! | `request` | Routes, options and warnings of one request |
 //! | `read` | Reading and encoding messages |
@@ -38,6 +39,7 @@ mod server;
 mod state;
 pub mod stats;
 pub mod throttle;
+pub mod trusted_proxies;
 
 pub use auth_state::{Credential, Denied, Verdict};
 pub use connection::{Connection, PendingRead, RequestPhase, Step};

@@ -26,12 +26,16 @@ impl Address {
         if text.is_empty() {
             return Self::NODE;
         }
-        let address = text.parse::<IpAddr>().map(|address| address.to_canonical());
-        Self(match address {
-            Ok(IpAddr::V4(address)) => u64::from(address.to_bits()),
+        text.parse::<IpAddr>().map_or(Self(0), Self::from)
+    }
+}
+
+impl From<IpAddr> for Address {
+    fn from(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
+            IpAddr::V4(address) => u64::from(address.to_bits()),
             #[allow(clippy::cast_possible_truncation)] // the upper half
-            Ok(IpAddr::V6(address)) => (address.to_bits() >> 64) as u64,
-            Err(_) => 0,
+            IpAddr::V6(address) => (address.to_bits() >> 64) as u64,
         })
     }
 }

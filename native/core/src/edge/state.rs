@@ -13,6 +13,7 @@ use super::request::warnings::Warnings;
 use super::stats::PublishLatency;
 use super::stats::Stats;
 use super::throttle::Throttle;
+use super::trusted_proxies::TrustedProxies;
 use crate::credit::Credit;
 use crate::http::response::{self, ErrorContext};
 use crate::limits::{
@@ -49,6 +50,8 @@ pub struct Edge {
     pub unsent: Credit,
     /// The other origins whose pages may publish.
     pub cors_origins: Origins,
+    /// The reverse proxies that may name the client of a request.
+    pub trusted_proxies: TrustedProxies,
     /// Publish rate limits.
     pub admission: Admission,
     /// Delays publishes while the disk is filling.
@@ -96,6 +99,7 @@ impl Edge {
             is_replaceable: false,
             unsent: Credit::of(UNSENT_BYTES_MAX as u64),
             cors_origins: Origins::default(),
+            trusted_proxies: TrustedProxies::default(),
             admission: Admission::default(),
             throttle: Throttle::default(),
             encoded: EncodeCache::default(),

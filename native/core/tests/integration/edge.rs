@@ -207,6 +207,7 @@ fn transcript<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
                 Step::Close => break 'chunks,
                 Step::Full => {}
                 Step::Authenticate(_) | Step::Deny(_) => panic!("authentication is off"),
+                Step::NewClient(_) => panic!("no proxy is trusted"),
                 Step::Cold(request) | Step::Upgrade(request) => {
                     let text = format!("{} {}?{}", request.method, request.path, request.query);
                     let body = [text.as_bytes(), &request.body].concat();

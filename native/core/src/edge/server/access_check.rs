@@ -193,7 +193,7 @@ fn check_legacy(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
 }
 
 /// Blocks the request if earlier responses are outstanding.
-fn await_earlier_responses(connection: &mut Connection) -> Option<Served> {
+pub(super) fn await_earlier_responses(connection: &mut Connection) -> Option<Served> {
     if connection.pipeline.is_some() {
         return Some(Served::Incomplete);
     }

@@ -41,6 +41,11 @@ impl Edge {
             connection.is_blocked = true;
             return Ok(Served::Incomplete);
         }
+        if connection.proxy_peer.is_some() {
+            if let Some(served) = self.identify_client(connection, &head) {
+                return Ok(served);
+            }
+        }
         if connection.session.is_some() {
             if let Some(served) =
                 access_check::check(connection, &head, fast_route.as_ref(), &input[head.consumed..], now_ns)
@@ -118,6 +123,22 @@ impl Edge {
             check_lines_count(body)?;
         }
         Ok(self.dispatch(connection, &head, fast_route, body, body_at + length, now_ns, out))
+    }
+
+    /// Tells the driver if a trusted proxy's request is from another client than the previous one.
+    #[inline(never)]
+    fn identify_client(&self, connection: &mut Connection, head: &Head<'_>) -> Option<Served> {
+        let peer = connection.proxy_peer.as_deref()?;
+        let client = self.trusted_proxies.find_client(peer.proxy, head);
+        if client == peer.client {
+            return None;
+        }
+        // The streams to other nodes carry the previous client's address, so they must be idle.
+        access_check::await_earlier_responses(connection).or_else(|| {
+            connection.proxy_peer.as_deref_mut()?.client = client;
+            connection.address = client.into();
+            Some(Served::Step(0, Step::NewClient(client)))
+        })
     }
 
     #[allow(clippy::too_many_arguments)] // one complete request
