@@ -15,6 +15,7 @@ import orjson
 from kio.index import load_request_schema
 from msgspec import structs
 
+from sprawl.broker.operations.requests import subscriptions
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.requests.users import (
@@ -217,6 +218,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
 
 
 def _operations() -> dict[str, Mapping[str, bytes]]:
+    worker = subscriptions.WorkerIdentity(b"mailer", "10.0.0.9")
     requests = (
         GetUsersVersion(),
         WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),
@@ -225,6 +227,16 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         FindAppendTimes([(TopicPartition(77, 1, 9), 5)]),
         FindOffsets([(TopicPartition(77, 1, 9), 1_700_000_000_000)]),
         ReservePartitions("orders", 12),
+        subscriptions.PutSubscription("billing", {"topics": ["orders"]}, replaces=True),
+        subscriptions.PatchSubscription("billing", {"lease_s": 5}, {"lease_s": 30}, {"lease_s": 5}),
+        subscriptions.DescribeSubscription("billing"),
+        subscriptions.DeleteSubscription("billing"),
+        subscriptions.SeekSubscription("billing", [("orders", 0, 7)]),
+        subscriptions.PauseSubscription("billing"),
+        subscriptions.ResumeSubscription("billing"),
+        subscriptions.PullMessages("billing", worker, 10, 1_000, 1.5, 30, ["a"], b"id"),
+        subscriptions.SettleMessages("billing", worker, subscriptions.AckCommand("nack", ["a"], 5)),
+        subscriptions.RetryMessages("billing"),
         PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)

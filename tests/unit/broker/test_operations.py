@@ -12,6 +12,7 @@ from sprawl._native import SlotTable
 from sprawl.broker.messages.publish import Record, publish
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operation_table.rows import OPERATIONS
+from sprawl.broker.operations.requests import subscriptions
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import ListGroups
 from sprawl.broker.operations.requests.topics import (
@@ -124,6 +125,38 @@ async def test_an_operation_is_not_sent_while_a_member_lacks_its_feature_level(p
     with pytest.raises(Unavailable, match="being upgraded"):
         await router.run(FindReceipts(REMOTE, ""))
     assert router.rpc.calls == 0
+
+
+def use_level(node: Node, level: int) -> None:
+    members = tuple(replace(one, feature_level=level) for one in node.view.cluster.members)
+    node.view.sight = replace(node.view.cluster, members=members)
+
+
+async def test_subscription_operations_are_forwarded_only_after_the_upgrade(pair: Pair, caplog):
+    router, topic = pair.b.broker.operations, topic_of(A)
+    put = subscriptions.PutSubscription("jobs", {"topics": [topic], "ack": "auto"})
+    use_level(pair.b, 11)
+    with pytest.raises(Unavailable, match="being upgraded"):
+        await router.run(put, ADMIN)
+    assert router.rpc.calls == 0
+    use_level(pair.b, 12)
+    with caplog.at_level(logging.INFO, "sprawl.audit"):
+        await router.run(put, ADMIN)
+    (record,) = (vars(one) for one in caplog.records if one.name == "sprawl.audit")
+    expected = {
+        "action": "put_subscription",
+        "status": 201,
+        "path": "/v1/subscriptions/jobs",
+        "body.ack": "auto",
+    }
+    assert {name: record[name] for name in expected} == expected
+    (await pair.http.post(f"/v1/topics/{topic}/messages", json={"job": 7})).raise_for_status()
+    worker = subscriptions.WorkerIdentity(b"", "")
+    pulled = await router.run(subscriptions.PullMessages("jobs", worker, 10, 1_000, 5), ADMIN)
+    assert (pulled.batch.messages, pulled.topics) == (1, (topic,))
+    assert (await router.run(subscriptions.DescribeSubscription("jobs"))).stats.backlog == 0
+    with pytest.raises(NotAllowed, match="from this host only"):
+        await router.run(subscriptions.DeleteSubscription("jobs"), Caller(None, "192.0.2.7"))
 
 
 async def test_a_delete_by_id_spares_a_recreated_topic(pair: Pair, router: OperationRouter):
