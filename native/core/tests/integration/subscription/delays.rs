@@ -291,8 +291,8 @@ fn an_ack_for_an_unpersisted_delivery_is_kept() {
 }
 
 #[test]
-fn evicted_pending_records_count_as_lost() {
-    for fails_over in [false, true] {
+fn a_count_limit_removes_pending_records_only_long_after_they_are_due() {
+    for (fails_over, is_late) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut queue = Queue::new(9, 99, false);
         (0..5).for_each(|_| queue.publish(None, 60));
         assert!(queue.drain().is_empty());
@@ -302,9 +302,10 @@ fn evicted_pending_records_count_as_lost() {
         queue.publish(None, 60);
         let config = Config { retention_count: 1, ..Config::default() };
         queue.0.log.put_topic(b"jobs.a", &config, queue.0.now_ns).unwrap();
-        queue.wait(60);
+        queue.wait(if is_late { 900 } else { 60 });
         queue.0.log.sweep(queue.0.now_ns);
-        assert_eq!((queue.drain(), queue.0.subscription.totals().lost), (vec![5], 5));
+        let expected = if is_late { (vec![5], 5) } else { ((0..6).collect(), 0) };
+        assert_eq!((queue.drain(), queue.0.subscription.totals().lost), expected);
     }
 }
 
