@@ -3,6 +3,7 @@
 Where the manual allows several results, the model keeps bounds and cites the rule.
 """
 
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -63,6 +64,8 @@ class Topic:
     """The offsets of its consumer group that were set since its last deletion, by partition."""
     config: dict[str, Any] = field(default_factory=dict, repr=False)
     """The settings that requests have given it."""
+    has_had_group: bool = False
+    """Whether its group may have members or offsets that ``group_offsets`` lacks."""
     has_grown: bool = False
     """Whether partitions were added."""
 
@@ -107,7 +110,10 @@ class Message:
     """Whether it was published below feature level 12, so that an ack may not be told from a seek."""
     batch_gaps: int = 0
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
+    published_s: float = field(default_factory=time.time, repr=False)
     was_dead_lettered: bool = False
+    is_released: bool = False
+    """Whether it may be in a settled range, which subscriptions skip and each replica cleans."""
     is_placed_by_key: bool = False
     """Whether the broker chose its partition by its key."""
     expired_s: float | None = None
@@ -128,7 +134,9 @@ class Message:
     @property
     def is_hole(self) -> bool:
         """Whether it was removed without moving the log start offset."""
-        return self.removed_by in {"ttl", "compaction"}
+        return self.removed_by in {"ttl", "compaction"} or (
+            self.is_released and self.removed_by == "retention"
+        )
 
     @property
     def ordering_key(self) -> str | None:
@@ -186,6 +194,10 @@ class Delivery:
     """Whether a seek below feature level 12 has moved it. Version 0.5.0 forgets its cancellation."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
+    may_be_rewound: bool = False
+    """Whether a seek has moved back over it although it is released, so that it may be pending."""
+    precedes_start: bool = False
+    """Whether it lies before the position at which the subscription began to read its topic."""
     is_ordered: bool = False
     """Whether key order has applied ever since it became pending."""
 
@@ -282,7 +294,9 @@ class Subscription:
     def start(self, topic: Topic) -> None:
         """Begin to read an existing topic at the configured position."""
         for message in topic.messages:
-            self.seek(self.add(message), is_skipped=self.config.get("from") != "earliest")
+            delivery = self.add(message)
+            delivery.precedes_start = self.config.get("from") != "earliest"
+            self.seek(delivery, is_skipped=delivery.precedes_start)
 
     def forget(self, topic: Topic) -> None:
         """Stop reading a topic. Its progress goes, with its part of the counters."""
@@ -318,7 +332,9 @@ class Subscription:
         all later keyed messages count as unsettled (docs/design/delivery.md, "Persistence").
         """
         is_settled = delivery.state in {"acknowledged", "dead_lettered"}
-        return self.was_reloaded and delivery.follows_removed and is_settled
+        return is_settled and (
+            delivery.may_be_rewound or (self.was_reloaded and delivery.follows_removed)
+        )
 
     def may_be_uncounted(self, delivery: Delivery) -> bool:
         """Whether a pending message may be held by key order, which progress does not store."""
@@ -355,12 +371,15 @@ class Subscription:
     def lose(self, delivery: Delivery) -> None:
         """Count a pending message as removed."""
         message = delivery.message
-        self.lost.add(message.removed_by, is_certain=not self.may_be_uncounted(delivery))
+        is_certain = not (message.is_released or self.may_be_uncounted(delivery))
+        self.lost.add(message.removed_by, is_certain=is_certain)
         delivery.state = "removed"
 
     def seek(self, delivery: Delivery, *, is_skipped: bool, has_job_state: bool = True) -> None:
         """Move the position after a message, or to or before it."""
         delivery.next_attempt = delivery.last_error = None
+        delivery.precedes_start &= is_skipped
+        delivery.may_be_rewound = False
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.deferred = 0
         delivery.has_cause &= has_job_state
@@ -373,6 +392,9 @@ class Subscription:
         elif is_skipped:
             if not has_job_state or delivery.state in {"pending", "removed"}:
                 delivery.state, delivery.has_cause = "skipped", has_job_state
+        elif delivery.message.removed_by is None and delivery.message.is_released:
+            delivery.state, delivery.has_cause = "acknowledged", False
+            delivery.may_be_rewound, delivery.is_ordered = True, False
         elif delivery.message.removed_by is None:
             delivery.state = "pending"
         else:
@@ -386,12 +408,26 @@ class Subscription:
         self.deliveries[letter.id] = Delivery(letter.message, is_copy=True)
 
 
+@dataclass(frozen=True)
+class Reply:
+    """A reply that its requester has not received yet, and the state of the cluster at that time."""
+
+    request: Message
+    path: str
+    secret: str
+    sent_s: float
+    slot_epoch: int
+    crashes: int
+    handovers: int
+
+
 @dataclass
 class Model:
     """All topics and subscriptions."""
 
     topics: list[Topic] = field(default_factory=list)
     subscriptions: list[Subscription] = field(default_factory=list)
+    replies: list[Reply] = field(default_factory=list)
     is_cluster: bool = False
     has_bucket: bool = False
     has_transactions: bool = False
@@ -421,16 +457,16 @@ class Model:
         return [message for topic in self.topics for message in topic.messages]
 
     def may_reappear(self, message: Message) -> bool:
-        """Whether another leader may still have a replaced value. Replicas compact separately."""
-        return self.is_cluster and message.removed_by == "compaction"
+        """Whether another leader may still have a removed message. Replicas clean separately."""
+        return self.is_cluster and message.is_hole and message.removed_by != "ttl"
 
     def may_differ_between_replicas(self, message: Message) -> bool:
-        """Whether compaction may have removed a message from only some replicas.
+        """Whether compaction or cleaning may have removed a message from only some replicas.
 
         Counts and lookups by id come from each partition's leader. A topic read comes from the
         leader of partition 0, which may be a follower of the other partitions.
         """
-        return self.is_cluster and message.removable_by == "compaction"
+        return self.is_cluster and (message.removable_by == "compaction" or message.is_released)
 
     def count_error_max(self, topic: Topic) -> int:
         """How far a topic's count may be off: part of a segment with hidden offsets is estimated."""

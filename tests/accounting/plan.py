@@ -1,9 +1,11 @@
 """Draw everything about a run from its seed: nodes, limits, users, operations and overlaps."""
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Any
 
 from tests.accounting.operations import ENTRIES
+from tests.accounting.operations.registry import Needs
 from tests.accounting.users import User, draw_user
 
 _SETTINGS = {
@@ -15,7 +17,11 @@ _SETTINGS = {
 }
 _BUCKET_SETTINGS = {"SPRAWL_STORAGE_DISK_TO_CLOUD_AGE": [30, 60]}
 # Without these, the other operations would have little to act on.
-_ALWAYS_ENABLED = ("publish", "settle", "rejoin", "undelete_topic", "import_records")
+_ALWAYS_ENABLED = ("publish", "settle", "rejoin")
+# A few operations are much more frequent in each run, which gives the run a theme.
+_FAVORED_COUNT, _FAVORED_FACTOR = 4, 5
+# Operations that are enabled together with the one that gives them something to act on.
+_COMPANIONS = {"create_mirror": "import_records", "delete_topic": "undelete_topic"}
 
 
 @dataclass(frozen=True)
@@ -54,25 +60,39 @@ class Plan:
         return [draw_user(name, random.Random(f"{self.seed} {name}")) for name in names]
 
 
-def draw_plan(seed: int, step_count: int) -> Plan:
-    """Draw a plan. Only its steps change when operations are added."""
+def draw_plan(seed: int, step_count: int, **fixed: Any) -> Plan:
+    """Draw a plan, except for the fields in ``fixed``."""
     rng = random.Random(seed)
-    node_count = rng.choice([1, 1, 1, 3, 4, 4])
+    node_count = rng.choice([1, 1, 1, 1, 3, 4])
     has_bucket, has_users, user_count = rng.random() < 0.5, rng.random() < 0.5, rng.randint(1, 2)
-    choices = _SETTINGS | (_BUCKET_SETTINGS if has_bucket else {})
+    plan = replace(Plan(seed, node_count, has_bucket, has_users, user_count, {}, ()), **fixed)
+    choices = _SETTINGS | (_BUCKET_SETTINGS if plan.has_bucket else {})
     settings = {name: str(rng.choice(one)) for name, one in choices.items() if rng.random() < 0.4}
-    steps = _draw_steps(rng, step_count, user_count)
-    return Plan(seed, node_count, has_bucket, has_users, user_count, settings, steps)
+    return replace(plan, settings=settings, steps=_draw_steps(plan, rng, step_count))
 
 
-def _draw_steps(rng: random.Random, count: int, user_count: int) -> tuple[Step, ...]:
-    """Draw groups of up to three steps from half of the operations, so that rare pairs meet."""
-    optional = sorted(ENTRIES.keys() - _ALWAYS_ENABLED)
-    names = [*_ALWAYS_ENABLED, *rng.sample(optional, len(optional) // 2)]
-    weights = [ENTRIES[name].weight for name in names]
+def _draw_steps(plan: Plan, rng: random.Random, count: int) -> tuple[Step, ...]:
+    """Draw groups of two or three steps from half of the operations, so that rare pairs meet.
+
+    The last step restores whatever state the others have built.
+    """
+    is_met = {
+        Needs.CLUSTER: plan.node_count > 1,
+        Needs.BUCKET: plan.has_bucket,
+        Needs.AUTHENTICATION: plan.has_users,
+    }
+    possible = {name for name, one in ENTRIES.items() if all(is_met[need] for need in one.needs)}
+    optional = sorted(possible - {*_ALWAYS_ENABLED, *_COMPANIONS.values()})
+    names = rng.sample(optional, len(optional) // 2)
+    names += [_COMPANIONS[name] for name in names if name in _COMPANIONS]
+    names += [name for name in _ALWAYS_ENABLED if name in possible]
+    favored = rng.sample(names, _FAVORED_COUNT)
+    weights = [ENTRIES[name].weight * (_FAVORED_FACTOR if name in favored else 1) for name in names]
     steps: list[Step] = []
     while len(steps) < count:
         for at, name in enumerate(rng.choices(names, weights, k=rng.choice([2, 3, 3]))):
-            user = int(user_count > 1 and rng.random() < 0.3)
+            user = int(plan.user_count > 1 and rng.random() < 0.3)
             steps.append(Step(name, rng.randrange(10_000), user, overlaps=at > 0))
-    return tuple(steps[:count])
+    restore = "restore_bucket" if plan.has_bucket and rng.random() < 0.7 else "back_up"
+    ending = [Step(name, rng.randrange(10_000)) for name in ("rejoin", restore)]
+    return (*steps[: count - len(ending)], *ending)

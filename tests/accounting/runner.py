@@ -15,6 +15,7 @@ from tests.accounting.context import Context, NotApplicable
 from tests.accounting.convergence import Checker, converge
 from tests.accounting.deployment import Deployment
 from tests.accounting.model import Model, Subscription, Violation
+from tests.accounting.operations.jobs import receive_replies
 from tests.accounting.operations.registry import ENTRIES, Entry, Operation, Uses, entry_of
 from tests.accounting.operations.rights import change_user
 from tests.accounting.plan import Plan, Step
@@ -165,6 +166,8 @@ class Runner:
         self._visible_states = dict(before)
         affects_all = any(call.entry.uses & Uses.CLUSTER for call in applied)
         for user in users if applied else ():
+            if affects_all:
+                receive_replies(self._contexts[user])
             if affects_all or user not in before:
                 self._checkers[user].check(replace(self._contexts[user], random=calls[0].random))
             if user in before:
@@ -233,6 +236,7 @@ def restore_everything(context: Context) -> None:
 
 
 def drain_everything(context: Context) -> None:
+    receive_replies(context)
     for subscription in context.model.subscriptions:
         context.drain(subscription)
 

@@ -2,7 +2,6 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 
 import httpx
@@ -154,5 +153,5 @@ def test_concurrent_builds_that_finish_out_of_order(nodes, tmp_path, count):
 @pytest.mark.parametrize("seed", _SEEDS)
 @pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
 def test_random_operations(nodes: Nodes, tmp_path: Path, count: int, seed: int) -> None:
-    plan = replace(draw_plan(seed, _STEPS), node_count=count, has_bucket=seed % 2 == 1)
+    plan = draw_plan(seed, _STEPS, node_count=count, has_bucket=seed % 2 == 1)
     run_plan(plan, nodes, tmp_path)

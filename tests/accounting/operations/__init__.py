@@ -32,7 +32,14 @@ from tests.accounting.operations.jobs import (
     settle,
 )
 from tests.accounting.operations.mirrors import create_mirror, import_records
-from tests.accounting.operations.nodes import decommission, drain_node, join, replace_node
+from tests.accounting.operations.nodes import (
+    decommission,
+    drain_node,
+    form_cluster,
+    join,
+    replace_node,
+)
+from tests.accounting.operations.previews import preview_changes, seek_after_preview
 from tests.accounting.operations.publishing import (
     outwait_dedup_window,
     produce,

@@ -4,7 +4,7 @@ from tests.accounting.context import Context, NotApplicable
 from tests.accounting.deployment import Deployment
 from tests.accounting.operations.jobs import lease_some
 from tests.accounting.operations.nodes import require_all_nodes, restart_nodes
-from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.registry import Needs, Uses, operation
 
 _CRASH_TURNS = 8
 
@@ -22,7 +22,7 @@ def kill_all(context: Context) -> None:
     restart_nodes(context, is_graceful=False)
 
 
-@operation(1.5, Uses.NODES)
+@operation(1.5, Uses.NODES, Needs.CLUSTER)
 def fail_over(context: Context) -> None:
     """Stop or kill the leader of a partition. The next steps run without it."""
     deployment = context.deployment
@@ -40,7 +40,7 @@ def fail_over(context: Context) -> None:
         context.record_crash()
 
 
-@operation(4, Uses.NODES)
+@operation(4, Uses.NODES, Needs.CLUSTER)
 def rejoin(context: Context) -> None:
     context.log(context.choose(context.deployment.stopped).name)
     context.deployment.start_stopped()
@@ -63,7 +63,7 @@ def crash(context: Context) -> None:
     context.record_crash()
 
 
-@operation(1.5, Uses.CLUSTER, in_rollback_test=False)
+@operation(1.5, Uses.CLUSTER, Needs.CLUSTER, in_rollback_test=False)
 def partition_network(context: Context) -> None:
     """Disconnect a node from its peers for a few seconds."""
     deployment = _require_simulation(context)
@@ -77,7 +77,7 @@ def partition_network(context: Context) -> None:
     context.record_crash()
 
 
-@operation(1.5, Uses.NODES, in_rollback_test=False)
+@operation(1.5, Uses.NODES, Needs.BUCKET, in_rollback_test=False)
 def fail_bucket_requests(context: Context) -> None:
     """Start an upload while many requests to the bucket fail, before or after their effect."""
     deployment = _require_simulation(context)

@@ -15,7 +15,7 @@ def reset_group(context: Context) -> None:
     body = {"topic": topic.name, "partitions": [target.partition]}
     client.call("POST", path, body | {"to": f"offset:{target.offset}"})
     context.log(str(target))
-    topic.group_offsets[target.partition] = target.offset
+    topic.group_offsets[target.partition], topic.has_had_group = target.offset, True
     body["to"] = "time:2000-01-01"
     (found,) = client.call("POST", f"{path}?dry_run=true", body)["offsets"]
     if not found["offset"] <= found["previous_offset"] == target.offset < found["end_offset"]:
@@ -26,6 +26,7 @@ def reset_group(context: Context) -> None:
 def consume_in_group(context: Context) -> None:
     """Join a Kafka group, read each partition from its committed offset, and commit some."""
     topic, consumer = context.choose(context.model.live_topics), KafkaClient(context)
+    topic.has_had_group = True
     consumer.join_group(topic)
     committed = consumer.fetch_offsets(topic)
     if not committed.items() >= topic.group_offsets.items():

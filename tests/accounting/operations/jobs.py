@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from sprawl.client.replies import ReplyAddress
 from tests.accounting.context import VERBS, Context, NotApplicable
-from tests.accounting.model import Delivery, Message, Subscription, Violation
+from tests.accounting.model import Delivery, Message, Reply, Subscription, Violation
 from tests.accounting.operations.nodes import restart_nodes
 from tests.accounting.operations.registry import Uses, operation
 
@@ -196,7 +196,7 @@ def drain(context: Context) -> None:
 
 @operation(1.5, Uses.USER)
 def request(context: Context) -> None:
-    """Publish a request, handle it, and reply twice. Only its requester gets the first reply."""
+    """Publish a request, handle it, and reply twice. Its requester may collect the first reply later."""
     model, client = context.model, context.client
     topic = context.choose(model.live_topics)
     subscription = context.choose([one for one in model.subscriptions if one.reads(topic)])
@@ -204,17 +204,25 @@ def request(context: Context) -> None:
     message = context.publish(topic, reply_to=address.header)
     context.drain(subscription)
     context.deployment.await_kills()
-    epoch, crashes, handovers = client.epoch(), model.crashes, model.handovers
-    replied_s = time.monotonic()
+    faults = client.epoch(), model.crashes, model.handovers
+    model.replies.append(Reply(message, f"{path}:receive", address.secret, time.time(), *faults))
     for result in (message.payload, "second"):
         client.call("PUT", f"{path}/{address.header.rpartition('/')[2]}", {"json": result})
-    # The requester is slow, so that other operations can run.
-    context.sleep(context.random.uniform(0, 1) if context.deployment.is_simulated else 0)
-    secrets = (ReplyAddress(topic.name).secret, address.secret)
-    other, own = (client.call("POST", f"{path}:receive", {"secret": one}) for one in secrets)
-    # A reply is held in memory for 30 s, and only a planned move passes it on.
-    had_election = client.epoch() != epoch and model.handovers == handovers
-    may_be_lost = had_election or model.crashes != crashes or time.monotonic() > replied_s + 25
-    if (own["reply"] != {"json": message.payload} and not may_be_lost) or other["reply"]:
-        detail = f"the requester of {message} got {own}, and another client got {other}"
-        raise Violation(detail, "state")
+    other = client.call("POST", f"{path}:receive", {"secret": ReplyAddress(topic.name).secret})
+    if other["reply"] is not None:
+        raise Violation(f"another client got the reply to {message}: {other}", "isolation")
+    if not context.deployment.is_simulated or context.random.random() < 0.3:
+        receive_replies(context)
+
+
+def receive_replies(context: Context) -> None:
+    """Receive the waiting replies. Each is in memory for 30 s, and a planned move passes it on."""
+    model, client = context.model, context.client
+    while model.replies:
+        reply = model.replies.pop()
+        found = client.call("POST", reply.path, {"secret": reply.secret})
+        had_election = client.epoch() != reply.slot_epoch and model.handovers == reply.handovers
+        is_expired = time.time() > reply.sent_s + 25
+        may_be_lost = had_election or is_expired or model.crashes != reply.crashes
+        if found["reply"] != {"json": reply.request.payload} and not may_be_lost:
+            raise Violation(f"the requester of {reply.request} got {found}", "state")

@@ -1,8 +1,9 @@
 """Add, drain, replace and remove nodes."""
 
 from tests.accounting.context import Context, NotApplicable
-from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.registry import Needs, Uses, operation
 from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 _NODES_MIN, _NODES_MAX = 3, 5
 _MOVE_S = 240
@@ -22,7 +23,7 @@ def require_all_nodes(context: Context) -> None:
         raise NotApplicable
 
 
-@operation(1, Uses.CLUSTER, in_rollback_test=False)
+@operation(1, Uses.CLUSTER, Needs.CLUSTER, in_rollback_test=False)
 def join(context: Context) -> None:
     """Add an empty node, which serves requests while it receives its slots."""
     require_all_nodes(context)
@@ -31,7 +32,19 @@ def join(context: Context) -> None:
     _add_node(context)
 
 
-@operation(1, Uses.CLUSTER, in_rollback_test=False)
+@operation(0.1, Uses.CLUSTER, in_rollback_test=False)
+def form_cluster(context: Context) -> None:
+    """Add two nodes to a single one. It is rare, because a cluster makes later steps slow."""
+    if context.deployment.is_cluster:
+        raise NotApplicable
+    for model in context.models:
+        model.is_cluster = True
+    # Two nodes do not spread their leaders, so only the third one waits for that.
+    _start_node(context)
+    _add_node(context)
+
+
+@operation(1, Uses.CLUSTER, Needs.CLUSTER, in_rollback_test=False)
 def decommission(context: Context) -> None:
     """Move all replicas off a node, and remove it."""
     require_all_nodes(context)
@@ -51,9 +64,9 @@ def decommission(context: Context) -> None:
     context.record_handover()
 
 
-@operation(1, Uses.CLUSTER, in_rollback_test=False)
+@operation(1, Uses.CLUSTER, Needs.CLUSTER, in_rollback_test=False)
 def replace_node(context: Context) -> None:
-    """Lose a node with its disk, remove it, and add an empty one."""
+    """Lose a node with its disk, remove it, and add an empty one, sometimes with the same id."""
     require_all_nodes(context)
     deployment = context.deployment
     node = context.choose(deployment.nodes if deployment.is_cluster else [])
@@ -62,10 +75,10 @@ def replace_node(context: Context) -> None:
     context.record_crash()
     context.sleep(context.random.uniform(0, 3))
     _remove_node(context, node)
-    _add_node(context)
+    _add_node(context, context.random.choice([node.name, ""]))
 
 
-@operation(1, Uses.NODES, in_rollback_test=False)
+@operation(3, Uses.NODES, Needs.CLUSTER, in_rollback_test=False)
 def drain_node(context: Context) -> None:
     """Transfer a node's leadership, and restart the node so that it gets it back."""
     require_all_nodes(context)
@@ -80,15 +93,17 @@ def drain_node(context: Context) -> None:
     context.record_handover()
 
 
-def _add_node(context: Context) -> None:
-    deployment = context.deployment
-    node = deployment.add_node()
+def _start_node(context: Context, name: str = "") -> None:
+    node = context.deployment.add_node(name=name)
     context.log(f"{node.name} joins")
-    with context.scheduler.uninterrupted():
-        context.wait_until(f"{node.name} is ready", node.is_ready)
     context.record_handover()
+    until(node.is_ready, f"{node.name} is ready", interval_s=0.2)
+
+
+def _add_node(context: Context, name: str = "") -> None:
+    _start_node(context, name)
     context.sleep(context.random.uniform(0, 3))
-    deployment.wait_until_settled()
+    context.deployment.wait_until_settled()
     context.record_handover()
 
 

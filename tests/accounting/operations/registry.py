@@ -28,6 +28,15 @@ class Uses(Flag):
     CLUSTER = NODES | TIERS
 
 
+class Needs(Flag):
+    """What a deployment must have for an operation to apply."""
+
+    NOTHING = 0
+    CLUSTER = auto()
+    BUCKET = auto()
+    AUTHENTICATION = auto()
+
+
 @dataclass(frozen=True)
 class Entry:
     """An operation with its relative frequency."""
@@ -35,6 +44,7 @@ class Entry:
     function: Operation
     weight: float = 0
     uses: Uses = Uses.USER | Uses.CLUSTER | Uses.CONVERGED
+    needs: Needs = Needs.NOTHING
 
 
 ENTRIES: dict[str, Entry] = {}
@@ -45,12 +55,16 @@ OPERATIONS: list[Operation] = []
 
 
 def operation(
-    weight: float, uses: Uses = Entry.uses, *, in_rollback_test: bool = True
+    weight: float,
+    uses: Uses = Entry.uses,
+    needs: Needs = Needs.NOTHING,
+    *,
+    in_rollback_test: bool = True,
 ) -> Callable[[Operation], Operation]:
     """Register an operation. It must change nothing visible unless it uses part of ``USER``."""
 
     def register(function: Operation) -> Operation:
-        ENTRIES[function.__name__] = Entry(function, weight, uses)
+        ENTRIES[function.__name__] = Entry(function, weight, uses, needs)
         if in_rollback_test:
             OPERATIONS.append(function)
         return function

@@ -12,7 +12,7 @@ from tests.accounting.model import Model
 from tests.accounting.operations.jobs import settle
 from tests.accounting.operations.nodes import require_all_nodes
 from tests.accounting.operations.publishing import publish, resend
-from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.registry import Needs, Uses, operation
 from tests.accounting.operations.retention import lower_retention
 from tests.accounting.operations.subscriptions import seek
 from tests.accounting.visible_state import VisibleState, differences, read_visible_state
@@ -25,7 +25,7 @@ def back_up(context: Context) -> None:
     _check_restore(context, backups.restore_backup, skips_offsets=False)
 
 
-@operation(1, Uses.ALONE)
+@operation(1, Uses.ALONE, Needs.BUCKET)
 def restore_bucket(context: Context) -> None:
     require_all_nodes(context)
     if not context.deployment.has_bucket:

@@ -14,6 +14,8 @@ from tests.accounting.operations.subscriptions import edit
 from tests.accounting.operations.tiers import move_to_disk, move_to_tier
 
 _TTL_S = 2
+# Limits spare a delayed message for ten minutes after it is due. This leaves time for the step.
+_DELAY_GRACE_S = 420
 _ACKNOWLEDGED_RETENTION_S = 1.5
 
 
@@ -53,7 +55,7 @@ def lower_retention(context: Context) -> None:
         if name == "age_s" or any(later.follows(one) for later in topic.readable)
     ]
     for message in excess:
-        if not _is_held(context, message):
+        if not _is_held(context, message) and not _is_kept_for_delay(context, message):
             message.removable_by = "retention"
     context.configure_topic(topic, retention={name: 1})
     model = context.model
@@ -63,7 +65,12 @@ def lower_retention(context: Context) -> None:
     ):
         _reclaim(context)
     else:
-        _await_removal(context, excess)
+        delayed = [one for one in topic.readable if one.delay_s and context.has_job_state]
+        # Settled delays stop protecting later messages only once restored progress is read again.
+        _await_removal(
+            context,
+            [one for one in excess if not any(one is it or one.follows(it) for it in delayed)],
+        )
     context.configure_topic(topic, retention={name: None})
 
 
@@ -77,14 +84,22 @@ def remove_acknowledged(context: Context) -> None:
     if is_drained := context.choose([False, True]):
         for subscription in model.subscriptions:
             context.drain(subscription)
-    settled = [one for one in topic.readable if not _is_needed(model.subscriptions, one)]
-    for message in settled:
-        message.removable_by = "retention"
+    released = [one for one in topic.readable if _is_released(context, one)]
+    for message in released:
+        message.removable_by, message.is_released = "retention", context.has_job_state
     context.configure_topic(topic, retention={"acknowledged": True})
     # Restored progress keeps messages until a pull has passed them, or until a delay ends.
-    postponed = {one.partition for one in topic.messages if one.is_postponed}
-    if is_drained:
-        _await_removal(context, [one for one in settled if one.partition not in postponed])
+    kept = [
+        one
+        for one in topic.messages
+        if one.is_postponed or (one in topic.readable and one not in released)
+    ]
+    has_late_start = any(
+        one.precedes_start for message in topic.messages for _, one in model.deliveries_of(message)
+    )
+    if is_drained and not topic.has_had_group and not has_late_start:
+        blocked = {one.partition for one in kept}
+        _await_removal(context, [one for one in released if one.partition not in blocked])
     else:
         context.sleep(_ACKNOWLEDGED_RETENTION_S)
     context.configure_topic(topic, retention={"acknowledged": False})
@@ -132,13 +147,14 @@ def _erasable(model: Model) -> list[Message]:
         one
         for topic in model.live_topics
         for one in topic.messages
-        if one.removed_by in {"purge", "retention"} and not one.was_dead_lettered
+        if one.removed_by in {"purge", "retention"} and not (one.was_dead_lettered or one.is_hole)
     ]
 
 
 def _check_erased(context: Context, messages: list[Message]) -> None:
     payloads = re.compile("|".join(re.escape(one.payload) for one in messages).encode())
-    for node in context.deployment.running:
+    deployment = context.deployment
+    for node in deployment.running:
         for path in sorted(node.directory.rglob("*")):
             if path.is_file() and (found := payloads.search(_read_data(path))):
                 raise Violation(f"{path} still has {found[0].decode()} after an erasure", "removal")
@@ -154,6 +170,41 @@ def _read_data(path: Path) -> bytes:
             parts.append(os.pread(file.fileno(), end - start, start))
             start = end
     return b"".join(parts)
+
+
+def _is_released(context: Context, message: Message) -> bool:
+    """Return True if acknowledged retention may remove a message, because nothing needs it."""
+    topic, deliveries = message.topic, list(context.model.deliveries_of(message))
+    if any(one.state == "pending" for _, one in deliveries):
+        return False
+    if not context.has_job_state:
+        return True
+    is_unread = message.offset >= topic.group_offsets.get(message.partition, message.offset + 1)
+    # A pattern can delay a removal, but not cause it.
+    return not is_unread and any(
+        topic.original_name in subscription.config["topics"] and not one.precedes_start
+        for subscription, one in deliveries
+    )
+
+
+def _is_kept_for_delay(context: Context, message: Message) -> bool:
+    """Return True if limits must keep a pending message, which is delayed or follows one that is."""
+
+    def is_pending(one: Message) -> bool:
+        return any(it.state == "pending" for _, it in context.model.deliveries_of(one))
+
+    return (
+        context.has_job_state
+        and is_pending(message)
+        and any(
+            (one is message or message.follows(one))
+            and one.delay_s
+            and time.time() < one.published_s + one.delay_s + _DELAY_GRACE_S
+            and is_pending(one)
+            and not one.removable_by
+            for one in message.topic.readable
+        )
+    )
 
 
 def _is_held(context: Context, message: Message) -> bool:

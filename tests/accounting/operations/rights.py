@@ -3,7 +3,7 @@
 from sprawl.security.rules import generate_token
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import Violation
-from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.registry import Needs, Uses, operation
 
 Request = tuple[str, str, object]
 
@@ -15,7 +15,7 @@ def change_user(context: Context, method: str, path: str, body: object, **option
         context.deployment.call("GET", context.user.path, node=node)
 
 
-@operation(1.5, Uses.USER | Uses.NODES, in_rollback_test=False)
+@operation(1.5, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
 def revoke_right(context: Context) -> None:
     """Revoke one of the user's rights, check that it is gone, and grant it again."""
     _require_token(context)
@@ -27,7 +27,7 @@ def revoke_right(context: Context) -> None:
     change_user(context, "PATCH", user.path, {right: user.rights[right]})
 
 
-@operation(1, Uses.USER | Uses.NODES, in_rollback_test=False)
+@operation(1, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
 def rotate_token(context: Context) -> None:
     """Replace the user's token. It keeps its leases, subscriptions and idempotency keys."""
     _require_token(context)
@@ -38,7 +38,7 @@ def rotate_token(context: Context) -> None:
         raise Violation(f"the old token got {response.text}")
 
 
-@operation(1, Uses.USER | Uses.NODES, in_rollback_test=False)
+@operation(1, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
 def exceed_quota(context: Context) -> None:
     """Lower the user's storage quota until it rejects a publish. Other users are not affected."""
     _require_token(context)
@@ -48,6 +48,8 @@ def exceed_quota(context: Context) -> None:
     change_user(context, "PATCH", user.path, {"quotas": {"stored_bytes": 1}})
     # Nodes exchange their usage every two seconds.
     context.sleep(5)
+    # A rejected transaction can leave an abort marker.
+    context.model.has_transactions = True
     message = {"topic": topic.name, "payload": "rejected", "key": "a"}
     request = "POST", "/v1/transactions", {"messages": [message]}
     if not all(one.removable_by for one in topic.readable):
@@ -57,7 +59,7 @@ def exceed_quota(context: Context) -> None:
     context.sleep(5)
 
 
-@operation(1.5, Uses.PRODUCER, in_rollback_test=False)
+@operation(1.5, Uses.PRODUCER, Needs.AUTHENTICATION, in_rollback_test=False)
 def use_foreign_names(context: Context) -> None:
     """Send requests for another user's topics, subscriptions and groups. All must be rejected."""
     _require_token(context)

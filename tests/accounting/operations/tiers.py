@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import Topic, Violation
-from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.registry import Needs, Uses, operation
 
 
 @operation(1, Uses.TIERS)
@@ -12,20 +12,20 @@ def move_to_disk(context: Context) -> None:
     move_to_tier(context, context.choose(context.model.live_topics), "disk")
 
 
-@operation(1, Uses.TIERS)
+@operation(1, Uses.TIERS, Needs.BUCKET)
 def move_to_cloud(context: Context) -> None:
     if not context.deployment.has_bucket:
         raise NotApplicable
     move_to_tier(context, context.choose(context.model.live_topics), "cloud")
 
 
-@operation(1.5, Uses.CLUSTER)
+@operation(1.5, Uses.CLUSTER, Needs.BUCKET)
 def merge(context: Context) -> None:
     _prepare_merge(context)
     context.deployment.merge_segments()
 
 
-@operation(1, Uses.CLUSTER)
+@operation(1, Uses.CLUSTER, Needs.BUCKET)
 def interrupt_merge(context: Context) -> None:
     """Kill the coordinator during a merge. A cluster runs the next steps without it."""
     _prepare_merge(context)

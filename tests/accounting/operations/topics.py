@@ -24,6 +24,7 @@ def delete_and_record(context: Context, topic: Topic) -> None:
     context.log(f"{topic.name} ({topic.id})")
     topic.is_deleted = True
     topic.group_offsets.clear()
+    context.model.replies = [one for one in context.model.replies if one.request.topic is not topic]
     for subscription in context.model.subscriptions:
         subscription.lost.deferred = 0
 

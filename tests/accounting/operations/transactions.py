@@ -101,6 +101,7 @@ def commit_kafka_transaction(context: Context) -> None:
         batch = producer.draft_batch(topic, suffix=f".{context.step}.{number}")
         stored.append((batch, producer.produce(batch)))
     batch, offset = stored[0]
+    batch.topic.has_had_group = True
     producer.commit_offset_in_transaction(batch.topic, batch.partition, offset)
     if context.random.random() < 0.25:
         context.log("fenced")
