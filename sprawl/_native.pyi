@@ -35,6 +35,7 @@ from sprawl.native_types import (
     RecordState,
     ReplicaPosition,
     ResizedBatch,
+    SettledPartition,
     TimestampScanStep,
     UploadContext,
 )
@@ -1542,6 +1543,57 @@ class Engine:
     def may_discard(self, value: _Buffer) -> bool:
         """Return whether every batch in an index value can be dropped to free space."""
 
+    def discardable_ranges(
+        self, value: _Buffer
+    ) -> tuple[list[tuple[tuple[int, int], int, int]], int]:
+        """Find the retained batches of an index value that can be dropped to free space.
+
+        Returns each partition with its start offset and the end of those batches, and their size.
+        """
+
+    def has_unrecorded_offsets(
+        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]]
+    ) -> bool:
+        """Return whether ``ranges`` would add to a partition's settled ranges."""
+
+    def settled_version(self) -> int:
+        """Return a number that changes with the settled ranges, or 0 if there are none."""
+
+    def settled_partitions(self) -> list[SettledPartition]:
+        """List the stored partitions that have settled ranges."""
+
+    def count_settled(self, partition_id: tuple[int, int], first: int, end: int) -> int:
+        """Count a partition's settled offsets within ``[first, end)``."""
+
+    def settled_ranges(
+        self, partition_id: tuple[int, int], first: int, end: int
+    ) -> list[tuple[int, int]]:
+        """Return a partition's settled ranges within the offsets ``[first, end)``."""
+
+    def settled_bytes(self, value: _Buffer, ttl_index: TtlIndex) -> tuple[int, int, int]:
+        """Estimate the live bytes, the settled bytes and the total size of an index value's batches.
+
+        Raises LogDamaged.
+        """
+
+    def settled_batches(
+        self, value: _Buffer, ttl_index: TtlIndex
+    ) -> list[tuple[tuple[int, int, int, int, int, int], int, list[tuple[int, int]]]]:
+        """List the evicted batches of an index value that have settled records.
+
+        Each is an entry of ``all_entries``, the estimated gain, and the offsets to remove. The gain
+        is the batch's length only if no record stays. Raises LogDamaged.
+        """
+
+    def remove_settled(
+        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]]
+    ) -> None:
+        """Record that no consumer needs these offsets of a led partition. Holds do not apply.
+
+        Does nothing without a disk tier, below feature level 12, or while the partition's previous
+        ranges are not committed. Known ranges cost no write.
+        """
+
     def first_needed(
         self, value: _Buffer, start: int
     ) -> tuple[int, tuple[int, int, int], int, int] | None:
@@ -1871,8 +1923,13 @@ class Engine:
     def limit_offset(self, partition_id: tuple[int, int]) -> int:
         """Estimate the log start offset that the size and count limits call for without delays."""
 
-    def remove_acknowledged(self, partition_id: tuple[int, int], offset: int) -> None:
-        """Raise the log start offset of a partition that ``acknowledged_partitions`` lists."""
+    def remove_acknowledged(
+        self, partition_id: tuple[int, int], offset: int, ranges: Sequence[tuple[int, int]] = ...
+    ) -> None:
+        """Raise the log start offset of a partition that ``acknowledged_partitions`` lists.
+
+        Also passes ``ranges`` to ``remove_settled``.
+        """
 
     def topic_purge(self, name: str, offsets: Sequence[int]) -> None:
         """Remove a topic's messages below ``offsets``, which is indexed by partition."""
@@ -3288,7 +3345,7 @@ class SegmentManifest:
         topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
         obsolete: Sequence[tuple[tuple[int, int], bytes]],
         key: str,
-        removals: Sequence[tuple[int, int, int, int]] = ...,
+        removals: Sequence[tuple[int, ...]] = ...,
     ) -> tuple[bytes, bytes]:
         """Return the manifest and file of the segment ``data`` without its ``obsolete`` rows.
 
@@ -3297,11 +3354,12 @@ class SegmentManifest:
         """
 
     def usage(
-        self, removals: Sequence[tuple[int, int, int, int]]
-    ) -> tuple[list[tuple[int, int, int, int]], list[tuple[int, int, int, int]]]:
+        self, removals: Sequence[tuple[int, ...]]
+    ) -> tuple[list[tuple[int, int, int, int]], list[tuple[int, ...]]]:
         """Return the usage of each row group, and those ``removals`` that select a row.
 
-        A removal is (topic id, partition, start offset, time by which removed rows have expired).
+        A removal is (topic id, partition, start offset, time by which removed rows have expired),
+        followed by the start and the end of each settled range.
         A usage is (ordinal, size in the file, log bytes of live rows, log bytes of removed rows).
         """
 
@@ -3654,6 +3712,13 @@ class LogTimestamps:
 
     def remove_older_than(self, partition_id: tuple[int, int], offset: int, cutoff_ms: int) -> None:
         """Raise the log start offset, unless the cutoff has fallen below ``cutoff_ms``."""
+
+def remove_offsets(entry: bytes, offsets: Sequence[tuple[int, int]]) -> bytes | None:
+    """Return a log entry without the records in the ascending ranges ``offsets``.
+
+    The result is empty if no record is left, and None if the entry would not shrink. Raises
+    LogDamaged.
+    """
 
 def erase_entry(
     entry: bytes, start_offset: int, expired: Sequence[tuple[int, int]]

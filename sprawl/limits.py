@@ -1023,6 +1023,10 @@ CLEAN_CHECKS_MAX: Final = 2_048
 CLEANED_SHARE: Final = 4
 CLEANED_BYTES_MIN: Final = 4 * KIB
 CLEANED_RUN_BYTES: Final = 256
+# The same share for a window with settled records. Cleaning then writes no more than it frees.
+CLEANED_SETTLED_SHARE: Final = 2
+# The newest windows, which are checked whenever settled ranges change.
+CLEAN_RECENT_WINDOWS: Final = 8
 # Near the disk limit, a window is cleaned when at most this percentage of it is live.
 CLEANED_URGENT_PERCENT: Final = 85
 # At the disk limit, so is one that frees 1/N of the limit. Otherwise consumers that publish could fill

@@ -158,6 +158,18 @@ class CompactedPartition(NamedTuple):
     """Set by the compactor if records were just evicted because they reached the maximum lag."""
 
 
+class SettledPartition(NamedTuple):
+    """A stored partition that has settled ranges."""
+
+    id: tuple[int, int]
+    slot: int
+    start_offset: int
+    cloud_end: int
+    """The offset after the cloud-only data, or 0."""
+    settled_end: int
+    """The offset after the last settled range."""
+
+
 class ResizedBatch(NamedTuple):
     """A batch that compaction has shrunk from ``length`` to ``new_length`` bytes."""
 
@@ -371,3 +383,5 @@ class UploadContext(NamedTuple):
     """Each is (topic id, retention class). A class with at least 1 MiB gets its own files."""
     compresses_lightly: bool = False
     """Do not compress values that would shrink by less than 30%."""
+    settled: Sequence[tuple[int, int, int, int]] = ()
+    """Each is (topic id, partition, start, end). These offsets get no rows."""

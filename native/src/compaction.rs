@@ -71,3 +71,9 @@ pub fn erase_entry(
     let expired: Vec<_> = expired.into_iter().map(|(start, end)| start..end).collect();
     py.detach(|| compaction::erase_entry(entry, start_offset, &expired)).map_err(to_py)
 }
+
+#[pyfunction]
+pub fn remove_offsets(py: Python<'_>, entry: &[u8], offsets: Vec<(u64, u64)>) -> PyResult<Option<Vec<u8>>> {
+    let offsets: Vec<_> = offsets.into_iter().map(|(start, end)| start..end).collect();
+    py.detach(|| compaction::remove_offsets(entry, &offsets)).map_err(to_py)
+}

@@ -59,6 +59,7 @@ fn retained_run_bytes(engine: &Engine, runs: &[u8]) -> u64 {
     summary::runs(runs)
         .filter(|run| run.records > 0)
         .filter(|run| log.partitions().is_needed(run.topic_id, run.partition, run.base + 1, log.topics()))
+        .filter(|run| log.storage.settled.of(run.topic_id, run.partition).end() <= run.base)
         .map(|run| u64::from(run.length - run.absent_bytes))
         .sum()
 }

@@ -58,7 +58,7 @@ mod _native {
     #[pymodule_export]
     use super::commits::CommitSignal;
     #[pymodule_export]
-    use super::compaction::{erase_entry, KeyIndex};
+    use super::compaction::{erase_entry, remove_offsets, KeyIndex};
     #[pymodule_export]
     use super::connection::{Connection, Request, Split};
     #[pymodule_export]

@@ -174,6 +174,14 @@ named_tuples! {
         new_length: u32,
     }
 
+    SettledPartition {
+        id: (u64, u16),
+        slot: u16,
+        start_offset: u64,
+        cloud_end: u64,
+        settled_end: u64,
+    }
+
     ProducerState {
         producer_id: i64,
         producer_epoch: i16,

@@ -2,6 +2,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
@@ -65,24 +66,20 @@ type PySegments<'py> = (Vec<PyCover>, Vec<(Bound<'py, PyBytes>, Slice)>);
 /// A row group's ordinal, its size in the file, and the log bytes of its live and its removed rows.
 type PyGroupUsage = (u32, u64, u64, u64);
 
-/// The rows to remove from a partition. Python passes a tuple, which is also sent between nodes.
-#[derive(FromPyObject)]
-struct PartitionRemoval {
-    #[pyo3(item(0))]
-    topic_id: u64,
-    #[pyo3(item(1))]
-    partition: u16,
-    #[pyo3(item(2))]
-    start_offset: u64,
-    #[pyo3(item(3))]
-    expired_ns: i64,
-}
-
-fn to_removals(removals: &[PartitionRemoval]) -> Removals {
-    let to_entry = |&PartitionRemoval { topic_id, partition, start_offset, expired_ns }| {
-        ((topic_id, partition), Removal { start_offset, expired_ns })
+/// Converts the tuples that select rows to remove, which are also sent between nodes. Each has a topic
+/// id, a partition, a start offset and an expiry time, and then the bounds of any settled ranges.
+fn to_removals(removals: &[Vec<u64>]) -> PyResult<Removals> {
+    let to_entry = |fields: &Vec<u64>| {
+        let &[topic_id, partition, start_offset, expired_ns, ref bounds @ ..] = &fields[..] else {
+            return None;
+        };
+        let settled = bounds.chunks(2).map(|pair| Some(pair[0]..*pair.get(1)?)).collect::<Option<_>>()?;
+        let removal = Removal { start_offset, expired_ns: expired_ns.try_into().ok()?, settled };
+        Some(((topic_id, partition.try_into().ok()?), removal))
     };
-    removals.iter().map(to_entry).collect()
+    let entries: Option<_> = removals.iter().map(to_entry).collect();
+    entries
+        .ok_or_else(|| PyValueError::new_err("a removal has an invalid partition, time or number of fields"))
 }
 
 pub fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
@@ -100,6 +97,7 @@ struct PyUploadContext {
     slots: Option<Vec<u16>>,
     aborted: Vec<(u64, u16, u64, u64)>,
     start_offsets: Vec<(u64, u16, u64)>,
+    settled: Vec<(u64, u16, u64, u64)>,
     classes: Vec<(u64, u8)>,
     compresses_lightly: bool,
 }
@@ -118,6 +116,7 @@ impl PyUploadContext {
             slots: self.slots.as_deref(),
             aborted: &self.aborted,
             start_offsets: &self.start_offsets,
+            settled: &self.settled,
             classes: &self.classes,
             compresses_lightly: self.compresses_lightly,
         }
@@ -263,11 +262,9 @@ impl SegmentManifest {
         &self,
         removals: Vec<Bound<'py, PyAny>>,
     ) -> PyResult<(Vec<PyGroupUsage>, Vec<Bound<'py, PyAny>>)> {
-        let parsed: Vec<PartitionRemoval> =
-            removals.iter().map(|one| one.extract()).collect::<PyResult<_>>()?;
-        let (usage, affected) = self.inner.usage(&to_removals(&parsed));
-        let selects_rows =
-            |one: &PartitionRemoval| affected.binary_search(&(one.topic_id, one.partition)).is_ok();
+        let parsed: Vec<Vec<u64>> = removals.iter().map(PyAnyMethods::extract).collect::<PyResult<_>>()?;
+        let (usage, affected) = self.inner.usage(&to_removals(&parsed)?);
+        let selects_rows = |one: &[u64]| affected.binary_search(&(one[0], one[1] as u16)).is_ok();
         let effective =
             removals.into_iter().zip(&parsed).filter_map(|(given, one)| selects_rows(one).then_some(given));
         let groups = self.inner.groups.iter().zip(usage);
@@ -285,15 +282,16 @@ impl SegmentManifest {
         topics: Vec<PyTopic>,
         obsolete: Vec<((u64, u16), PyBackedBytes)>,
         key: String,
-        removals: Vec<PartitionRemoval>,
+        removals: Vec<Vec<u64>>,
     ) -> PyResult<(Vec<u8>, Vec<u8>)> {
+        let removals = to_removals(&removals)?;
         let rewritten = py.detach(|| {
             let mut offsets = segment::ObsoleteOffsets::new();
             for (partition, packed) in &obsolete {
                 let unpacked = packed.chunks_exact(8).flat_map(TryInto::try_into).map(u64::from_le_bytes);
                 offsets.entry(*partition).or_default().extend(unpacked);
             }
-            segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, &to_removals(&removals), key)
+            segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, &removals, key)
         });
         rewritten.map(|segment| (segment.manifest.encode(), segment.data)).map_err(to_py_error)
     }

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from sprawl.broker.claims.acknowledged import AcknowledgedRetention
 from sprawl.broker.claims.delays import DelayHolds
 from sprawl.broker.disk_waits import DiskCallbacks
 from sprawl.broker.explain.listing import list_local_messages
@@ -14,7 +15,6 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
-from sprawl.broker.topics.acknowledged import AcknowledgedRetention
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.delivery.rpc.messages import (
     Cancel,

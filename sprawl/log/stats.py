@@ -44,6 +44,7 @@ class DiskStats(Struct, frozen=True, kw_only=True):
     rebuilt_count: int
     dropped_windows: int
     cleaned_windows: int
+    rewritten_bytes: int
     shed_bytes: int = 0
     """Bytes pruned because other nodes retain them."""
     lacking_slots: int = 0
@@ -59,6 +60,7 @@ class DiskStats(Struct, frozen=True, kw_only=True):
             "disk_full": self.commit_full,
             "disk_windows_dropped": self.dropped_windows,
             "disk_windows_cleaned": self.cleaned_windows,
+            "disk_rewritten_bytes": self.rewritten_bytes,
             "disk_scrubbed_bytes": self.scrubbed_bytes,
             "disk_damaged_ranges": self.corrupt_count,
             "disk_indexes_rebuilt": self.rebuilt_count,

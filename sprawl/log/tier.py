@@ -334,6 +334,7 @@ class DiskTier(OpenLog):
             rebuilt_count=self.scrubber.rebuilt_count,
             dropped_windows=maintenance.deleter.dropped_windows,
             cleaned_windows=maintenance.cleaner.cleaned_windows,
+            rewritten_bytes=maintenance.cleaner.rewritten_bytes,
             shed_bytes=pruning.shed_bytes,
             lacking_slots=pruning.lacking_slots,
             borrowed_bytes=pruning.borrowed_bytes,

@@ -138,6 +138,10 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "disk_without_room": ("publishes rejected because the disk was full", ""),
     "disk_windows_dropped": ("log windows deleted", ""),
     "disk_windows_cleaned": ("log windows compacted to reclaim space from expired data", ""),
+    "disk_rewritten_bytes": (
+        "bytes that cleaning and compaction kept in the windows they rewrote",
+        "",
+    ),
     "disk_scrubbed_bytes": ("log bytes verified in the background", "bytes"),
     "disk_damaged_ranges": ("corrupt log ranges detected on disk", ""),
     "disk_indexes_rebuilt": ("index blocks rebuilt from the log", ""),

@@ -45,6 +45,7 @@ pub mod limits;
 pub mod link;
 pub mod log;
 pub mod memory_ring;
+pub mod offset_set;
 pub mod partitioner;
 pub mod problem;
 pub mod route_cache;

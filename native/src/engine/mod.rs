@@ -15,6 +15,7 @@ mod mirrors;
 mod recovery;
 mod requests;
 mod retention;
+mod settled;
 mod stats;
 mod throttle;
 mod timestamps;

@@ -47,8 +47,10 @@ impl Engine {
         found.chunk_by(|one, next| one.0 == next.0).map(describe).collect()
     }
 
-    fn remove_acknowledged(&self, partition_id: (u64, u16), offset: u64) {
-        self.lock().edge.log.remove_acknowledged(partition_id.0, partition_id.1, offset);
+    #[pyo3(signature = (partition_id, offset, ranges = Vec::new()))]
+    fn remove_acknowledged(&self, partition_id: (u64, u16), offset: u64, ranges: Vec<(u64, u64)>) {
+        let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| start..end).collect();
+        self.lock().edge.log.remove_acknowledged(partition_id.0, partition_id.1, offset, &ranges);
     }
 
     fn overdue(&self, count_max: usize) -> Vec<PartitionOverRetention> {

@@ -15,6 +15,9 @@ type PyNeeded = (usize, (u64, u16, u64), u32, u32);
 /// Index in its value, log start offset, expired offset ranges.
 type PyErasable = (usize, u64, Vec<(u64, u64)>);
 
+/// (topic id, partition), first offset, end offset.
+type PyOffsets = ((u64, u16), u64, u64);
+
 /// (slot, topic id, partition), (first offset, end offset).
 type PyDeferred = ((u16, u64, u16), (u64, u64));
 
@@ -64,6 +67,22 @@ impl Engine {
             inner.edge.log.storage.may_discard(entry.topic_id, entry.partition, entry.end())
         };
         Ok((0..entries.len()).all(|at| may(entries.get(at))))
+    }
+
+    fn discardable_ranges(&self, value: View) -> PyResult<(Vec<PyOffsets>, u64)> {
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let storage = &self.lock().edge.log.storage;
+        let (mut found, mut bytes) = (Vec::<PyOffsets>::new(), 0);
+        for entry in (0..entries.len()).map(|at| entries.get(at)) {
+            let id = (entry.topic_id, entry.partition);
+            let Some(start) = storage.discardable_from(id.0, id.1, entry.end()) else { continue };
+            bytes += u64::from(entry.length);
+            match found.last_mut().filter(|last| last.0 == id) {
+                Some(last) => last.2 = entry.end(),
+                None => found.push((id, start, entry.end())),
+            }
+        }
+        Ok((found, bytes))
     }
 
     fn first_needed(&self, value: View, start: usize) -> PyResult<Option<PyNeeded>> {

@@ -12,11 +12,10 @@ from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.errors import LogDamaged, ObjectNotFound
 from sprawl.limits import MIB
-from sprawl.log.catalogue.engine_totals import count_cloud_totals
+from sprawl.log.catalogue.engine_totals import CloudRecounter
 from sprawl.log.catalogue.manifest_records import original_key
-from sprawl.log.catalogue.schema import PartitionSummary
 from sprawl.log.catalogue.segments import Catalogue, CloudRange
-from sprawl.log.compaction.plan import PartitionId, Plan, require_page
+from sprawl.log.compaction.plan import Plan, require_page
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.native_types import CompactedPartition
 
@@ -45,8 +44,7 @@ class SegmentRewriter:
         self._run_in_pool: Final = run
         self._peers: Final = peers
         self._is_writable: Final = is_writable
-        # Each partition's cloud end offset and its totals in the catalogue at its last recount.
-        self._state_at_last_recount: dict[PartitionId, tuple[int, PartitionSummary]] = {}
+        self._recounter: Final = CloudRecounter(engine, catalogue, run)
 
     async def prepare(
         self,
@@ -116,22 +114,6 @@ class SegmentRewriter:
                 first, size = end, 0
 
     async def _recount_cloud_totals(self, partitions: Sequence[CompactedPartition]) -> None:
-        counted = {}
-        summaries = await self._run_in_pool(partial(self._summaries, partitions))
-        for partition, summary in zip(partitions, summaries, strict=True):
-            version = partition.cloud_end, summary
-            if not partition.cloud_end or self._state_at_last_recount.get(partition.id) == version:
-                counted[partition.id] = version
-                continue
-            key = partition.slots[0], *partition.id
-            offsets = partition.start_offset, partition.cloud_end
-            totals = await self._run_in_pool(
-                partial(count_cloud_totals, self._catalogue, key, *offsets)
-            )
-            if self._engine.recount_cloud(partition.id, offsets, totals):
-                counted[partition.id] = version
-        self._state_at_last_recount = counted
-
-    def _summaries(self, partitions: Sequence[CompactedPartition]) -> list[PartitionSummary]:
-        with self._catalogue.reading() as reader:
-            return [reader.summary((one.slots[0], *one.id)) for one in partitions]
+        await self._recounter.recount(
+            {(one.slots[0], *one.id): (one.start_offset, one.cloud_end) for one in partitions}
+        )

@@ -5,6 +5,7 @@ Nothing is downloaded: a row group's size is divided in proportion to the log si
 
 from collections.abc import Iterable, Sequence
 from functools import cache
+from itertools import chain
 from typing import Final
 
 from sprawl._native import SegmentManifest
@@ -52,6 +53,7 @@ class RemovalRules:
 
     def __init__(self, log: LocalLog) -> None:
         self.now_ns: Final = log.now_ns()
+        self._engine: Final = log.engine
         self._downtime: Final = log.engine.downtime()
         self._retention: Final = cache(log.engine.segment_retention)
 
@@ -73,7 +75,9 @@ class RemovalRules:
 
     def _removal(self, span: CloudSpan) -> Removal:
         expired_ns = max(0, self.now_ns - self._downtime_ns(span)) // SECOND_NS * SECOND_NS
-        return *span.partition_id, self.start_offset(*span.partition_id), expired_ns
+        settled = self._engine.settled_ranges(span.partition_id, span.first, span.last + 1)
+        start_offset = self.start_offset(*span.partition_id)
+        return *span.partition_id, start_offset, expired_ns, *chain.from_iterable(settled)
 
     def _downtime_ns(self, span: CloudSpan) -> int:
         return sum(max(0, end - max(start, span.oldest_ns)) for start, end in self._downtime)

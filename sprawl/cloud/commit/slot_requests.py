@@ -12,8 +12,11 @@ from sprawl.limits import SLOTS_COUNT
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 _Number = Annotated[int, Meta(ge=0)]
 
-Removal = tuple[_Number, Slot, _Number, _Number]
-"""Topic id, partition, start offset, and the time by which removed rows have expired."""
+Removal = Annotated[tuple[_Number, ...], Meta(min_length=4)]
+"""Topic id, partition, start offset, and the time by which removed rows have expired.
+
+From feature level 12, the start and the end of each settled range follow.
+"""
 
 PartitionEnds = dict[tuple[_Number, Slot], tuple[_Number, int]]
 """The last offset and the newest append time, by topic id and partition."""

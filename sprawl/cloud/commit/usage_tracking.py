@@ -1,20 +1,23 @@
 """Keep the usage of the catalogue's segments up to date, and list those that cleanup should check.
 
-A segment is read only after a log start offset has moved through it or one of its TTLs has ended.
+A segment is read only after a log start offset has moved through it, after one of its TTLs has ended,
+or while it has settled rows.
 The stored usage is a hint: the leaders of all slots check a segment before anything is removed.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
 from sprawl.cloud.commit.segment_usage import RemovalRules, merge_usages
 from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.log.catalogue.reader import CatalogueReader
 from sprawl.log.catalogue.schema import (
     SEGMENTS_BY_LIVE_SHARE,
     UNREADABLE_SEGMENTS,
     Partition,
+    RangeRow,
     Segment,
     Usage,
 )
@@ -83,6 +86,7 @@ class _Refresh:
         self._log: Final = log
         self._started_ns: Final = log.now_ns()
         self._moved: list[Partition] = []
+        self._settled: list[tuple[Partition, RangeRow]] = []
         self.is_done = False
 
     def find_changes(self) -> None:
@@ -93,10 +97,33 @@ class _Refresh:
                 for partition, summary in reader.summaries()
                 if summary.start_offset != rules.start_offset(*partition[1:])
             ]
-            self.is_done = not (self._moved or any(reader.due_segments(self._started_ns)))
+            self._settled = list(self._ranges_with_settled_rows(reader))
+            self.is_done = not (
+                self._moved or self._settled or any(reader.due_segments(self._started_ns))
+            )
+
+    def _ranges_with_settled_rows(
+        self, reader: CatalogueReader
+    ) -> Iterator[tuple[Partition, RangeRow]]:
+        """Yield the ranges that have more rows than unsettled offsets."""
+        engine = self._log.engine
+        for one in engine.settled_partitions():
+            partition = one.slot, *one.id
+            for row in reader.ranges(partition, one.start_offset):
+                if row.first >= one.settled_end:
+                    break
+                end = row.last + 1
+                if row.records > end - row.first - engine.count_settled(one.id, row.first, end):
+                    yield partition, row
 
     def step(self) -> None:
         """Run one transaction. After an error it can be repeated."""
+        if self._settled:
+            with self._log.catalogue.writing() as writer:
+                for partition, row in self._settled[-PARTS_PER_TRANSACTION:]:
+                    writer.mark_due(partition, row)
+            del self._settled[-PARTS_PER_TRANSACTION:]
+            return
         rules, moved, budget = RemovalRules(self._log), self._moved[:], PARTS_PER_TRANSACTION
         with self._log.catalogue.writing() as writer:
             if moved:

@@ -279,7 +279,8 @@ class SegmentBuilder:
             scope = {"covered": permit.covered, "epoch": permit.number}
         if slots is not ALL_SLOTS:
             scope["slots"] = [*slots]
-        sections = await asyncio.to_thread(self._topic_sections, ids)
+        settled = await self._window_queries.query(self._settled_ranges, window)
+        sections = await asyncio.to_thread(self._topic_sections, ids, settled)
         sections["aborted_bytes"] = await self._window_queries.query(
             self._encode_aborted, window, slots
         )
@@ -374,7 +375,25 @@ class SegmentBuilder:
             classes.append((topic_id, number))
         return starts if self._supports(Feature.HIDDEN_OFFSETS) else [], classes
 
-    def _topic_sections(self, ids: list[int]) -> dict[str, bytes]:
+    def _settled_ranges(self, window: LocalWindow) -> list[tuple[int, int, int, int]]:
+        """Return the settled ranges of a window's partitions, for ``build_segments``."""
+        found: list[tuple[int, int, int, int]] = []
+        if not (partitions := {one.id for one in self._engine.settled_partitions()}):
+            return found
+        for stored in self._require_windows(window):
+            lasts = (
+                it for one in self._windows.partition_values(stored) for it in last_entries(one)
+            )
+            ends = {it.partition_id: it.end for it in lasts if it.partition_id in partitions}
+            for partition, end in ends.items():
+                first = self._windows.first_offset_in(stored, *partition) or 0
+                ranges = self._engine.settled_ranges(partition, first, end)
+                found += ((*partition, *one) for one in ranges)
+        return found
+
+    def _topic_sections(
+        self, ids: list[int], settled: list[tuple[int, int, int, int]]
+    ) -> dict[str, bytes]:
         """Encode the retention, names and states of topics, by the request field that has their size."""
         names, states = [], []
         for at in range(0, len(ids), _TOPICS_PER_LOCK):
@@ -382,7 +401,7 @@ class SegmentBuilder:
             names += self._engine.topics_for_segment(page)
             states += self._engine.topic_states(page)
         return {
-            "retention_bytes": msgspec.msgpack.encode(self._retention(ids)),
+            "retention_bytes": msgspec.msgpack.encode((*self._retention(ids), settled)),
             "topics_bytes": msgspec.json.encode(names),
             "states_bytes": pack_states(states),
         }

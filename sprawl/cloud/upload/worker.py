@@ -33,9 +33,9 @@ from sprawl.worker.work import Call, Handler, Response
 Topics = list[tuple[int, str | None, list[tuple[int, int]]]]
 """Per topic: id, name (None if purged), and TTL history as (effective from in ns, seconds)."""
 
-_AbortedRanges = list[tuple[int, int, int, int]]
-_Retention = tuple[list[tuple[int, int, int]], list[tuple[int, int]]]
-_Removals = list[tuple[int, int, int, int]]
+_OffsetRanges = list[tuple[int, int, int, int]]
+_Retention = tuple[list[tuple[int, int, int]], list[tuple[int, int]], _OffsetRanges]
+_Removals = list[tuple[int, ...]]
 _RevisionRequest = tuple[bytes, Topics, list[tuple[tuple[int, int], bytes]], _Removals]
 
 
@@ -119,7 +119,8 @@ class SegmentBuildHandlers:
     def build(self, call: Call) -> Response:
         """Convert one sealed log window to Parquet segments, and discard the builds not in ``keep``.
 
-        The request body is the start offsets and retention classes, the topics as JSON, their states,
+        The request body is the start offsets, retention classes and settled ranges, the topics as JSON,
+        their states,
         the aborted ranges, the entries for the transaction index, and the log entries or, with
         ``has_file_ranges``, their ``StoredRanges``.
         Ranges are MessagePack. The response has ``covers``, ``objects`` (key and size, in upload
@@ -130,15 +131,15 @@ class SegmentBuildHandlers:
             self._builds.pop(window, None)
         body = memoryview(call.body).toreadonly()
         packed, body = body[: request.retention_bytes], body[request.retention_bytes :]
-        starts, classes = (
-            msgspec.msgpack.decode(packed, type=prepared(_Retention)) if packed else ([], [])
+        starts, classes, settled = (
+            msgspec.msgpack.decode(packed, type=prepared(_Retention)) if packed else ([], [], [])
         )
         states_end = request.topics_bytes + request.states_bytes
         topics = msgspec.json.decode(body[: request.topics_bytes], type=prepared(Topics))
         aborted_end = states_end + request.aborted_bytes
         transactions_end = aborted_end + (request.transactions_bytes or 0)
         packed, rest = body[states_end:aborted_end], body[transactions_end:]
-        aborted = msgspec.msgpack.decode(packed, type=prepared(_AbortedRanges)) if packed else []
+        aborted = msgspec.msgpack.decode(packed, type=prepared(_OffsetRanges)) if packed else []
         stored = (
             msgspec.msgpack.decode(rest, type=prepared(StoredRanges))
             if request.has_file_ranges
@@ -151,6 +152,7 @@ class SegmentBuildHandlers:
             aborted=aborted,
             start_offsets=starts,
             classes=classes,
+            settled=settled,
             compresses_lightly=request.compresses_lightly,
         )
         with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):

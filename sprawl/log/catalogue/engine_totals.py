@@ -4,7 +4,8 @@ A partition's summary stands for all ranges between its first and its last one. 
 the expiries of a range only shortly before they can be due.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from itertools import islice, takewhile
 from typing import Final
 
@@ -13,6 +14,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.log.catalogue.reader import CatalogueReader
 from sprawl.log.catalogue.schema import Partition, PartitionSummary, PartRow, RangeRow
 from sprawl.log.catalogue.segments import Catalogue
+from sprawl.log.store.read_pool import RunInPool
 
 _SCHEDULE_AHEAD_NS: Final = 3_600 * SECOND_NS
 _SCHEDULED_RANGES_MAX: Final = 64
@@ -50,6 +52,34 @@ def schedule_due_expiries(engine: Engine, catalogue: Catalogue) -> None:
                 due_ns = following.oldest_ns + reader.summary(partition).ttl_ns_min
         manifest = SegmentManifest(ranges[0].manifest_part) if ranges else None
         engine.schedule_deferred(partition[1:], offsets, manifest, due_ns)
+
+
+class CloudRecounter:
+    """Lowers the engine's cloud totals of partitions whose segments lack rows that it has counted."""
+
+    def __init__(self, engine: Engine, catalogue: Catalogue, run: RunInPool) -> None:
+        self._engine: Final = engine
+        self._catalogue: Final = catalogue
+        self._run_in_pool: Final = run
+        # Each partition's cloud end offset and its totals in the catalogue at its last recount.
+        self._counted: dict[Partition, tuple[int, PartitionSummary]] = {}
+
+    async def recount(self, offsets: Mapping[Partition, tuple[int, int]]) -> None:
+        """Count the partitions that have changed, given their start and cloud end offsets."""
+        counted = {}
+        summaries = await self._run_in_pool(partial(self._summaries, offsets))
+        for (partition, (start, end)), summary in zip(offsets.items(), summaries, strict=True):
+            if end and self._counted.get(partition) != (end, summary):
+                count = partial(count_cloud_totals, self._catalogue, partition, start, end)
+                totals = await self._run_in_pool(count)
+                if not self._engine.recount_cloud(partition[1:], (start, end), totals):
+                    continue
+            counted[partition] = end, summary
+        self._counted = counted
+
+    def _summaries(self, partitions: Iterable[Partition]) -> list[PartitionSummary]:
+        with self._catalogue.reading() as reader:
+            return list(map(reader.summary, partitions))
 
 
 def count_cloud_totals(

@@ -101,6 +101,11 @@ class CatalogueWriter(CatalogueReader):
             self._edit_segment(segment_id).due_ns = DUE_NOW
         return reached == offset, len(passed)
 
+    def mark_due(self, partition: Partition, row: RangeRow) -> None:
+        """Have the segment of a range measured again, unless the range is gone."""
+        if next(self.ranges(partition, row.last), None) == row:
+            self._edit_segment(row.segment_id).due_ns = DUE_NOW
+
     def set_usage(self, segment_id: int, usage: Usage | None, due_ns: int) -> None:
         """Store a segment's usage, and the time at which a TTL next changes it, or 0."""
         segment = self._edit_segment(segment_id)

@@ -1,8 +1,8 @@
 """Free space by rewriting reclaimable windows, which are mostly obsolete.
 
-Batches are kept or removed whole. Kept batches retain their bytes and positions, and are verified
-before anything is removed. Removed ranges get explicit markers, so an unmarked hole still means
-corruption.
+A batch is shortened if some of its records are settled, and is otherwise kept or removed whole. Kept
+batches retain their positions, and are verified before anything is removed. Removed ranges get
+explicit markers, so an unmarked hole still means corruption.
 """
 
 import asyncio
@@ -12,7 +12,6 @@ import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from operator import itemgetter
 from typing import Final
 
 from msgspec import Struct
@@ -20,12 +19,15 @@ from msgspec import Struct
 from sprawl._native import Engine, TtlIndex, retained_run_bytes
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import (
+    CHUNK_BYTES,
     CLEAN_PAUSE_BYTES,
     CLEAN_PAUSE_ROUNDS_MAX,
+    CLEAN_RECENT_WINDOWS,
     CLEAN_VALUES_MAX,
     CLEANED_BYTES_MIN,
     CLEANED_FULL_SHARE,
     CLEANED_RUN_BYTES,
+    CLEANED_SETTLED_SHARE,
     CLEANED_SHARE,
     CLEANED_URGENT_PERCENT,
     DISK_CLEAN_PERCENT,
@@ -36,6 +38,12 @@ from sprawl.limits import (
 )
 from sprawl.log.checkpoint.records import cleaned_state, internal_offset_states, slot_states
 from sprawl.log.cleanup.disk_limit import DiskLimit
+from sprawl.log.cleanup.settled import (
+    WindowUsage,
+    find_settled_batches,
+    measure_usage,
+    shorten_batches,
+)
 from sprawl.log.index.builder import build_live_index, prune_state_key, stale_index_keys
 from sprawl.log.index.summaries import load_summary
 from sprawl.log.index.window_list import WindowGroup
@@ -48,6 +56,7 @@ from sprawl.log.index.windows import (
 )
 from sprawl.log.open_log import OpenLog
 from sprawl.log.pruning import Pruning
+from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.store.index_store import Section
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, PayloadStore, Range
@@ -58,6 +67,7 @@ from sprawl.native_types import ResizedBatch
 _log: Final = logging.getLogger("sprawl.log")
 # A full scan for the disk limit leaves groups with fewer obsolete bytes to the periodic scan.
 _SKIPPED_OBSOLETE_PERCENT: Final = 2
+_SYNC_TIMEOUT_S: Final = 2.0
 
 
 class Reclaimable(Struct, frozen=True):
@@ -66,19 +76,33 @@ class Reclaimable(Struct, frozen=True):
     window: Window
     kept: Sequence[Range]
     replaced: Mapping[int, bytes] = {}
-    """Entries outside ``kept`` that compaction has shortened or emptied, by position."""
+    """Entries outside ``kept`` that are shortened or emptied, by position."""
+    resized: Sequence[ResizedBatch] = ()
+    """The old and new sizes of the ``replaced`` entries, for their partitions' totals."""
 
 
 class WindowCleaner:
     """Cleans the windows of one log. ``LogMaintenance`` serializes the calls."""
 
-    def __init__(self, log: OpenLog, limit: DiskLimit, pruning: Pruning) -> None:
+    def __init__(
+        self, log: OpenLog, limit: DiskLimit, sealer: WindowSealer, pruning: Pruning
+    ) -> None:
         self.cleaned_windows = 0
+        self.rewritten_bytes = 0
+        """The size of the entries that cleaning and compaction have copied."""
         self._log: Final = log
         self._windows: Final = log.windows
         self._disk_limit: Final = limit
+        self._sealer: Final = sealer
         self._pruning: Final = pruning
-        self._scan: Final = _ReclaimableScan(log.store, log.windows, log.engine)
+        self._planner: Final = _CleaningPlanner(log.store, log.windows, log.engine)
+        self._scan: Final = _ReclaimableScan(log.store, log.windows, log.engine, self._planner)
+        # Jobs are usually settled in the newest windows, which a long pass reaches too late.
+        self._recent_scan: Final = _ReclaimableScan(
+            log.store, log.windows, log.engine, self._planner
+        )
+        # The version of the settled ranges and the end of the sealed log, when that scan last began.
+        self._recent_scan_state = 0, 0
         # The end of the sealed log at the last full scan.
         self._last_full_scan_lsn: int | None = None
 
@@ -104,45 +128,78 @@ class WindowCleaner:
             return
         if full_scan:
             # The log may have filled since the last round, and the next full scan is far off.
-            self._scan.is_urgent = await limit.measure_percent() >= DISK_CLEAN_PERCENT
+            self._planner.is_urgent = await limit.measure_percent() >= DISK_CLEAN_PERCENT
         else:
-            self._scan.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
+            self._planner.is_urgent = 100 * limit.used_bytes >= DISK_CLEAN_PERCENT * limit.bytes_max
         is_full = 100 * limit.used_bytes >= DISK_REJECT_PERCENT * limit.bytes_max
-        self._scan.sufficient_bytes = (
+        self._planner.sufficient_bytes = (
             limit.bytes_max // CLEANED_FULL_SHARE if is_full else sys.maxsize
         )
-        end_lsn = self._sealed_lsn()
         if full_scan:
             self._scan.restart()
-            self._last_full_scan_lsn = end_lsn
-        elif not self._scan.is_urgent:
-            if self._scan.pause_rounds:
-                self._scan.pause_rounds -= 1
+            self._last_full_scan_lsn = self._sealed_lsn()
+        else:
+            await self._clean_recent_windows()
+            if not self._planner.is_urgent:
+                if self._scan.pause_rounds:
+                    self._scan.pause_rounds -= 1
+                    return
+                self._scan.skip_to(self._windows.all[0].first_lsn + skipped_bytes)
+        values_max = sys.maxsize if full_scan else CLEAN_VALUES_MAX
+        await self._run_scan(self._scan, values_max, skips_live_groups=skips_live_groups)
+
+    async def _clean_recent_windows(self) -> None:
+        state = self._log.engine.settled_version(), self._sealed_lsn()
+        if self._recent_scan.is_at_start:
+            if not state[0] or state == self._recent_scan_state:
                 return
-            self._scan.skip_to(self._windows.all[0].first_lsn + skipped_bytes)
-        find = partial(
-            self._scan.find,
-            sys.maxsize if full_scan else CLEAN_VALUES_MAX,
-            skips_live_groups=skips_live_groups,
-        )
-        while (found := await log.pool.run(find)) is not None:
-            window = found.window
+            self._recent_scan_state = state
+        self._recent_scan.skip_to(self._windows.all[-CLEAN_RECENT_WINDOWS:][0].first_lsn)
+        await self._run_scan(self._recent_scan, CLEAN_VALUES_MAX)
+
+    async def _run_scan(
+        self, scan: "_ReclaimableScan", values_max: int, *, skips_live_groups: bool = False
+    ) -> None:
+        end_lsn = self._sealed_lsn()
+        scan.begin_round()
+        find = partial(scan.find, values_max, skips_live_groups=skips_live_groups)
+        while (window := await self._log.pool.run(find)) is not None:
             if window.first_lsn >= end_lsn:
                 # Following new windows could keep this round from ever finishing.
-                self._scan.restart()
+                scan.restart()
                 return
-            try:
-                async with self.keeping_live_batches(window):
-                    # Batches that have since fallen below the log start offset were not refilled.
-                    found = await log.pool.run(partial(self._scan.refresh, found))
-                    # Those offsets must survive a crash.
-                    await log.checkpointer.save_start_offsets()
-                    if not await self._clean_unless_changed(found):
-                        return
-            except IndexCorrupted:
-                raise
-            except (Unavailable, LogDamaged) as error:
-                _log.debug("cleaning of window %d postponed: %s", window.first_lsn, error.detail)
+            cleaned_count = self.cleaned_windows
+            if not await self.clean_window(window):
+                return
+            if self.cleaned_windows > cleaned_count:
+                scan.note_cleaned()
+
+    async def clean_window(self, window: Window, *, is_forced: bool = False) -> bool:
+        """Clean a window if that frees enough space, or in any case if ``is_forced``.
+
+        Return False if a snapshot transfer, a backup or a full disk prevents cleaning for now.
+        Raises IndexCorrupted.
+        """
+        log = self._log
+        if self._disk_limit.are_windows_frozen():
+            return False
+        try:
+            async with self.keeping_live_batches(window):
+                if await log.pool.run(partial(self._planner.has_settled_in_memory, window)):
+                    # The window's last chunk may reach into the next one.
+                    await self._sealer.evict_sealed(end_lsn=window.end_lsn + CHUNK_BYTES)
+                # Batches that have since fallen below the log start offset were not refilled.
+                found = await log.pool.run(partial(self._planner.plan, window, is_forced=is_forced))
+                return found is None or await self._clean_unless_changed(found)
+        except IndexCorrupted:
+            raise
+        except (Unavailable, LogDamaged) as error:
+            _log.debug("cleaning of window %d postponed: %s", window.first_lsn, error.detail)
+        return not is_forced
+
+    def is_excluded(self, window: Window) -> bool:
+        """Return whether a window is never cleaned, because it is corrupt."""
+        return window.first_lsn in self._planner.excluded_lsns
 
     @contextlib.asynccontextmanager
     async def keeping_live_batches(self, window: Window) -> AsyncIterator[None]:
@@ -151,27 +208,33 @@ class WindowCleaner:
             await self._pruning.refill(window, ALL_SLOTS)
             yield
 
-    async def rewrite(self, reclaimable: Reclaimable, resized: Sequence[ResizedBatch]) -> None:
+    async def rewrite(self, reclaimable: Reclaimable) -> None:
         """Clean an evicted window inside ``LogMaintenance.exclusive``, and update the totals.
 
         Raises LogDamaged, or Unavailable to retry later.
         """
-        log, window = self._log, reclaimable.window
-        before = await log.pool.run(partial(self._windows.ttls, window))
-        await log.checkpointer.save_start_offsets()
+        await self._save_removals(reclaimable)
         async with self._windows.rewriting:
             if (
                 self._disk_limit.are_windows_frozen()
-                or window not in self._windows
+                or reclaimable.window not in self._windows
                 or not await self._write_cleaned_window(reclaimable)
             ):
                 raise Unavailable(
                     "a window is being copied or changed, or the disk is full", retry_after_s=1
                 )
-        after = await log.pool.run(partial(self._windows.ttls, window))
-        for at in range(0, len(resized), RETIRE_BATCHES_MAX):
-            log.engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
-            await asyncio.sleep(0)
+
+    async def _save_removals(self, reclaimable: Reclaimable) -> None:
+        """Make the start offsets and the settled ranges that justify a rewrite survive a crash."""
+        log = self._log
+        await log.checkpointer.save_start_offsets()
+        if reclaimable.resized and log.engine.settled_version():
+            try:
+                # On a full disk, the commit waits for the space that this round has yet to free.
+                async with asyncio.timeout(_SYNC_TIMEOUT_S):
+                    await log.synced.wait(log.engine.head_lsn())
+            except TimeoutError as error:
+                raise Unavailable("the log is not synced yet", retry_after_s=1) from error
 
     async def _clean_unless_changed(self, reclaimable: Reclaimable) -> bool:
         """Remove a window's obsolete batches, unless it has changed since it was scanned.
@@ -179,6 +242,7 @@ class WindowCleaner:
         Return False if a snapshot transfer, a backup or a full disk prevents cleaning for now.
         """
         window = reclaimable.window
+        await self._save_removals(reclaimable)
         async with self._windows.rewriting:
             if self._disk_limit.are_windows_frozen():
                 return False
@@ -189,15 +253,15 @@ class WindowCleaner:
             except IndexCorrupted:
                 raise
             except LogDamaged as error:
-                # Leave a corrupt window alone: parts may be readable, and reads report the rest.
-                _log.warning("cannot clean window %d: %s", window.first_lsn, error.detail)
-                self._scan.exclude(window)
+                self._planner.exclude(window, error)
                 return True
 
     async def _write_cleaned_window(self, reclaimable: Reclaimable) -> bool:
         """Rewrite a window. Return False if the disk is too full for that. Raises LogDamaged."""
         log, window = self._log, reclaimable.window
         dedup = await log.checkpointer.dedup_checkpoint(window)
+        read_ttls = partial(self._windows.ttls, window)
+        before = await log.pool.run(read_ttls) if reclaimable.resized else None
         try:
             cleaning, cleaned = await log.pool.run(partial(stage_cleaning, log.store, reclaimable))
             is_written = await log.committer.clean_window(replace(cleaning, dedup_checkpoint=dedup))
@@ -210,6 +274,12 @@ class WindowCleaner:
         self._windows.replace(window, cleaned)
         self._pruning.forget_window(cleaned)
         self.cleaned_windows += 1
+        self.rewritten_bytes += cleaned.end_lsn - cleaned.first_lsn - cleaned.cleaned_bytes
+        if before is not None:
+            after, resized = await log.pool.run(read_ttls), reclaimable.resized
+            for at in range(0, len(resized), RETIRE_BATCHES_MAX):
+                log.engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
+                await asyncio.sleep(0)
         _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         return True
 
@@ -217,17 +287,102 @@ class WindowCleaner:
         return self._windows.all[-1].end_lsn if self._windows.all else 0
 
 
-class _ReclaimableScan:
-    """Incrementally finds the windows that are worth cleaning. Runs on pool threads."""
+class _CleaningPlanner:
+    """Decides whether a window is worth cleaning, and what stays in it. Runs on pool threads."""
 
     def __init__(self, store: LogStore, windows: Windows, engine: Engine) -> None:
         self.is_urgent = False
         """Whether space is so low that a window is worth rewriting although most of it is live."""
         self.sufficient_bytes = sys.maxsize
         """The gain for which a window is rewritten however much of it is live."""
+        self.excluded_lsns: Final[set[int]] = set()
+        self._payloads: Final = store.payloads
+        self._windows: Final = windows
+        self._engine: Final = engine
+        # The windows whose batches shrank less than estimated: that estimate, and the real size.
+        self._real_sizes: Final[dict[int, tuple[int, int]]] = {}
+
+    def exclude(self, window: Window, error: LogDamaged) -> None:
+        """Leave a corrupt window alone until the node restarts. Parts of it may be readable."""
+        _log.warning("cannot clean window %d: %s", window.first_lsn, error.detail)
+        self.excluded_lsns.add(window.first_lsn)
+
+    def live_bytes_max(self, stored_bytes: int, *, has_settled: bool) -> float:
+        """Return how much of a window may stay for a rewrite to be worthwhile."""
+        share = CLEANED_SETTLED_SHARE if has_settled else CLEANED_SHARE
+        live_max = CLEANED_URGENT_PERCENT / 100 if self.is_urgent else 1 / share
+        return max(live_max * stored_bytes, stored_bytes - self.sufficient_bytes)
+
+    def is_worthwhile(
+        self, live_bytes: int, runs_count: int, stored_bytes: int, *, has_settled: bool
+    ) -> bool:
+        """Return whether to rewrite a window whose live batches form ``runs_count`` ranges."""
+        bytes_max = self.live_bytes_max(stored_bytes, has_settled=has_settled)
+        return (
+            live_bytes + CLEANED_RUN_BYTES * runs_count <= bytes_max
+            and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
+        )
+
+    def has_settled_in_memory(self, window: Window) -> bool:
+        """Return whether cleaning a window may depend on evicting it. Raises IndexCorrupted."""
+        engine, windows = self._engine, self._windows
+        if window.end_lsn <= engine.tail_lsn() or not engine.settled_version():
+            return False
+        with reporting_index_corruption(window):
+            usage = measure_usage(engine, windows.partition_values(window), windows.ttls(window))
+        return usage.settled_bytes > 0
+
+    def plan(self, window: Window, *, is_forced: bool) -> Reclaimable | None:
+        """Return the rewrite of a window, unless it would free too little. Raises IndexCorrupted."""
+        lengths: dict[int, int] = {}
+        stored_bytes = 0
+        with reporting_index_corruption(window):
+            for value in self._windows.partition_values(window):
+                ranges, size = self._engine.kept_ranges(value)
+                lengths.update((window.first_lsn + lsn, length) for lsn, length in ranges)
+                stored_bytes += size
+            settled = find_settled_batches(self._windows, self._engine, window)
+            # Batches that are missing from a corrupt index would look obsolete.
+            self._windows.verify_window_index(window)
+        remaining = lengths | {one.lsn: one.size.new_length for one in settled}
+        runs_count = len(merge_adjacent((at, at + size) for at, size in remaining.items() if size))
+
+        def is_worthwhile(live_bytes: int) -> bool:
+            return is_forced or self.is_worthwhile(
+                live_bytes, runs_count, stored_bytes, has_settled=bool(settled)
+            )
+
+        estimate = sum(remaining.values())
+        known = self._real_sizes.get(window.first_lsn)
+        if not is_worthwhile(known[1] if known and known[0] == estimate else estimate):
+            return None
+        replaced, resized = {}, []
+        try:
+            for lsn, data, sizes in shorten_batches(self._payloads, settled):
+                lengths.pop(lsn, None)
+                replaced[lsn] = data
+                resized.append(sizes)
+        except LogDamaged as error:
+            self.exclude(window, error)
+            return None
+        live_bytes = sum(lengths.values()) + sum(map(len, replaced.values()))
+        if not is_worthwhile(live_bytes):
+            self._real_sizes[window.first_lsn] = estimate, live_bytes
+            return None
+        self._real_sizes.pop(window.first_lsn, None)
+        kept = merge_adjacent((lsn, lsn + length) for lsn, length in lengths.items())
+        return Reclaimable(window, kept, replaced, resized)
+
+
+class _ReclaimableScan:
+    """Incrementally finds the windows that are worth cleaning. Runs on pool threads."""
+
+    def __init__(
+        self, store: LogStore, windows: Windows, engine: Engine, planner: _CleaningPlanner
+    ) -> None:
         self.pause_rounds = 0
         """The rounds to skip before the next pass, unless space is low."""
-        # The index bytes read since the start of the pass or its last reclaimable window.
+        # The index bytes read since the start of the pass or its last cleaned window.
         self._bytes_read = 0
         self._index: Final = store.index
         self._state: Final = store.state
@@ -235,54 +390,49 @@ class _ReclaimableScan:
         self._engine: Final = engine
         self._next_lsn = 0
         self._values_read = 0
-        self._excluded_window_lsns: Final[set[int]] = set()
+        self._planner: Final = planner
+
+    @property
+    def is_at_start(self) -> bool:
+        """Whether no pass is in progress."""
+        return self._next_lsn == 0
 
     def restart(self) -> None:
         """Restart the scan at the oldest window."""
         self._next_lsn = 0
 
+    def begin_round(self) -> None:
+        """Renew the budget of index values."""
+        self._values_read = 0
+
+    def note_cleaned(self) -> None:
+        """Renew the budget, and shorten the next pause, because the pass is finding work."""
+        self._values_read = self._bytes_read = 0
+
     def skip_to(self, lsn: int) -> None:
         """Leave the windows that start below ``lsn`` to the next pass."""
         self._next_lsn = max(self._next_lsn, lsn)
 
-    def exclude(self, window: Window) -> None:
-        """Exclude a window from cleaning until the node restarts."""
-        self._excluded_window_lsns.add(window.first_lsn)
-
-    def find(self, values_max: int, *, skips_live_groups: bool = False) -> Reclaimable | None:
+    def find(self, values_max: int, *, skips_live_groups: bool = False) -> Window | None:
         """Return the next reclaimable window.
 
-        Return None at the end of a pass, or after about ``values_max`` index values. After
-        IndexCorrupted, the corrupt window is skipped for the rest of the pass.
+        Return None at the end of a pass, or once the round has read ``values_max`` index values.
+        After IndexCorrupted, the corrupt window is skipped for the rest of the pass.
         """
-        self._values_read = 0
         for window in self._remaining_windows(skips_live_groups=skips_live_groups):
-            if window.first_lsn < self._next_lsn or window.first_lsn in self._excluded_window_lsns:
+            if window.first_lsn < self._next_lsn or window.first_lsn in self._planner.excluded_lsns:
                 continue
             if self._values_read >= values_max:
                 return None
             self._next_lsn = window.end_lsn
             with reporting_index_corruption(window):
-                kept = self._ranges_to_keep(window)
-                if kept is None and self._skip_expired(window):
-                    kept = self._ranges_to_keep(window)
-                if kept is not None:
-                    # Batches that are missing from a corrupt index would look obsolete.
-                    self._windows.verify_window_index(window)
-                    self._bytes_read = 0
-                    return Reclaimable(window, kept)
+                if self._is_reclaimable(window) or (
+                    self._skip_expired(window) and self._is_reclaimable(window)
+                ):
+                    return window
         self.pause_rounds = min(self._bytes_read // CLEAN_PAUSE_BYTES, CLEAN_PAUSE_ROUNDS_MAX)
         self._next_lsn = self._bytes_read = 0
         return None
-
-    def refresh(self, found: Reclaimable) -> Reclaimable:
-        """Recompute the ranges to keep, since log start offsets may have advanced.
-
-        Raises LogDamaged if the window's index is corrupt.
-        """
-        kept = self._ranges_to_keep(found.window)
-        self._windows.verify_window_index(found.window)
-        return found if kept is None else Reclaimable(found.window, kept)
 
     def _remaining_windows(self, *, skips_live_groups: bool) -> Iterator[Window]:
         for part in self._windows.parts(self._next_lsn):
@@ -301,7 +451,8 @@ class _ReclaimableScan:
         if totals is None or totals.ttls:
             return False
         stored_bytes = group.end_lsn - group.first_lsn - group.cleaned_bytes
-        bytes_max = min(stored_bytes * _SKIPPED_OBSOLETE_PERCENT // 100, self.sufficient_bytes)
+        sufficient_bytes = self._planner.sufficient_bytes
+        bytes_max = min(stored_bytes * _SKIPPED_OBSOLETE_PERCENT // 100, sufficient_bytes)
         return stored_bytes - retained_run_bytes(self._engine, totals.runs) < bytes_max
 
     def _skip_expired(self, window: Window) -> bool:
@@ -329,28 +480,20 @@ class _ReclaimableScan:
             self._bytes_read += len(value)
             yield value
 
-    def _ranges_to_keep(self, window: Window) -> list[Range] | None:
-        """Return a window's live ranges, or None if rewriting it would free too little space."""
+    def _is_reclaimable(self, window: Window) -> bool:
+        """Estimate from its index whether a window is worth cleaning."""
+        has_ranges = bool(self._engine.settled_version())
+        ttls = self._windows.ttls(window) if has_ranges else TtlIndex([])
         span = window.end_lsn - window.first_lsn
-        live_max = CLEANED_URGENT_PERCENT / 100 if self.is_urgent else 1 / CLEANED_SHARE
-        # Relative positions and lengths. Most windows are not reclaimable, so convert them last.
-        found: list[tuple[int, int]] = []
-        live_bytes = stored_bytes = 0
+        bytes_max = self._planner.live_bytes_max(span, has_settled=has_ranges)
+        usage = WindowUsage()
         for value in self._read_section(window, Section.PARTITIONS):
-            ranges, size = self._engine.kept_ranges(value)
-            found += ranges
-            live_bytes += sum(map(itemgetter(1), ranges))
-            stored_bytes += size
-            if live_bytes > max(live_max * span, span - self.sufficient_bytes):
-                return None
-        start = window.first_lsn
-        runs = merge_adjacent([(start + lsn, start + lsn + length) for lsn, length in found])
-        is_reclaimable = (
-            live_bytes + CLEANED_RUN_BYTES * len(runs)
-            <= max(live_max * stored_bytes, stored_bytes - self.sufficient_bytes)
-            and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
+            usage = usage.plus(measure_usage(self._engine, [value], ttls))
+            if usage.live_bytes > bytes_max:
+                return False
+        return self._planner.is_worthwhile(
+            usage.live_bytes, 0, usage.stored_bytes, has_settled=usage.settled_bytes > 0
         )
-        return runs if is_reclaimable else None
 
 
 def skip_expired_batches(windows: Windows, engine: Engine, window: Window) -> None:

@@ -9,6 +9,7 @@ from sprawl._native import all_entries, erase_entry
 from sprawl.errors import Unavailable
 from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent, skip_expired_batches
 from sprawl.log.cleanup.maintenance import LogMaintenance
+from sprawl.log.cleanup.settled import SettledBatch, find_settled_batches, shorten_batches
 from sprawl.log.index.windows import (
     INTERNAL_ID_MAX,
     PartitionBatch,
@@ -34,6 +35,7 @@ class _Contents:
 
     kept: list[Range] = field(default_factory=list)
     partly_removed: list[_PartlyRemoved] = field(default_factory=list)
+    settled: list[SettledBatch] = field(default_factory=list)
     topic_ids: set[int] = field(default_factory=set)
     has_removed_entries: bool = False
 
@@ -52,6 +54,7 @@ class WindowEraser:
         return (
             contents.has_removed_entries
             or bool(contents.partly_removed)
+            or bool(contents.settled)
             or any(map(self._log.engine.may_have_compacted, contents.topic_ids))
         )
 
@@ -64,24 +67,27 @@ class WindowEraser:
             if found := await log.pool.run(partial(self._plan_rewrite, window)):
                 # The erased records must stay expired if the node restarts with an earlier clock.
                 await log.committer.put_states(log.checkpointer.time_state())
-                await self._maintenance.cleaner.rewrite(*found)
+                await self._maintenance.cleaner.rewrite(found)
 
-    def _plan_rewrite(self, window: Window) -> tuple[Reclaimable, list[ResizedBatch]] | None:
+    def _plan_rewrite(self, window: Window) -> Reclaimable | None:
         log = self._log
         skip_expired_batches(log.windows, log.engine, window)
-        contents, replaced, resized = self._read_index(window), {}, []
+        contents, replaced, resized = self._read_index(window), {}, {}
+        for lsn, shortened, sizes in shorten_batches(log.store.payloads, contents.settled):
+            replaced[lsn], resized[lsn] = shortened, sizes
         for batch, start_offset, expired in contents.partly_removed:
             lsn, length = batch[4:]
-            data = erase_entry(log.store.payloads.read(lsn, length), start_offset, expired)
+            entry = replaced[lsn] if lsn in replaced else log.store.payloads.read(lsn, length)
+            data = erase_entry(entry, start_offset, expired) if entry else None
             if data is not None and len(data) < length:
                 replaced[lsn] = data
-                resized.append(ResizedBatch(*batch[:4], length, len(data)))
+                resized[lsn] = ResizedBatch(*batch[:4], length, len(data))
             elif data is not None:
                 self.skipped.add(batch)
         if not (replaced or contents.has_removed_entries):
             return None
         kept = merge_adjacent(one for one in contents.kept if one[0] not in replaced)
-        return Reclaimable(window, kept, replaced), resized
+        return Reclaimable(window, kept, replaced, list(resized.values()))
 
     def _read_index(self, window: Window) -> _Contents:
         engine, windows, first_lsn = self._log.engine, self._log.windows, window.first_lsn
@@ -105,6 +111,7 @@ class WindowEraser:
                     entry[0] > INTERNAL_ID_MAX and entry[4] not in kept for entry in entries
                 )
                 unindexed_bytes -= size_bytes
+            contents.settled = find_settled_batches(windows, engine, window)
             # Batches that are missing from a corrupt index would look removed.
             windows.verify_window_index(window)
         # These are truncated entries and those of dropped slots, unless they await a repair.

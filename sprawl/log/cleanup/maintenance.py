@@ -12,12 +12,14 @@ from functools import partial
 from typing import Final, Protocol
 
 from sprawl._native import last_entries
-from sprawl.limits import DISK_CLEAN_PERCENT, DISK_REJECT_PERCENT
+from sprawl.limits import CHUNK_BYTES, CLEANED_FULL_SHARE, DISK_CLEAN_PERCENT, DISK_REJECT_PERCENT
 from sprawl.log.blocking_transactions import old_transactions
 from sprawl.log.cleanup.cleaning import WindowCleaner
 from sprawl.log.cleanup.deletion import FindLostSpans, WindowDeleter
+from sprawl.log.cleanup.discard import BatchDiscarder
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import RetentionPass
+from sprawl.log.cleanup.settled_uploads import SettledUploads
 from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
@@ -27,6 +29,7 @@ from sprawl.native_types import PartitionTransaction
 _log: Final = logging.getLogger("sprawl.log")
 # Polling interval while waiting for a snapshot transfer to finish.
 _PINNED_POLL_S: Final = 0.5
+_WINDOWS_ON_DISK_MIN: Final = 8
 
 
 class MakeRoom(Protocol):
@@ -45,13 +48,15 @@ class LogMaintenance:
         self.limit: Final = DiskLimit(log, bytes_max)
         self.retention: Final = RetentionPass(log)
         self.deleter: Final = WindowDeleter(log, self.limit)
-        self.cleaner: Final = WindowCleaner(log, self.limit, pruning)
+        self.cleaner: Final = WindowCleaner(log, self.limit, sealer, pruning)
         self.make_room: MakeRoom | None = None
         """Called every second near the size limit. The cloud tier sets it."""
         self.forecast_bytes: Callable[[], float] = lambda: 0.0
         """Returns the extra incoming bytes for which the cloud tier frees space early."""
         self._log: Final = log
         self._sealer: Final = sealer
+        self._discarder: Final = BatchDiscarder(log, self.limit, self.cleaner)
+        self._settled_uploads: Final = SettledUploads(log, sealer.window_bytes)
         self._round_lock: Final = asyncio.Lock()
         self._early_round: asyncio.Task[None] | None = None
 
@@ -70,6 +75,10 @@ class LogMaintenance:
             self.make_room()
         elif (shortfall := self.limit.shortfall_bytes(self.forecast_bytes())) >= 0:
             self.make_room(ahead_bytes=shortfall + 1)
+        elif end_lsn := await self._settled_uploads.end_lsn():
+            await self._sealer.evict_sealed(end_lsn=end_lsn + CHUNK_BYTES)
+            if log.windows.all and (first_lsn := log.windows.all[0].first_lsn) < end_lsn:
+                self.make_room(ahead_bytes=end_lsn - first_lsn)
 
     async def blocking_transactions(self) -> list[PartitionTransaction]:
         """Return the open transactions that keep the oldest window on a nearly full disk.
@@ -120,7 +129,10 @@ class LogMaintenance:
             await log.checkpointer.expire_dedup_states()
             if not log.pins.is_pinned():
                 await log.checkpointer.trim_transactions()
+            # A count or size limit must not count records that are gone.
+            await self._settled_uploads.recount()
             await self.retention.run_round(is_full=full_scan)
+            self._seal_settled_early()
             deleted_bytes = 0
             async with log.index_repair.rebuild_on_corruption():
                 deleted_bytes = await self.deleter.delete_obsolete()
@@ -129,6 +141,16 @@ class LogMaintenance:
                 await self.cleaner.clean(full_scan=full_scan, skipped_bytes=deleted_bytes)
             await self._enforce_size_limit()
             return self.deleter.dropped_windows - dropped_before
+
+    def _seal_settled_early(self) -> None:
+        """Keep windows small under a small size limit, because only sealed ones are cleaned."""
+        engine = self._log.engine
+        unsealed_bytes = engine.head_lsn() - self._sealer.sealed_lsn
+        if (
+            unsealed_bytes * _WINDOWS_ON_DISK_MIN >= self.limit.bytes_max
+            and engine.settled_version()
+        ):
+            self._sealer.seal_now()
 
     def suspended(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context in which retention pauses and no window is deleted or cleaned."""
@@ -155,7 +177,7 @@ class LogMaintenance:
             self.limit.apply(await self.limit.measure_percent(), can_discard=False)
 
     async def _enforce_size_limit(self) -> None:
-        """At 90% of the size limit, clean. At 95%, drop discardable windows or reject publishes.
+        """At 90% of the size limit, clean. At 95%, drop discardable batches or reject publishes.
 
         Between rounds, the engine itself rejects publishes that would pass 95%.
         """
@@ -167,24 +189,31 @@ class LogMaintenance:
                 await self.cleaner.clean(full_scan=True, skips_live_groups=True)
             percent = await limit.measure_percent()
         # Until the oldest window can be tried, `discard=old` topics get backpressure and not 507.
-        awaits_seal = not self._log.has_cloud and self._is_oldest_data_waiting_for_seal()
+        awaits_seal = not self._log.has_cloud and self._may_discard_after_seal()
         can_discard = False
-        while percent >= DISK_REJECT_PERCENT and await self._discard_oldest_window():
+        while percent >= DISK_REJECT_PERCENT and await self._discard_oldest():
             can_discard = True
             percent = await limit.measure_percent()
         limit.apply(percent, can_discard=can_discard, awaits_seal=awaits_seal)
 
-    def _is_oldest_data_waiting_for_seal(self) -> bool:
+    def _may_discard_after_seal(self) -> bool:
         windows, engine = self._log.windows.all, self._log.engine
+        unsealed_bytes = engine.head_lsn() - self._sealer.sealed_lsn
         # A window's last memory chunk can be evicted only once the next window is sealed too.
-        is_in_memory = not windows or windows[0].end_lsn > engine.tail_lsn()
-        return is_in_memory and self._sealer.sealed_lsn < engine.head_lsn()
+        if not windows or windows[0].end_lsn > engine.tail_lsn():
+            return unsealed_bytes > 0
+        # The sealed windows may have only other topics.
+        return unsealed_bytes >= self.limit.bytes_max // CLEANED_FULL_SHARE
 
-    async def _discard_oldest_window(self) -> bool:
-        """Drop the oldest window if its topics allow that and there is no cloud tier."""
+    async def _discard_oldest(self) -> bool:
+        """Drop the oldest batches whose topics allow that, unless there is a cloud tier."""
         if self._log.has_cloud:
             return False
         # Only evicted windows can be dropped. A window sealed here is seen by the next round.
         self._sealer.seal_now()
         await self._sealer.evict_sealed(self._log.now_ns())
-        return await self.deleter.discard_oldest()
+        if await self.deleter.discard_oldest():
+            return True
+        async with self._log.index_repair.rebuild_on_corruption():
+            return await self._discarder.discard_oldest()
+        return False

@@ -92,10 +92,10 @@ class WindowRewriter:
             return
         async with self._maintenance.exclusive(window):
             layout = await self._run_in_pool(
-                partial(self._merge_with_live_batches, window, replaced)
+                partial(self._merge_with_live_batches, window, replaced, resized)
             )
             plan.require_current()
-            await self._maintenance.cleaner.rewrite(layout, resized)
+            await self._maintenance.cleaner.rewrite(layout)
 
     def _compact_entries(
         self, window: Window, plan: Plan
@@ -156,7 +156,9 @@ class WindowRewriter:
             stored.append(data if isinstance(data, bytes) else b"")
         return stored
 
-    def _merge_with_live_batches(self, window: Window, replaced: dict[int, bytes]) -> Reclaimable:
+    def _merge_with_live_batches(
+        self, window: Window, replaced: dict[int, bytes], resized: list[ResizedBatch]
+    ) -> Reclaimable:
         """Combine the ``replaced`` entries with the window's other live batches."""
         kept = merge_adjacent(
             (window.first_lsn + lsn, window.first_lsn + lsn + length)
@@ -166,7 +168,7 @@ class WindowRewriter:
         )
         # Batches that are missing from a corrupt index would look obsolete.
         self._windows.verify_window_index(window)
-        return Reclaimable(window, kept, replaced)
+        return Reclaimable(window, kept, replaced, resized)
 
 
 def _is_urgent(partition: CompactedPartition) -> bool:

@@ -52,7 +52,7 @@ class WindowSealer:
         self._log: Final = log
         self._engine: Final = log.engine
         self._clock: Final = log.clock
-        self._window_bytes: Final = window_bytes
+        self.window_bytes: Final = window_bytes
         self._on_sealed: Final = on_sealed
         self._manifest_applier: Final = (
             None if log.catalogue is None else ManifestApplier(log, log.catalogue)
@@ -74,7 +74,7 @@ class WindowSealer:
 
     def seal_if_full(self) -> None:
         """Start sealing if a full window of entries is synced and committed."""
-        self._start_sealing(self._window_bytes)
+        self._start_sealing(self.window_bytes)
 
     def seal_if_older(self, age_s: float) -> bool:
         """Start sealing if the last seal began at least ``age_s`` ago.
@@ -120,9 +120,12 @@ class WindowSealer:
             raise Unavailable(detail, retry_after_s=1) from error
         return self.sealed_lsn
 
-    async def evict_sealed(self, before_ns: int = _END_OF_TIME_NS) -> None:
-        """Evict the sealed memory chunks that were written entirely before ``before_ns``."""
-        end_lsn = self._engine.head_lsn()
+    async def evict_sealed(
+        self, before_ns: int = _END_OF_TIME_NS, *, end_lsn: int | None = None
+    ) -> None:
+        """Evict the sealed memory chunks that end before ``before_ns`` and by ``end_lsn``."""
+        head_lsn = self._engine.head_lsn()
+        end_lsn = head_lsn if end_lsn is None else min(end_lsn, head_lsn)
         has_more = True
         while has_more:
             has_more = self._engine.age_out(before_ns, end_lsn)

@@ -128,8 +128,9 @@ class SnapshotInstaller:
         await self._seal()
         async with disk.maintenance.suspended():
             restore_transactions(self._engine.transactions, records)
+            settled = {one.id for one in self._engine.settled_partitions()}
             for topic_id, partition in partitions_with_aborts(records):
-                if self._engine.may_have_compacted(topic_id):
+                if (topic_id, partition) in settled or self._engine.may_have_compacted(topic_id):
                     await disk.pool.run(partial(self._mark_missing_aborts, topic_id, partition))
             changes = await disk.pool.run(partial(snapshot_changes, disk.store.state, records))
             await disk.committer.put_states(*changes)

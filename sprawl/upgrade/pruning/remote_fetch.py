@@ -217,6 +217,9 @@ class RemoteFetcher:
         ends: dict[tuple[int, int], int] = {}
         for batch in gone:
             place = batch.topic_id, batch.partition
+            if self._engine.settled_ranges(place, batch.base, batch.base + batch.records):
+                # The peer still has the unsettled messages before this batch.
+                continue
             ends[place] = max(ends.get(place, 0), batch.base + batch.records)
         for place, end in ends.items():
             offset = 0

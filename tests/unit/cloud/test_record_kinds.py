@@ -104,7 +104,9 @@ async def test_every_kind_survives_every_copy(nodes, worker, place, tmp_path):
     with open_store(target) as store:
         # This restore also consumes the history, with which it rewinds offsets, and rebuilds
         # the time index.
-        assert lost_kinds(store, records) == {"PENDING_OFFSET", "OFFSET_HISTORY", "TIME_INDEX"}
+        # Segments hide settled rows themselves, and a restore may assign later offsets again.
+        lost = {"PENDING_OFFSET", "OFFSET_HISTORY", "SETTLED_RANGES", "TIME_INDEX"}
+        assert lost_kinds(store, records) == lost
 
 
 @pytest.mark.parametrize("key", [b"Z" * 18, b"Z" * 19, b"o" * 18, b"o", b""])

@@ -1,5 +1,5 @@
 //! Removes records from a batch without changing the offsets or bytes of the others.
-use super::{records, BatchError, Codec, Header, RecordRef, HEADER_LEN};
+use super::{least_ttl_s, records, BatchError, Codec, Header, RecordRef, HEADER_LEN};
 
 /// The zstd levels to try. The second is slow, but matches a producer that compressed as hard.
 const ZSTD_LEVELS: [i32; 2] = [3, 19];
@@ -8,28 +8,30 @@ const ZSTD_LEVELS: [i32; 2] = [3, 19];
 /// is left, and `None` if the batch cannot be made smaller. The header keeps its offset range and
 /// producer sequence.
 ///
-/// A batch with a per-record TTL is kept or removed whole, because the TTL of its other records is
-/// derived from that one (`Envelope::given_ttl_s`).
+/// The first record with the smallest TTL of its own stays as long as any other, because the TTL of
+/// the others is derived from it (`Envelope::given_ttl_s`).
 pub fn remove_records(
     batch: &[u8],
     is_obsolete: impl Fn(&RecordRef<'_>) -> bool,
 ) -> Result<Option<Vec<u8>>, BatchError> {
-    let (mut scratch, mut kept, mut has_own_ttl) = (Vec::new(), Vec::new(), false);
+    let (mut scratch, mut kept, mut has_live) = (Vec::new(), Vec::new(), false);
+    let mut least_s = least_ttl_s(batch);
     let mut source = records(batch, &mut scratch)?;
     let mut header = Header { records_count: 0, ..*source.header() };
     loop {
         let encoded = source.remaining();
         let Some(record) = source.next().transpose()? else { break };
-        has_own_ttl |= record.ttl_s.is_some_and(|ttl_s| ttl_s > 0);
-        if !is_obsolete(&record) {
+        let is_live = !is_obsolete(&record);
+        has_live |= is_live;
+        if least_s.take_if(|ttl_s| record.ttl_s == Some(*ttl_s)).is_some() || is_live {
             kept.extend_from_slice(&encoded[..encoded.len() - source.remaining().len()]);
             header.records_count += 1;
         }
     }
-    if kept.is_empty() {
+    if !has_live {
         return Ok(Some(Vec::new()));
     }
-    if has_own_ttl || header.records_count == source.header().records_count {
+    if header.records_count == source.header().records_count {
         return Ok(None);
     }
     if header.codec()? != Codec::None {

@@ -24,6 +24,19 @@ pub(crate) fn compact_entry(
     }))
 }
 
+/// Verifies a log entry and returns it without the records in the ascending `offsets`. The result is
+/// empty if no record is left, and `None` if the entry stays as it is.
+///
+/// # Errors
+/// `log_damaged`.
+pub fn remove_offsets(entry: &[u8], offsets: &[Range<u64>]) -> Result<Option<Vec<u8>>, Problem> {
+    compact_entry(entry, |envelope, record| {
+        let offset = record.offset as u64;
+        let range = offsets.get(offsets.partition_point(|range| range.end <= offset));
+        !envelope.is_control() && range.is_some_and(|range| range.contains(&offset))
+    })
+}
+
 /// Verifies a log entry and applies [`batch::erase_records`] to it.
 ///
 /// # Errors

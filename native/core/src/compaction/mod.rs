@@ -5,5 +5,5 @@ mod entry;
 mod key_index;
 
 pub(crate) use entry::compact_entry;
-pub use entry::erase_entry;
+pub use entry::{erase_entry, remove_offsets};
 pub use key_index::{KeyIndex, ScanSummary};

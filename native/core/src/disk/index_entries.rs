@@ -294,7 +294,7 @@ impl ExpiryEntry {
     }
 
     /// Returns whether the run's offsets have no messages.
-    pub(super) fn is_absent(&self) -> bool {
+    pub(crate) fn is_absent(&self) -> bool {
         Self { topic_id: 0, first: 0, records: 0, partition: 0, ..*self } == Self::ABSENT
     }
 

@@ -135,6 +135,7 @@ impl Log {
                 let id = (self.storage.topics.get(topic).id, self.storage.partitions[handle].number);
                 self.time_spans.release(id, u64::MAX);
                 self.storage.delete_start_record(handle, &mut self.replication);
+                self.storage.delete_settled_pages(handle, &mut self.replication);
                 self.storage.partitions.counters.retired_records +=
                     self.storage.trim_evicted(handle, &mut self.replication);
                 while !self.storage.partitions[handle].index.is_empty() {

@@ -86,7 +86,7 @@ impl Log {
     }
 
     /// Returns the end and the reason of a gap at missing offsets `[from, to)`. Returns `None` for
-    /// offsets assigned since startup, because expiry is not a gap.
+    /// offsets assigned since startup, because expiry is not a gap, and for settled ones.
     #[must_use]
     pub fn gap_at(&self, handle: u32, from: u64, to: u64) -> Option<(u64, &'static str)> {
         let restored_end = if self.is_remote(handle) {
@@ -97,7 +97,9 @@ impl Log {
         let to = to.min(restored_end);
         let hidden = self.storage.partitions[handle].hidden_count(from.min(to)..to);
         let missing = to.saturating_sub(from).saturating_sub(hidden);
-        if self.storage.is_compaction_gap(handle, missing, &self.replication)
+        let settled = self.storage.settled_offsets(handle).count(from..to);
+        if (settled > 0 && settled >= missing)
+            || self.storage.is_compaction_gap(handle, missing, &self.replication)
             || self.storage.partitions[handle].may_be_hidden(from..to)
         {
             return None;

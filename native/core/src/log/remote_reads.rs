@@ -354,7 +354,13 @@ impl Log {
     pub fn offsets(&mut self, handle: u32) -> Offsets {
         let earliest = self.resolve(handle, Start::Earliest);
         let partition = &self.storage.partitions[handle];
-        let restored_end = self.storage.recovered.restored_end(handle);
+        // The reader lacks the settled ranges, and would report them as lost.
+        let reports_gaps = self.storage.settled_offsets(handle).end() <= partition.retained_start
+            || self
+                .storage
+                .recovered
+                .may_have_lost(0, self.storage.level_of(partition.topic, &self.replication));
+        let restored_end = self.storage.recovered.restored_end(handle).filter(|_| reports_gaps);
         Offsets {
             epoch: self.replication.leadership.epoch(handle, &self.storage.partitions),
             start_offset: partition.start_offset(),

@@ -1,7 +1,8 @@
-//! The rows of a segment that retention, a purge or a TTL has removed.
+//! The rows of a segment that retention, a purge or a TTL has removed, or that are settled.
 //!
 //! A removed row becomes a hidden offset. Its partition keeps its offset range, and its run keeps its log
-//! size and expiry time, so a replica's totals are the same whichever revision it subtracts.
+//! size and expiry time, so a replica's totals are the same whichever revision it subtracts. Settled rows leave their
+//! runs as aborted ones do, so replicas count such a partition again.
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -9,15 +10,21 @@ use super::expiry_runs::{Run, WIDTH_MAX};
 use super::manifest::Manifest;
 use super::manifest_parts::run_of;
 use crate::log::whole_second;
+use crate::offset_set::OffsetSet;
 
 /// Selects the removed rows of one partition. The default selects none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Removal {
     /// Lower offsets are removed.
     pub start_offset: u64,
     /// Runs that expire by this time are removed, ns since the Unix epoch.
     pub expired_ns: i64,
+    /// The offsets that no consumer needs.
+    pub settled: OffsetSet,
 }
+
+/// Selects no row.
+pub(super) static NO_REMOVAL: Removal = Removal { start_offset: 0, expired_ns: 0, settled: OffsetSet::new() };
 
 /// Removals by topic id and partition.
 pub type Removals = HashMap<(u64, u16), Removal>;
@@ -40,6 +47,23 @@ impl Removal {
     pub(super) fn live_offsets(&self, run: &Run) -> Range<u64> {
         let start = if self.is_expired(run) { u64::MAX } else { self.start_offset };
         start.clamp(run.first, run.end())..run.end()
+    }
+
+    /// Returns an upper bound for the rows of a run that stay, or `None` if no offset of it is settled.
+    pub(super) fn unsettled_rows_max(&self, run: &Run) -> Option<u64> {
+        let live = self.live_offsets(run);
+        let settled = self.settled.count(live.clone());
+        (settled > 0).then(|| u64::from(run.records).min(live.end - live.start - settled))
+    }
+
+    /// Hides the settled rows of a run, of which `live_count` rows stay. A run with other removed rows is
+    /// left to [`Removal::apply`].
+    pub(super) fn hide_settled(&self, run: Run, live_count: u32) -> Run {
+        if live_count >= run.records || self.live_offsets(&run).start != run.first {
+            return run;
+        }
+        let log_bytes = share(run.log_bytes, live_count.into(), run.records.into());
+        Run { records: live_count, hidden: run.hidden + run.records - live_count, log_bytes, ..run }
     }
 
     /// Hides the removed rows in a partition's runs. `live_count` rows stay.
@@ -98,7 +122,7 @@ impl Manifest {
         let (mut usage, mut affected) = (vec![GroupUsage::default(); self.groups.len()], Vec::new());
         for (index, range) in self.partitions.iter().enumerate().filter(|(_, range)| range.count > 0) {
             let id = (range.topic_id, range.partition);
-            let removal = removals.get(&id).copied().unwrap_or_default();
+            let removal = removals.get(&id).unwrap_or(&NO_REMOVAL);
             let mut runs = self.runs(index);
             runs.retain(|run| run.records > 0);
             // A batch's size is in only one of its runs. If that leaves others without any, use the mean.
@@ -109,8 +133,12 @@ impl Manifest {
                 let (live, count) = (removal.live_offsets(&run), u64::from(run.records));
                 let row_bytes = if is_mixed { mean_bytes } else { run.log_bytes / count }.max(1);
                 // Both counts are rounded up, because the hidden offsets can be anywhere in the run.
-                let removed_count = share(count, live.start - run.first, run.width());
-                let live_count = share(count, live.end - live.start, run.width());
+                let mut removed_count = share(count, live.start - run.first, run.width());
+                let mut live_count = share(count, live.end - live.start, run.width());
+                if let Some(rows_max) = removal.unsettled_rows_max(&run) {
+                    // Most hidden offsets were settled too.
+                    (live_count, removed_count) = (rows_max, removed_count.max(count - rows_max));
+                }
                 for (group, rows) in self.rows_by_group(row..row + removed_count) {
                     usage[group].removed += rows * row_bytes;
                 }

@@ -15,7 +15,7 @@ use super::checksums::{sha256, xxh3};
 use super::columns::{Rows, Shared};
 use super::expiry_runs::{self, Run};
 use super::manifest::{Cover, Group, Manifest, PartitionRange};
-use super::removal::{Removal, Removals};
+use super::removal::{share, Removal, Removals, NO_REMOVAL};
 use super::schema::schema;
 use super::writer_properties::properties;
 use super::{SegmentError, YieldPoint, VERSION};
@@ -75,6 +75,8 @@ pub struct UploadContext<'a> {
     pub aborted: &'a [(u64, u16, u64, u64)],
     /// Each is (topic id, partition, start offset). Lower offsets get no rows.
     pub start_offsets: &'a [(u64, u16, u64)],
+    /// Each is (topic id, partition, start, end). These settled offsets become hidden.
+    pub settled: &'a [(u64, u16, u64, u64)],
     /// Sorted (topic id, retention class). Each class gets its own files. The default class is 0.
     pub classes: &'a [(u64, u8)],
     /// Whether to save CPU time by compressing only the values that shrink well.
@@ -87,8 +89,14 @@ impl UploadContext<'_> {
     }
 
     fn removals(&self) -> Removals {
-        let removal = |start_offset| Removal { start_offset, expired_ns: 0 };
-        self.start_offsets.iter().map(|&(id, partition, offset)| ((id, partition), removal(offset))).collect()
+        let mut removals = Removals::new();
+        for &(id, partition, offset) in self.start_offsets {
+            removals.insert((id, partition), Removal { start_offset: offset, ..Removal::default() });
+        }
+        for &(id, partition, start, end) in self.settled {
+            removals.entry((id, partition)).or_default().settled.insert(start..end);
+        }
+        removals
     }
 
     fn includes(&self, slot: u16) -> bool {
@@ -394,7 +402,7 @@ struct Open {
 struct Files<'a> {
     texts: &'a [(ByteArray, ByteArray)],
     topics: &'a [&'a Topic<'a>],
-    /// Only the start offsets apply.
+    /// Only the start offsets and the settled offsets apply.
     removals: &'a Removals,
     bounds: &'a Bounds,
     /// The expected size of a file.
@@ -443,10 +451,14 @@ impl Files<'_> {
         let topic_ttl_s = given_ttl_s(&envelope, &bytes[ENVELOPE_LEN..], || topic.ttl_s(envelope.append_ns));
         let shared = Shared { topic: source.topic, envelope: &envelope, header: &header, topic_ttl_s };
         let (bounds, texts, yield_point) = (self.bounds, self.texts, self.yield_point);
-        let removal = self.removals.get(&(envelope.topic_id, envelope.partition));
-        let start_offset = removal.map_or(0, |removal| removal.start_offset);
+        let removal = self.removals.get(&(envelope.topic_id, envelope.partition)).unwrap_or(&NO_REMOVAL);
+        let (base, width) = (header.base_offset as u64, u64::from(envelope.records_count));
+        let settled_count = removal.settled.count(base..base.saturating_add(width));
         let open = self.file_for(source.file, &envelope, rows)?;
         let mut batch_bytes = bytes.len() as u64;
+        if settled_count > 0 {
+            batch_bytes = share(batch_bytes, width - settled_count, width);
+        }
         let mut previous_end = None;
         for record in records {
             let record = record.map_err(|error| fault(error.to_string()))?;
@@ -455,17 +467,22 @@ impl Files<'_> {
             if !includes(offset) {
                 continue;
             }
-            let log_bytes = std::mem::take(&mut batch_bytes);
             let expiry_ns = expiry_ns(record.ttl_s, topic_ttl_s, envelope.append_ns);
             if let Some(start) =
                 previous_end.replace(offset + 1).filter(|start| *start < offset && envelope.is_imported())
             {
                 open.take_hidden(&envelope, start..offset, expiry_ns).expect("they follow the last row");
             }
-            open.take(&envelope, offset, log_bytes, expiry_ns).map_err(|last| {
+            let is_settled = settled_count > 0 && removal.settled.contains(offset);
+            let taken = if is_settled {
+                open.take_hidden(&envelope, offset..offset + 1, expiry_ns)
+            } else {
+                open.take(&envelope, offset, std::mem::take(&mut batch_bytes), expiry_ns)
+            };
+            taken.map_err(|last| {
                 fault(format!("offset {offset} of partition {} follows {last}", envelope.partition))
             })?;
-            if offset < start_offset {
+            if is_settled || offset < removal.start_offset {
                 continue;
             }
             open.row += 1;

@@ -174,7 +174,7 @@ async def test_scan_for_the_disk_limit_skips_groups_without_obsolete_batches(nod
     node.end_tick()
     await node.tier.evict_memory()
     await maintenance.retention.run_round(is_full=True)
-    visits = record_calls(monkeypatch, cleaning._ReclaimableScan, "_ranges_to_keep")
+    visits = record_calls(monkeypatch, cleaning._ReclaimableScan, "_is_reclaimable")
     await maintenance.cleaner.clean(full_scan=True, skips_live_groups=True)
     assert {window for _, window in visits} & {*windows} == {*windows[: 2 * GROUP_SIZE]}
 

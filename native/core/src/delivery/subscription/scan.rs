@@ -217,8 +217,22 @@ impl Scan<'_> {
         self.pass_removed(to);
     }
 
-    /// Skips offsets that are hidden, or whose records expired or were compacted. Only expiry counts as a loss.
+    /// Skips offsets that are hidden, or whose records expired, were compacted or were removed as settled.
+    /// Only expiry counts as a loss.
     fn pass_removed(&mut self, to: u64) {
+        let (log, next) = (self.log, self.source.progress.next());
+        if next >= to {
+            return;
+        }
+        for settled in log.storage.settled_offsets(self.source.handle).within(next..to) {
+            self.pass_unsettled(settled.start);
+            self.source.progress.pass(settled.end);
+        }
+        self.pass_unsettled(to);
+    }
+
+    /// Like [`Scan::pass_removed`], for offsets outside the partition's settled ranges.
+    fn pass_unsettled(&mut self, to: u64) {
         let next = self.source.progress.next();
         if next >= to {
             return;
@@ -438,6 +452,8 @@ impl Scan<'_> {
         let from = self.source.progress.next();
         let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
         let (end, batch) = (batch.end(), &self.batch_info(batch, self.now_ns));
+        // Cleaning may remove these records at any time.
+        let settled = Some(self.log.storage.settled_offsets(self.source.handle)).filter(|it| from < it.end());
         for record in records {
             let record = record.expect("stored batches were verified");
             let offset = u64::try_from(record.offset).unwrap_or_default();
@@ -460,7 +476,9 @@ impl Scan<'_> {
             let is_expired = self.is_expired(batch, &record);
             // A new filter does not apply to a record that is leased or dead.
             let is_match = self.matches_filter(&record);
-            let is_unwanted = !is_match || self.source.progress.is_cancelled(offset);
+            let is_unwanted = !is_match
+                || self.source.progress.is_cancelled(offset)
+                || settled.is_some_and(|it| it.contains(offset));
             if is_unwanted && !self.source.progress.resumed.outlives_ttl(offset) {
                 self.source.progress.uncount_held(offset, key);
                 let count = self.source.progress.skip_and_count(offset, key);

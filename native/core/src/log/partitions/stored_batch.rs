@@ -99,6 +99,13 @@ impl TtlIndex {
         Self { runs }
     }
 
+    /// Counts the `offsets` of a stored batch that still have a record, expired or not.
+    pub(in crate::log) fn stored_count(&self, topic_id: u64, partition: u16, offsets: &Range<u64>) -> u64 {
+        let absent = self.of(topic_id, partition, offsets).filter(|run| run.is_absent());
+        let width = |run: &ExpiryEntry| run.end().min(offsets.end) - run.first.max(offsets.start);
+        (offsets.end - offsets.start).saturating_sub(absent.map(width).sum())
+    }
+
     /// Returns the runs that overlap `offsets` in a partition.
     pub(super) fn of(
         &self,

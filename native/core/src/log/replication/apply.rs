@@ -25,6 +25,7 @@ use crate::log::disk::durability_level::Level;
 use crate::log::partitions::partition::IndexEntry;
 use crate::log::partitions::visibility::VisibilityUpdate;
 use crate::log::retention::holds::delays::DelayRecord;
+use crate::log::settled::pages::SettledPage;
 use crate::log::storage::Storage;
 use crate::log::topics::config::Config;
 use crate::log::topics::internal::{internal_id, state_bytes_max};
@@ -239,7 +240,7 @@ impl Log {
     }
 
     fn apply_states(&mut self, envelope: &Envelope, bytes: &[u8]) -> Result<(), Problem> {
-        let InternalBatch { topics: records, starts, releases, delays } =
+        let InternalBatch { topics: records, starts, settled, releases, delays } =
             read_internal_batch(envelope.kind, &bytes[ENVELOPE_LEN..])?;
         let (base, kind, slot) = (base_offset(&bytes[ENVELOPE_LEN..]), envelope.kind, envelope.slot);
         let is_place = (internal_id(kind), slot) == (Some(envelope.topic_id), envelope.partition);
@@ -267,6 +268,9 @@ impl Log {
         }
         for start in starts {
             self.replication.start_offsets.track(slot, envelope.sequence, start);
+        }
+        for page in settled {
+            self.replication.start_offsets.track_page(slot, envelope.sequence, page);
         }
         self.storage.append_next(envelope, bytes, &mut self.replication);
         if self.replication.is_replicated(slot) {
@@ -388,6 +392,7 @@ impl Storage {
 struct InternalBatch {
     topics: Vec<TopicRecord>,
     starts: Vec<StartOffset>,
+    settled: Vec<SettledPage>,
     releases: Vec<KeyRelease>,
     delays: Vec<DelayRecord>,
 }
@@ -407,6 +412,7 @@ fn read_internal_batch(kind: u8, batch: &[u8]) -> Result<InternalBatch, Problem>
         }
         found.topics.extend(topic);
         found.starts.extend(StartOffset::decode(key, record.value));
+        found.settled.extend(SettledPage::decode(key, record.value));
         found.releases.extend(KeyRelease::decode(key, record.value));
         found.delays.extend(DelayRecord::decode(key, record.value));
     }

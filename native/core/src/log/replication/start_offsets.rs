@@ -3,11 +3,14 @@
 //! A partition's leader proposes a start offset as a record in the partition's slot. Every replica,
 //! the leader included, applies it once it commits. The record is in `$sys.subscriptions`, so
 //! checkpoints, snapshots and backups carry it. See `docs/design/replication.md`.
+//!
+//! The pages of settled ranges wait for their commit here too.
 
 use super::leadership::SlotLeader;
 use super::Replication;
 use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
+use crate::log::settled::pages::SettledPage;
 use crate::log::topics::record_kinds::START_OFFSET;
 use crate::log::topics::Topics;
 use crate::log::Feature;
@@ -46,7 +49,8 @@ pub(crate) struct StartOffsets {
     pub(crate) is_urgent: bool,
     /// Per slot, the uncommitted records with their sequences, in log order.
     uncommitted: BTreeMap<u16, VecDeque<(u64, StartOffset)>>,
-
+    /// The same for settled ranges.
+    uncommitted_pages: BTreeMap<u16, VecDeque<(u64, SettledPage)>>,
     /// The handle at which the next sweep resumes.
     check_from: usize,
 }
@@ -55,6 +59,17 @@ impl StartOffsets {
     /// Registers a record that was appended to `slot` with this sequence.
     pub(crate) fn track(&mut self, slot: u16, sequence: u64, start: StartOffset) {
         self.uncommitted.entry(slot).or_default().push_back((sequence, start));
+    }
+
+    /// Registers a page of settled ranges that was appended to `slot` with this sequence.
+    pub(crate) fn track_page(&mut self, slot: u16, sequence: u64, page: SettledPage) {
+        self.uncommitted_pages.entry(slot).or_default().push_back((sequence, page));
+    }
+
+    /// Returns whether a page of a partition in `slot` is waiting for its commit.
+    pub(crate) fn has_uncommitted_page(&self, slot: u16, partition_id: (u64, u16)) -> bool {
+        let mut pages = self.uncommitted_pages.get(&slot).into_iter().flatten();
+        pages.any(|(_, page)| page.partition_id == partition_id)
     }
 
     /// Returns whether any proposed offset has not been appended yet.
@@ -81,13 +96,16 @@ impl StartOffsets {
     /// Returns whether any record is waiting for its commit.
     #[inline]
     pub(crate) fn has_uncommitted(&self) -> bool {
-        !self.uncommitted.is_empty()
+        !self.uncommitted.is_empty() || !self.uncommitted_pages.is_empty()
     }
 
     /// Forgets the records of a slot that was truncated from sequence `from`.
     pub(crate) fn truncate(&mut self, slot: u16, from: u64) {
         if let Some(records) = self.uncommitted.get_mut(&slot) {
             records.retain(|(sequence, _)| *sequence < from);
+        }
+        if let Some(pages) = self.uncommitted_pages.get_mut(&slot) {
+            pages.retain(|(sequence, _)| *sequence < from);
         }
     }
 }
@@ -177,15 +195,28 @@ impl Replication {
 
     /// Takes the start offsets whose records have committed.
     pub(crate) fn take_committed_starts(&mut self) -> Vec<StartOffset> {
-        let (mut uncommitted, mut committed) =
-            (std::mem::take(&mut self.start_offsets.uncommitted), Vec::new());
+        let mut uncommitted = std::mem::take(&mut self.start_offsets.uncommitted);
+        let committed = self.take_committed(&mut uncommitted);
+        self.start_offsets.uncommitted = uncommitted;
+        committed
+    }
+
+    /// Takes the pages of settled ranges that have committed.
+    pub(crate) fn take_committed_pages(&mut self) -> Vec<SettledPage> {
+        let mut uncommitted = std::mem::take(&mut self.start_offsets.uncommitted_pages);
+        let committed = self.take_committed(&mut uncommitted);
+        self.start_offsets.uncommitted_pages = uncommitted;
+        committed
+    }
+
+    fn take_committed<T>(&self, uncommitted: &mut BTreeMap<u16, VecDeque<(u64, T)>>) -> Vec<T> {
+        let mut committed = Vec::new();
         uncommitted.retain(|slot, records| {
             let end = self.position(*slot).map_or(u64::MAX, |position| position.committed);
             let count = records.partition_point(|(sequence, _)| *sequence < end);
-            committed.extend(records.drain(..count).map(|(_, start)| start));
+            committed.extend(records.drain(..count).map(|(_, record)| record));
             !records.is_empty()
         });
-        self.start_offsets.uncommitted = uncommitted;
         committed
     }
 }

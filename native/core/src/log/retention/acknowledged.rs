@@ -1,11 +1,12 @@
 //! Acknowledged retention: raises a partition's start offset past the records that are settled.
 //!
-//! The log does not know which subscriptions read a topic. `sprawl/broker/topics/acknowledged.py`
+//! The log does not know which subscriptions read a topic. `sprawl/broker/claims/acknowledged.py`
 //! finds the offset from their progress.
 
 use crate::log::topics::config::CleanupPolicy;
 use crate::log::Log;
 use crate::trie::pattern_matches;
+use std::ops::Range;
 
 impl Log {
     /// Returns whether a live topic that matches `pattern` has acknowledged retention.
@@ -33,18 +34,24 @@ impl Log {
             .filter_map(|&handle| {
                 let partition = &self.storage.partitions[handle];
                 let start = partition.start_offset();
-                (start < self.removable_end(handle)).then_some((partition.topic, partition.number, start))
+                (self.decides_removal(handle) && start < partition.last_stable_offset()).then_some((
+                    partition.topic,
+                    partition.number,
+                    start,
+                ))
             })
             .collect()
     }
 
-    /// Removes a partition's records below `offset`, if its topic has acknowledged retention. In a
-    /// replicated log, this takes effect when the new start offset commits.
-    pub fn remove_acknowledged(&mut self, topic_id: u64, number: u16, offset: u64) {
+    /// Removes a partition's records below `offset` and in `ranges`, if its topic has acknowledged
+    /// retention. In a replicated log, this takes effect when it commits. See [`Log::remove_settled`].
+    pub fn remove_acknowledged(&mut self, topic_id: u64, number: u16, offset: u64, ranges: &[Range<u64>]) {
         let Some(handle) = self.storage.topics.find_partition(topic_id, number) else { return };
         let topic = self.storage.partitions[handle].topic;
         if self.removes_acknowledged(topic) {
             self.retention.schedule.acknowledged_due.set(topic, true);
+            // This comes first, so that it deletes no page before the start offset has been stored.
+            self.remove_settled(topic_id, number, ranges);
             self.remove_prefix(handle, offset);
         }
     }
@@ -77,19 +84,23 @@ impl Log {
         config.is_some_and(|it| it.retention_acknowledged && it.cleanup_policy != CleanupPolicy::Compact)
     }
 
+    /// Returns false if another node decides what to remove from a partition, or if this node may have
+    /// missed a change of the topic.
+    fn decides_removal(&self, handle: u32) -> bool {
+        let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
+        let (partition, replication) = (&partitions[handle], &self.replication);
+        (!replication.is_replicated(partition.slot) || replication.decides_start(handle, partitions))
+            && replication.knows_config(partition.topic, topics, partitions)
+    }
+
     /// Returns the offset below which this node may remove a partition's records. It is 0 if another
     /// node decides, or if this node may have missed a subscription or a change of the topic.
     pub(super) fn removable_end(&self, handle: u32) -> u64 {
-        let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
-        let (partition, replication) = (&partitions[handle], &self.replication);
-        let decides =
-            !replication.is_replicated(partition.slot) || replication.decides_start(handle, partitions);
-        if decides && replication.knows_config(partition.topic, topics, partitions) {
-            self.retention
-                .held_from(handle, topics, partitions, replication)
-                .min(partition.last_stable_offset())
-        } else {
-            0
+        if !self.decides_removal(handle) {
+            return 0;
         }
+        let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
+        let held = self.retention.held_from(handle, topics, partitions, &self.replication);
+        held.min(partitions[handle].last_stable_offset())
     }
 }

@@ -222,6 +222,9 @@ impl Retention {
             };
             self.commit_start(handle, start.offset, storage, replication);
         }
+        for page in replication.take_committed_pages() {
+            storage.apply_settled_page(page);
+        }
     }
 
     /// Makes a partition's records below `offset` unreadable, and starts to remove them.

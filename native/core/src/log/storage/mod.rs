@@ -20,6 +20,7 @@ use super::memory::MemoryTier;
 use super::partitions::partition::{Partition, TierTotals};
 use super::partitions::Partitions;
 use super::replication::Replication;
+use super::settled::SettledRanges;
 use super::setup::Setup;
 use super::topic_admin::id_text;
 use super::topics::internal::{CONFIGS_ID, MANIFESTS_ID};
@@ -41,6 +42,8 @@ pub struct Storage {
     pub disk: DiskTier,
     /// The offsets that recovery skipped.
     pub recovered: RecoveredOffsets,
+    /// The offsets above the log start offsets that no consumer needs.
+    pub settled: SettledRanges,
     /// The idempotency keys.
     pub dedup: Deduplicator,
     /// Node time.
@@ -56,6 +59,7 @@ impl Storage {
             memory: MemoryTier::new(&setup),
             disk: DiskTier::new(setup.disk_lsn),
             recovered: RecoveredOffsets::default(),
+            settled: SettledRanges::default(),
             dedup: Deduplicator::new(setup.dedup_keys_max),
             clock: LogClock::default(),
             setup,
@@ -174,6 +178,8 @@ impl Storage {
         self.partitions.clear_partition(handle, &self.topics);
         self.disk.clear_start_dirty(handle);
         self.recovered.reset(handle);
+        let partition = &self.partitions[handle];
+        self.settled.forget(self.topics.get(partition.topic).id, partition.number);
     }
 
     /// Records a downtime interval and extends all idempotency keys by its length.
@@ -202,6 +208,15 @@ impl Storage {
         let partition = &self.partitions[handle];
         end <= partition.retained_start
             || (end <= partition.memory_start() && !self.disk.discards_new(partition.topic, &self.topics))
+    }
+
+    /// Returns the log start offset of a batch's partition, if the batch is retained and can be dropped
+    /// to free space. A transaction must not commit after it has lost its first records.
+    #[must_use]
+    pub fn discardable_from(&self, topic_id: u64, number: u16, end: u64) -> Option<u64> {
+        let partition = &self.partitions[self.topics.find_partition(topic_id, number)?];
+        let is_stable = (partition.retained_start + 1..=partition.last_stable_offset()).contains(&end);
+        (is_stable && self.may_discard(topic_id, number, end)).then_some(partition.retained_start)
     }
 
     /// Returns whether a topic's batches must be kept as long as their window. Later topic and

@@ -106,6 +106,8 @@ record_kinds! {
     START_OFFSET = b't', 19, Slot;
     /// The offsets that a partition's delayed messages keep, and until when.
     DELAY_HOLD = b'D', 19, Slot;
+    /// A page of the offsets above a partition's log start offset that no consumer needs.
+    SETTLED_RANGES = b'S', 27, Bulk;
     /// A page of a partition's time index.
     TIME_INDEX = b'T', 20, Disk;
     /// Releases the idempotency key of a cancelled message.

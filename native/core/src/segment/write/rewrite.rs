@@ -1,4 +1,5 @@
 //! Rewrites a segment without its removed rows, or those that key compaction found obsolete.
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -11,6 +12,8 @@ use super::{
 use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::limits::SEGMENT_GROUP_BYTES;
+use crate::segment::expiry_runs::Run;
+use crate::segment::removal::NO_REMOVAL;
 use crate::segment::{page, PartitionRange, Removals, Seek};
 
 /// Ascending offsets by topic id and partition.
@@ -60,21 +63,36 @@ pub fn rewrite(
         done: Vec::new(),
         open: Some(Open::new(FileKey::default(), data.len())?),
     };
-    let (mut rows, mut scratch) = (Rows::default(), Vec::new());
+    let (mut rows, mut scratch, mut unsettled_runs) = (Rows::default(), Vec::new(), HashMap::new());
     for (topic, index) in ranges {
         let range: &PartitionRange = &old.partitions[index];
         let (id, source) = ((range.topic_id, range.partition), Source { topic, ..Source::default() });
         let offsets = obsolete.get(&id).map_or(&[][..], Vec::as_slice);
-        let removal = removals.get(&id).copied().unwrap_or_default();
-        let runs = old.runs(index).into_iter().filter(|run| run.records > 0);
-        let live: Vec<_> = runs.map(|run| removal.live_offsets(&run)).filter(|it| !it.is_empty()).collect();
+        let (removal, runs) = (removals.get(&id).unwrap_or(&NO_REMOVAL), old.runs(index));
+        let live_counts = vec![Cell::new(0); runs.len()];
+        // The offsets of each run that may keep rows, and the number that it has kept.
+        let live: Vec<_> = runs
+            .iter()
+            .zip(&live_counts)
+            .filter(|(run, _)| run.records > 0 && removal.unsettled_rows_max(run) != Some(0))
+            .map(|(run, count)| (removal.live_offsets(run), count))
+            .filter(|(it, _)| !it.is_empty())
+            .collect();
         let includes = |offset: u64| {
-            live.get(live.partition_point(|it| it.end <= offset)).is_some_and(|it| it.start <= offset)
-                && offsets.binary_search(&offset).is_err()
+            let run = live.get(live.partition_point(|(it, _)| it.end <= offset)).filter(|(it, _)| {
+                it.start <= offset
+                    && offsets.binary_search(&offset).is_err()
+                    && !removal.settled.contains(offset)
+            });
+            run.inspect(|(_, count)| count.set(count.get() + 1)).is_some()
         };
         files.start_partition(if live.is_empty() { 0 } else { range.log_bytes }, &mut rows)?;
         let put = |entry: &[u8]| files.put(&source, entry, includes, &mut rows, &mut scratch);
         let hidden_tail = if live.is_empty() { None } else { for_each_entry(old, 0, &data, range, put)? };
+        if !removal.settled.is_empty() {
+            let hide = |(run, count): (&Run, &Cell<u32>)| removal.hide_settled(*run, count.get());
+            unsettled_runs.insert(id, runs.iter().zip(&live_counts).map(hide).collect());
+        }
         let open = files.open.as_mut().expect("the file has no size limit");
         if open.last_range_of(range.topic_id, range.partition).is_none() {
             // A partition keeps its offset range, unless all of its rows were superseded.
@@ -90,7 +108,7 @@ pub fn rewrite(
     }
     files.finish(&mut rows)?;
     let Segment { data, mut manifest } = files.done.pop().expect("one file was open");
-    keep_log_sizes(old, removals, &mut manifest);
+    keep_log_sizes(old, removals, &unsettled_runs, &mut manifest);
     let Manifest { oldest_ns, newest_ns, part, parts, .. } = *old;
     Ok(Segment {
         data,
@@ -140,14 +158,26 @@ pub(super) fn for_each_entry(
 
 /// Carries over the log sizes, on which retention depends. Decoded batches are uncompressed, so
 /// their own sizes would be too high. Unless compaction has changed a partition, it also keeps its hidden
-/// offsets.
-fn keep_log_sizes(old: &Manifest, removals: &Removals, new: &mut Manifest) {
+/// offsets. `unsettled_runs` replaces the old runs of the partitions that lose settled rows.
+fn keep_log_sizes(
+    old: &Manifest,
+    removals: &Removals,
+    unsettled_runs: &HashMap<(u64, u16), Vec<Run>>,
+    new: &mut Manifest,
+) {
     for (range, encoded) in new.partitions.iter_mut().zip(&mut new.expiry_runs) {
         let at = old.find(range.topic_id, range.partition).expect("no partition was added");
         let before = old.partitions[at];
         if let Some(removal) = removals.get(&(range.topic_id, range.partition)) {
             *range = PartitionRange { row: range.row, count: range.count, ..before };
-            *encoded = expiry_runs::encode(&removal.apply(&old.runs(at), range.count));
+            let runs = if let Some(runs) = unsettled_runs.get(&(range.topic_id, range.partition)) {
+                let runs = removal.apply(runs, range.count);
+                range.log_bytes = runs.iter().map(|run| run.log_bytes).sum();
+                runs
+            } else {
+                removal.apply(&old.runs(at), range.count)
+            };
+            *encoded = expiry_runs::encode(&runs);
             continue;
         }
         if before.count == range.count {

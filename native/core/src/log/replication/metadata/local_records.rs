@@ -196,6 +196,7 @@ impl Log {
         let is_new = previous != value || !is_metadata_key(key);
         self.replication.metadata.put(slot, key, value);
         self.storage.dedup.released.restore(key, value);
+        self.storage.restore_settled_page(key, value);
         self.retention.restore_start(key, value, &self.storage.topics, &mut self.storage.partitions);
         if let Some(record) = value.and_then(|value| TopicRecord::decode(key, value)) {
             self.apply_topic_record(&record);

@@ -78,6 +78,7 @@ impl Log {
         } else {
             self.replication.metadata.put(slot_of_key(key), key, Some(value));
             self.storage.dedup.released.restore(key, Some(value));
+            self.storage.restore_settled_page(key, Some(value));
             self.retention.restore_start(
                 key,
                 Some(value),

@@ -1,0 +1,87 @@
+//! Records settled ranges, and finds their records in sealed windows.
+use super::Engine;
+use crate::errors::to_py;
+use crate::named_tuples::SettledPartition;
+use crate::slice::View;
+use crate::ttl_index::TtlIndex;
+use pyo3::prelude::*;
+use sprawl_core::disk::PartitionEntries;
+use sprawl_core::log::{Storage, StoredBatch};
+
+/// Topic id, partition, base offset, records, position in the window, length.
+type PyEntry = (u64, u16, u64, u32, u32, u32);
+
+/// A batch, the estimated gain, and the offsets to remove.
+type PySettled = (PyEntry, u32, Vec<(u64, u64)>);
+
+#[pymethods]
+impl Engine {
+    fn remove_settled(&self, partition_id: (u64, u16), ranges: Vec<(u64, u64)>) {
+        let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| start..end).collect();
+        self.lock().edge.log.remove_settled(partition_id.0, partition_id.1, &ranges);
+    }
+
+    fn has_unrecorded_offsets(&self, partition_id: (u64, u16), ranges: Vec<(u64, u64)>) -> bool {
+        let storage = &self.lock().edge.log.storage;
+        let settled = storage.settled.of(partition_id.0, partition_id.1);
+        storage.disk.has_disk()
+            && ranges.into_iter().any(|(start, end)| !settled.missing_from(start..end).is_empty())
+    }
+
+    fn settled_version(&self) -> u64 {
+        self.lock().edge.log.storage.settled.version()
+    }
+
+    fn settled_partitions(&self) -> Vec<SettledPartition> {
+        let storage = &self.lock().edge.log.storage;
+        let describe = |id: (u64, u16)| {
+            let partition = &storage.partitions[storage.topics.find_partition(id.0, id.1)?];
+            Some(SettledPartition {
+                id,
+                slot: partition.slot,
+                start_offset: partition.retained_start,
+                cloud_end: partition.cloud_end(),
+                settled_end: storage.settled.of(id.0, id.1).end(),
+            })
+        };
+        storage.settled.partitions().filter_map(describe).collect()
+    }
+
+    fn count_settled(&self, partition_id: (u64, u16), first: u64, end: u64) -> u64 {
+        self.lock().edge.log.storage.settled.of(partition_id.0, partition_id.1).count(first..end)
+    }
+
+    fn settled_ranges(&self, partition_id: (u64, u16), first: u64, end: u64) -> Vec<(u64, u64)> {
+        let settled = &self.lock().edge.log.storage.settled;
+        settled.of(partition_id.0, partition_id.1).within(first..end).map(|it| (it.start, it.end)).collect()
+    }
+
+    fn settled_bytes(&self, value: View, ttl_index: &TtlIndex) -> PyResult<(u64, u64, u64)> {
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let storage = &self.lock().edge.log.storage;
+        let (mut live, mut settled, mut total) = (0, 0, 0);
+        for batch in (0..entries.len()).map(|at| StoredBatch::of_entry(0, &entries.get(at))) {
+            total += u64::from(batch.length);
+            if Storage::is_kept_with_window(batch.topic_id)
+                || storage.partitions.is_needed(batch.topic_id, batch.partition, batch.end(), &storage.topics)
+            {
+                let bytes = storage.settled_part(&batch, &ttl_index.inner).map_or(0, |part| part.bytes);
+                settled += u64::from(bytes);
+                live += u64::from(batch.length - bytes);
+            }
+        }
+        Ok((live, settled, total))
+    }
+
+    fn settled_batches(&self, value: View, ttl_index: &TtlIndex) -> PyResult<Vec<PySettled>> {
+        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let storage = &self.lock().edge.log.storage;
+        let found = (0..entries.len()).map(|at| entries.get(at)).filter_map(|it| {
+            let part = storage.settled_part(&StoredBatch::of_entry(0, &it), &ttl_index.inner)?;
+            let offsets = part.offsets.iter().map(|range| (range.start, range.end)).collect();
+            let entry = (it.topic_id, it.partition, it.base, it.records, it.lsn_rel, it.length);
+            part.is_evicted.then_some((entry, part.bytes, offsets))
+        });
+        Ok(found.collect())
+    }
+}
