@@ -41,6 +41,13 @@ def node(cluster):
     return cluster[-1]
 
 
+@pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.long)])
+def unfinalized(request, tmp_path_factory):
+    """A node before its upgrade is finalized, when retention does not wait for delays yet."""
+    with closing(Nodes(tmp_path_factory.mktemp("unfinalized"), no_failover=True)) as nodes:
+        yield start_sharded(nodes, request.param, "unfinalized", SPRAWL_ENABLE_AI="false")[-1]
+
+
 def make_queue(node, name, topic=None, **config):
     call(node, "PUT", f"topics/{name}", **{"partitions": 8, **(topic or {})})
     return Queue(node, f"{name}-workers", topics=[name], **config)
@@ -58,8 +65,18 @@ def diagnosis_of(queue):
 def preview(node, topic, **changes):
     response = call(node, "PUT", f"topics/{topic}?dry_run=true", **changes)
     warnings = response.json().get("warnings", [])
+    assert warnings == [one["text"] for one in response.json()["effects"]]
     assert response.headers.get_list("sprawl-warning", split_commas=True) == warnings
     return " ".join(warnings)
+
+
+def test_retention_waits_for_a_pending_delay(node):
+    make_queue(node, "awaited", {"partitions": 1})
+    add(node, "awaited", 10, delay_s=14 * DAY_S)
+    assert not preview(node, "awaited", retention={"age_s": DAY_S, "count": 100})
+    assert "(backlog 10) if they are still unread when the pending delays" in preview(
+        node, "awaited", retention={"count": 4}
+    )
 
 
 def test_header_names_match_in_any_case_and_values_exactly(node):
@@ -113,14 +130,16 @@ def test_filter_results_survive_a_crash_and_count_once(nodes):
 
 
 @pytest.mark.parametrize("is_pulled", [False, True])
-def test_retention_below_a_pending_delay_warns(node, is_pulled):
-    topic = f"later-{is_pulled}"
+def test_retention_below_a_pending_delay_warns(unfinalized, is_pulled):
+    node, topic = unfinalized, f"later-{is_pulled}"
     queue = make_queue(node, topic)
+    is_alone = len(ask(node, "/v1/cluster")["members"]) == 1
+    no_loss = "" if is_alone else "the effect on consumer groups is unknown"
     add(node, topic, 10, delay_s=3_600)
     add(node, topic, 1, delay_s=14 * DAY_S)
     if is_pulled:
         assert queue.pull(wait_s=0.2) == []
-    assert not preview(node, topic, retention={"age_s": 15 * DAY_S})
+    assert preview(node, topic, retention={"age_s": 15 * DAY_S}) == no_loss
     assert not preview(node, topic, ttl_s=60)
     assert f"{queue.name} (backlog 11) before" in preview(node, topic, retention={"age_s": DAY_S})
     assert "as newer ones arrive" in preview(node, topic, retention={"count": 100})
@@ -130,10 +149,11 @@ def test_retention_below_a_pending_delay_warns(node, is_pulled):
     assert diagnosis_of(queue) == "delay_exceeds_retention"
     queue.edit(hold_retention=True)
     assert diagnosis_of(queue) is None
-    assert not preview(node, topic, retention={"age_s": 60})
+    assert preview(node, topic, retention={"age_s": 60}) == no_loss
 
 
-def test_sprawlctl_asks_on_a_terminal_even_without_a_subscription(node):
+def test_sprawlctl_asks_on_a_terminal_even_without_a_subscription(unfinalized):
+    node = unfinalized
     call(node, "PUT", "topics/unread", partitions=8)
     for partition in range(8):
         call(node, "POST", "topics/unread:purge")
@@ -187,7 +207,7 @@ def test_a_retry_beyond_the_retention_is_diagnosed(node):
 @pytest.mark.parametrize(
     ("change", "warning"),
     [
-        ({"hold_retention": False}, "retention count of 5 deletes"),
+        ({"hold_retention": False}, "retention count of 5 messages deletes 15"),
         ({"filter": TENANT}, "backlog of 20"),
         ({"on_full": "drop_oldest", "max_in_flight": 3, "order": "none"}, "drops up to 17"),
         ({"idle_expiry_s": 600}, "idle_expiry_s"),

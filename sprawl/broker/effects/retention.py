@@ -1,12 +1,13 @@
 """Find the unread messages that retention limits remove."""
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 import orjson
 
 from sprawl._native import topic_id_parse
+from sprawl.broker.claims.model import Claim
 from sprawl.broker.effects.backlogs import TopicBacklogs, Unread
 from sprawl.broker.effects.model import Count, Effect, Effects, Subject
 from sprawl.broker.engine import TopicInfo
@@ -32,12 +33,18 @@ async def add_retention_effects(
 ) -> None:
     """Add what each limit removes. ``released_hold`` names a subscription whose hold ends."""
     partitions = backlogs.topic["partitions"]
-    held = _held_offsets(backlogs, released_hold)
+    held = _first_offsets(
+        backlogs,
+        lambda it: it.kind == "subscription" and it.holds_retention and it.name != released_hold,
+    )
+    postponed = _first_offsets(backlogs, lambda it: it.kind in ("delay", "transaction"))
 
     async def add_removal(
         limit: str, below: Mapping[int, int], when: str = "now", *, is_estimate: bool = False
     ) -> bool:
         below = {number: min(offset, held.get(number, offset)) for number, offset in below.items()}
+        if any(offset < below.get(number, 0) for number, offset in postponed.items()):
+            when = "if they are still unread when the pending delays and transactions end"
         found = await backlogs.count(below, is_estimate=is_estimate)
         for one in found:
             text = f"{limit} deletes {one.count.of('unread message')} {_whose(one)} {when}"
@@ -72,20 +79,13 @@ async def add_retention_effects(
         await _add_delay_effects(broker, backlogs, limits, effects, released_hold)
 
 
-def _held_offsets(backlogs: TopicBacklogs, released_hold: str | None) -> dict[int, int]:
-    """Return the first offset that is exempt from the limits, in the partitions that have one."""
-    held = {}
+def _first_offsets(backlogs: TopicBacklogs, selects: Callable[[Claim], bool]) -> dict[int, int]:
+    """Return the first offset of the selected claims, in the partitions that have one."""
+    found = {}
     for one in backlogs.claims:
-        offsets = [
-            claim.offset
-            for claim in one.claims
-            if (claim.holds_retention or claim.kind == "delay")
-            and claim.offset is not None
-            and (claim.kind, claim.name) != ("subscription", released_hold)
-        ]
-        if offsets:
-            held[one.partition[1]] = min(offsets)
-    return held
+        if offsets := [it.offset for it in one.claims if selects(it) and it.offset is not None]:
+            found[one.partition[1]] = min(offsets)
+    return found
 
 
 async def _offsets_at(

@@ -27,15 +27,22 @@ def is_dry_run(call: Call) -> bool:
 
 
 def effects_response(
-    call: Call, effects: Effects, document: Mapping[str, object] | None = None, status: int = 200
+    call: Call,
+    effects: Effects,
+    document: Mapping[str, object] | None = None,
+    status: int = 200,
+    *,
+    warns: bool = True,
 ) -> Response:
-    """Return ``document`` with the effects, which also go into ``Sprawl-Warning``.
+    """Return ``document`` with the effects. With ``warns``, they also go into ``Sprawl-Warning``.
 
-    A dry run always gets 200. A 204 gets a body only with ``Prefer: return=representation``.
+    A dry run always gets 200. With ``Prefer: return=representation``, a 204 gets a body instead of
+    the warnings.
     """
-    call.warnings.extend(_header_texts(effects.texts))
-    is_dry = is_dry_run(call)
-    if status == 204 and not (is_dry or _prefers_representation(call)):
+    is_dry, wants_body = is_dry_run(call), status == 204 and _prefers_representation(call)
+    if warns and not wants_body:
+        call.warnings.extend(_header_texts(effects.texts))
+    if status == 204 and not (is_dry or wants_body):
         return Response(status_code=204)
     fields = {**(document or {}), "dry_run": is_dry, "effects": to_builtins(list(effects))}
     return json_response(fields, 200 if is_dry or status == 204 else status)
