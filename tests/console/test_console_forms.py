@@ -224,18 +224,16 @@ def test_cancel_a_job(page, node, api):
 def test_retention_that_deletes_waiting_jobs_needs_a_confirmation(page, node, api):
     api.ok("PUT", "topics/reminders")
     api.ok("PUT", "subscriptions/reminders", topics=["reminders"])
-    api.publish("reminders", [{"payload": "job", "delay_s": 14 * 86_400}])
+    api.publish("reminders", ["job"])
     page.open(node, "topics/reminders")
     page.click("Edit")
-    for days in (2, 1):
-        page.fill(retention_age_s=f"{days}d" + ENTER)
-        page.expect(f"{days * 86_400} s can delete delayed messages", "dialog .notice")
+    for minutes in (20, 10):
+        page.fill(retention_age_s=f"{minutes}m" + ENTER)
+        page.expect(f"age of {minutes}m deletes 1 unread message", "dialog .notice")
         assert not api.ok("GET", "topics/reminders")["config"]["retention"]["age_s"]
     page.expect("Save anyway", "dialog button")
     page.submit()
-    assert api.ok("GET", "topics/reminders")["config"]["retention"]["age_s"] == 86_400
-    page.open(node, "subscriptions/reminders")
-    page.expect("before they are due")
+    assert api.ok("GET", "topics/reminders")["config"]["retention"]["age_s"] == 600
 
 
 def test_a_filter_that_discards_waiting_jobs_needs_a_confirmation(page, node, api):

@@ -1,6 +1,7 @@
 // Modal dialogs. The native element traps the focus and closes on Escape.
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { useAction } from "../lib/resource.js";
+import { FormEffects } from "./effects.js";
 import { Failure } from "./feedback.js";
 import { Field, submit } from "./form.js";
 
@@ -13,7 +14,7 @@ export function Dialog({ title, onClose, children }) {
 
 export const closeDialog = (event) => event.target.closest("dialog").close();
 
-function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", action, children }) {
+function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", action, preview, children }) {
   const form = useRef();
   const [typed, setTyped] = useState("");
   const { run, busy, error } = useAction(async (values) => {
@@ -24,6 +25,7 @@ function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", actio
   return html`
     <form ref=${form} class="stack" onSubmit=${submit(run)}>
       ${children}
+      ${preview && html`<${FormEffects} form=${form} preview=${preview} />`}
       ${confirmName && html`
         <${Field} label=${html`Type <code>${confirmName}</code> to confirm`} name="confirm"
           onInput=${(event) => setTyped(event.target.value)} />`}
@@ -35,7 +37,10 @@ function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", actio
     </form>`;
 }
 
-/** A button that asks before it calls `action(values)`. `confirmName` must be typed first. */
+/**
+ * A button that asks before it calls `action(values)`. `confirmName` must be typed first.
+ * `preview(values)` lists the action's requests, whose effects the dialog shows.
+ */
 export function DialogButton(props) {
   const [isOpen, setOpen] = useState(false);
   const kind = props.danger ? "danger" : props.primary ? "primary" : "";

@@ -1,6 +1,7 @@
 // @ts-check
 // The dialog that previews a reset of a consumer group's offsets, and then applies that preview.
 import { Dialog, closeDialog } from "../components/dialog.js";
+import { Effects, effectsOf } from "../components/effects.js";
 import { Failure } from "../components/feedback.js";
 import { Field, submit } from "../components/form.js";
 import { Position, positionOf } from "../components/position.js";
@@ -14,6 +15,7 @@ import { useAction } from "../lib/resource.js";
  * @import { Column } from "../lib/sorting.js"
  * @import { RequestError } from "../lib/types.js"
  * @typedef {{topic: string, partition: number, previous_offset: number | bigint | null, offset: number | bigint}} Change
+ * @typedef {{offsets: Change[], effects?: {text: string}[]}} Plan
  * @typedef {{start: string, topic: string, partition: string}} Values
  * @typedef {{path: string, topics: string[], onDone: () => void}} Props
  */
@@ -36,12 +38,12 @@ const COLUMNS = [
 
 /** @param {Props} props */
 function ResetForm({ path, topics, onDone }) {
-  /** @type {[Change[] | null, (changes: Change[] | null) => void]} */
+  /** @type {[Plan | null, (plan: Plan | null) => void]} */
   const [preview, setPreview] = useState(null);
   /** @type {{run: (values: Values) => void, busy?: boolean, error?: RequestError}} */
   const { run, busy, error } = useAction(async (/** @type {Values} */ values) => {
     if (preview) {
-      const offsets = preview.map(({ topic, partition, offset }) => ({ topic, partition, offset }));
+      const offsets = preview.offsets.map(({ topic, partition, offset }) => ({ topic, partition, offset }));
       await post(`${path}/offsets:reset`, { offsets });
       onDone();
       return;
@@ -51,7 +53,7 @@ function ResetForm({ path, topics, onDone }) {
       ...(values.topic && { topic: values.topic }),
       ...(values.partition && { partitions: [Number(values.partition)] }),
     });
-    setPreview(response.offsets);
+    setPreview(response);
   });
   return html`
     <form class="stack" onSubmit=${submit(run)} onChange=${() => setPreview(null)}>
@@ -64,7 +66,9 @@ function ResetForm({ path, topics, onDone }) {
         <//>
         <${Field} label="Partition" name="partition" type="number" min="0" placeholder="All" />
       </div>
-      ${preview && html`<div class="card preview"><${Table} columns=${COLUMNS} rows=${preview} /></div>`}
+      ${preview && html`
+        <div class="card preview"><${Table} columns=${COLUMNS} rows=${preview.offsets} /></div>
+        <${Effects} effects=${effectsOf(preview)} />`}
       <${Failure} error=${error} />
       <div class="actions">
         <button type="button" onClick=${closeDialog}>Cancel</button>

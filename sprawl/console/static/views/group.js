@@ -71,7 +71,8 @@ function GroupPage({ name }) {
       ${group?.topics.length > 0 && group.topics.every(read) && html`
         <${ResetOffsets} path=${path} topics=${group.topics} onDone=${resource.reload} />`}
       ${group?.state === "empty" && group.topics.every(read) && html`
-        <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} action=${remove}>
+        <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} action=${remove}
+          preview=${() => [{ method: "DELETE", path }]}>
           <p>This discards its committed offsets. The topics keep their messages.</p>
         <//>`}
     <//>

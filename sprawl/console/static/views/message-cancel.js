@@ -28,11 +28,14 @@ export function CancelJob({ id, deliveries, reload }) {
     if (late.length) throw new Error(late.map(({ name, result }) => `Too late for ${name}: ${TOO_LATE[result]}.`).join(" "));
     reload();
   }
+  /** @param {{subscription: string}} values */
+  const preview = ({ subscription }) => (subscription ? [subscription] : names).map((name) =>
+    ({ method: "POST", path: `v1/messages/${id}:cancel`, body: { subscription: name } }));
   const choices = Object.fromEntries(names.map((name) => [name, name]));
   // The button is only hidden, so that an open dialog survives when a consumer takes the message.
   return html`
     <span class=${names.length ? "" : "unavailable"}>
-      <${DialogButton} danger label="Cancel job" dismissLabel="Keep job" action=${cancel}>
+      <${DialogButton} danger label="Cancel job" dismissLabel="Keep job" action=${cancel} preview=${preview}>
         <p>The subscription will not deliver this message. The topic keeps it.</p>
         <${Field} as="select" label="Subscription" name="subscription">
           ${names.length > 1 && html`<option value="">All ${names.length} in which it waits</option>`}

@@ -89,7 +89,8 @@ export function SchedulePage({ name }) {
     <${Header} section="schedules" title=${name} badge=${schedule && stateBadge(schedule)}>
       ${schedule && publish(schedule.topic) && html`
         <${EditSchedule} schedule=${schedule} reload=${reload} />
-        <${DialogButton} danger label="Delete" title="Delete schedule" confirmName=${name} action=${remove}>
+        <${DialogButton} danger label="Delete" title="Delete schedule" confirmName=${name} action=${remove}
+          preview=${() => [{ method: "DELETE", path: schedulePath(name) }]}>
           <p>This stops the schedule. The topic keeps the messages that it has published.</p>
         <//>`}
     <//>

@@ -58,7 +58,8 @@ export function DeadLetters({ subscription: { name }, rights, query }) {
     <button onClick=${letters.reload}>Refresh</button>
     ${rights.own && html`
       <${DialogButton} danger label="Purge" title="Purge dead letters" confirmName=${name}
-        action=${() => start("purge-dead-letters")}>
+        action=${() => start("purge-dead-letters")}
+        preview=${() => [{ method: "POST", path: `${path}:purge-dead-letters`, body: {} }]}>
         <p>This discards all dead letters of the subscription. They can no longer be redriven.</p>
       <//>`}
     ${rights.manage && html`

@@ -13,7 +13,8 @@ function targetOf(values) {
 export function Seek({ subscription: { name, config }, onDone }) {
   const seek = (values) => post(`${subscriptionPath(name)}:seek`, targetOf(values)).then(onDone);
   return html`
-    <${DialogButton} label="Seek" title="Seek subscription" confirmName=${name} action=${seek}>
+    <${DialogButton} label="Seek" title="Seek subscription" confirmName=${name} action=${seek}
+      preview=${(values) => [{ method: "POST", path: `${subscriptionPath(name)}:seek`, body: targetOf(values) }]}>
       <p>Earlier messages are skipped, later ones are delivered again, and leases are cancelled.</p>
       <${Position} label="Move to" from="earliest" choices=${{ latest: "End (skip the backlog)" }}>
         <${Field} label="Topic" name="topic" required

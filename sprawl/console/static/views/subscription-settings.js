@@ -1,5 +1,6 @@
 // @ts-check
 // Shows, creates and edits the settings of a subscription.
+import { effectsOf } from "../components/effects.js";
 import { Card } from "../components/page.js";
 import { SettingsButton, SettingsList } from "../components/settings-form.js";
 import { get, request, subscriptionPath } from "../lib/api.js";
@@ -86,7 +87,7 @@ const deliverySettings = (isAdmin) => [...DELIVERY_SETTINGS, ...(isAdmin ? ADMIN
  * @param {string} name
  * @param {JsonObject} config
  * @param {Changes} changes
- * @param {{replace?: boolean}} query
+ * @param {{replace?: boolean, dry_run?: boolean}} query
  */
 function put(name, config, changes, query) {
   const body = applyChanges(config, changes);
@@ -116,6 +117,20 @@ async function create(fields) {
   navigate(link("subscriptions", name));
 }
 
+/**
+ * Return the stored messages that a new subscription skips. `create` reports an invalid request.
+ * @param {Changes} fields
+ */
+async function checkCreation(fields) {
+  const [name, changes] = takeName(fields);
+  const response = await put(name, { from: START.fallback }, changes, { dry_run: true })
+    .catch((/** @type {RequestError & {isTransient?: boolean}} */ error) => {
+      if (error.isTransient) throw error;
+      return error.message.startsWith("unknown parameter") ? {} : { effects: [] };
+    });
+  return effectsOf(response).map(({ text }) => text);
+}
+
 /** @param {{topic?: string}} props The topic that the form starts with. */
 export function CreateSubscription({ topic }) {
   const settings = [
@@ -125,7 +140,8 @@ export function CreateSubscription({ topic }) {
     ...deliverySettings(useRights().admin),
   ];
   const save = (/** @type {Changes} */ changes) => create(new Map([["/topics", [topic]], ...changes]));
-  return html`<${SettingsButton} label="Create subscription" settings=${settings} save=${save} />`;
+  const check = (/** @type {Changes} */ changes) => checkCreation(new Map([["/topics", [topic]], ...changes]));
+  return html`<${SettingsButton} label="Create subscription" settings=${settings} save=${save} check=${check} />`;
 }
 
 /** @param {{subscription: Subscription, reload: () => void}} props */

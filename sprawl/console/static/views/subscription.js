@@ -100,7 +100,8 @@ export function Subscription({ name, tab, query }) {
         <button onClick=${toggle.run}>${subscription.paused ? "Resume" : "Pause"}</button>
         <${Seek} subscription=${subscription} onDone=${reload} />`}
       ${rights.own && html`
-        <${DialogButton} danger label="Delete" title="Delete subscription" confirmName=${name} action=${remove}>
+        <${DialogButton} danger label="Delete" title="Delete subscription" confirmName=${name} action=${remove}
+          preview=${() => [{ method: "DELETE", path }]}>
           <p>This disconnects its consumers and discards its progress. The topics keep their messages.</p>
         <//>`}
     <//>

@@ -57,14 +57,16 @@ function Totals({ topic: { partitions, ...topic } }) {
   ]} />`;
 }
 
-function Actions({ topic: { name, topic_id, messages }, reload }) {
+function Actions({ topic: { name, topic_id }, reload }) {
   const purge = () => post(`${topicPath(name)}:purge`, { topic_id }).then(reload);
   const remove = () => request("DELETE", topicPath(name)).then(() => navigate(link("topics")));
   return html`
-    <${DialogButton} danger label="Purge" title="Purge topic" confirmName=${name} action=${purge}>
-      <p>This permanently removes all messages (${count(messages)}), even unacknowledged ones.</p>
+    <${DialogButton} danger label="Purge" title="Purge topic" confirmName=${name} action=${purge}
+      preview=${() => [{ method: "POST", path: `${topicPath(name)}:purge`, body: { topic_id } }]}>
+      <p>This permanently removes all messages, even unacknowledged ones.</p>
     <//>
-    <${DialogButton} danger label="Delete" title="Delete topic" confirmName=${name} action=${remove}>
+    <${DialogButton} danger label="Delete" title="Delete topic" confirmName=${name} action=${remove}
+      preview=${() => [{ method: "DELETE", path: topicPath(name) }]}>
       <p>For 24 hours, you can restore the topic and its messages from the list of deleted topics.</p>
     <//>`;
 }

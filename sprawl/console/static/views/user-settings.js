@@ -1,6 +1,7 @@
 // @ts-check
 // Creates, edits and rotates users.
 import { Dialog, DialogButton, closeDialog } from "../components/dialog.js";
+import { dryRun } from "../components/effects.js";
 import { Notice } from "../components/feedback.js";
 import { Field } from "../components/form.js";
 import { SettingsButton } from "../components/settings-form.js";
@@ -80,18 +81,24 @@ export function CreateUser({ onChange }) {
 export function EditUser({ user, onChange }) {
   const save = (/** @type {Changes} */ changes) =>
     request("PATCH", userPath(user.name), { body: applyChanges({}, changes) }).then(onChange);
-  return html`<${SettingsButton} label="Edit" title="Edit user" settings=${USER_SETTINGS} config=${user} save=${save} />`;
+  const check = (/** @type {Changes} */ changes) =>
+    dryRun({ method: "PATCH", path: userPath(user.name), body: applyChanges({}, changes) })
+      .then((effects) => effects.map(({ text }) => text));
+  return html`
+    <${SettingsButton} label="Edit" title="Edit user" settings=${USER_SETTINGS} config=${user} save=${save} check=${check} />`;
 }
 
 /** @param {{user: User, onChange: OnChange}} props */
 export function RotateUser({ user, onChange }) {
+  const path = `${userPath(user.name)}:rotate`;
+  const overlapOf = (/** @type {string} */ text) => ({ overlap_s: Math.ceil(parseDuration(text.trim() || "1h")) });
+  const preview = (/** @type {{overlap: string}} */ { overlap }) => [{ method: "POST", path, body: overlapOf(overlap) }];
   /** @param {{overlap: string, password?: string}} values */
   async function rotate({ overlap, password }) {
-    const body = { overlap_s: Math.ceil(parseDuration(overlap.trim() || "1h")), ...(password && { password }) };
-    onChange(await post(`${userPath(user.name)}:rotate`, body));
+    onChange(await post(path, { ...overlapOf(overlap), ...(password && { password }) }));
   }
   return html`
-    <${DialogButton} label="Rotate" title="Rotate ${user.kind}" action=${rotate}>
+    <${DialogButton} label="Rotate" title="Rotate ${user.kind}" action=${rotate} preview=${preview}>
       <p>Both secrets work until the overlap ends. If the old one has leaked, enter 0.</p>
       <${Field} label="Overlap" name="overlap" placeholder="1h" />
       ${user.kind === "password" && html`

@@ -114,7 +114,8 @@ export function UserPage({ name }) {
       ${user?.source === "cluster" && html`
         <${EditUser} user=${user} onChange=${onChange} />
         ${["token", "password"].includes(user.kind) && html`<${RotateUser} user=${user} onChange=${onChange} />`}
-        <${DialogButton} danger label="Revoke" title="Revoke user" confirmName=${name} action=${revoke}>
+        <${DialogButton} danger label="Revoke" title="Revoke user" confirmName=${name} action=${revoke}
+          preview=${() => [{ method: "DELETE", path: userPath(name) }]}>
           <p>This deletes the user with its ACLs and quotas, and closes its connections.</p>
         <//>`}
     <//>

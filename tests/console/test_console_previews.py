@@ -1,0 +1,98 @@
+"""The console shows the node's text for the effects of a change, in Chromium."""
+
+import pytest
+
+from sprawl.testing import Node
+from tests.console.api import Api
+from tests.console.page import ENTER, ESCAPE
+from tests.support.security.users import Admin, send
+
+pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
+
+
+def add_queue(api, name):
+    api.ok("PUT", f"topics/{name}")
+    api.ok("PUT", f"subscriptions/{name}", topics=[name])
+    api.publish(name, ["job"] * 50)
+    api.ok("POST", f"consumer-groups/{name}/offsets:reset", to="offset:10", topic=name)
+
+
+def expect_effects(page, response):
+    texts = [one["text"][0].upper() + one["text"][1:] for one in response["effects"]]
+    assert texts
+    page.wait(lambda: page.texts("dialog .notice") == texts)
+
+
+def test_the_effects_of_a_seek_follow_its_form(page, node, api):
+    add_queue(api, "billing")
+    page.open(node, "subscriptions/billing")
+    page.click("Seek")
+    page.expect("No unread message is lost", "dialog")
+    page.choose("start", "Offset")
+    page.fill(offset="20")
+    page.expect("The seek skips 20 unread messages of subscription billing", "dialog")
+    page.fill(offset="99")
+    page.expect("The effects are unknown", "dialog")
+    page.choose("start", "End (skip the backlog)")
+    expect_effects(
+        page, api.ok("POST", "subscriptions/billing:seek?dry_run=true", **{"from": "latest"})
+    )
+    assert api.ok("GET", "subscriptions/billing")["backlog"] == 50
+    page.submit(confirm="billing")
+    assert api.ok("GET", "subscriptions/billing")["backlog"] == 0
+
+
+def test_dialogs_that_delete_show_the_effects_and_change_nothing(page, node, api):
+    add_queue(api, "orders")
+    api.dead_letter("orders", 2)
+    page.wait(lambda: api.ok("GET", "subscriptions/orders")["dead_letter_depth"] == 2)
+    api.ok("PUT", "schedules/orders", topic="orders", cron="0 0 29 2 *")
+    for route, button, method, path in (
+        ("topics/orders", "Purge", "POST", "topics/orders:purge"),
+        ("topics/orders", "Delete", "DELETE", "topics/orders"),
+        ("groups/orders", "Delete", "DELETE", "consumer-groups/orders"),
+        ("subscriptions/orders", "Delete", "DELETE", "subscriptions/orders"),
+        ("schedules/orders", "Delete", "DELETE", "schedules/orders"),
+        (
+            "subscriptions/orders/dead-letters",
+            "Purge",
+            "POST",
+            "subscriptions/orders:purge-dead-letters",
+        ),
+    ):
+        page.browser.get("about:blank")
+        page.open(node, route)
+        page.click(button)
+        expect_effects(page, api.ok(method, f"{path}?dry_run=true"))
+        page.press(ESCAPE)
+    found = api.ok("GET", "subscriptions/orders")
+    assert (found["backlog"], found["dead_letter_depth"]) == (48, 2)
+
+
+def test_a_new_subscription_says_what_it_skips(page, node, api):
+    api.publish("emails", ["job"] * 3)
+    page.open(node, "subscriptions")
+    page.click("Create subscription")
+    page.choose("from", "Next new message")
+    page.fill(name="emails", topics="emails" + ENTER)
+    page.expect("Subscription emails skips 3 stored messages of topic emails", "dialog")
+    assert api.get("/v1/subscriptions/emails").status_code == 404
+    page.submit()
+    assert api.ok("GET", "subscriptions/emails")["backlog"] == 0
+
+
+def test_a_revocation_names_the_schedules_that_stop(page, tmp_path):
+    admin = Admin(tmp_path)
+    with Node(tmp_path, authFile=admin.file) as node, Api(node, admin.token) as api:
+        token = admin.create(node, "cron", publish=["reports"])
+        body = {"topic": "reports", "cron": "0 0 29 2 *"}
+        send(node, token, "PUT", "/v1/schedules/daily", body).raise_for_status()
+        page.open(node, "users/cron")
+        page.fill(token=admin.token + ENTER)
+        page.click("Edit")
+        page.fill(publish=ENTER)
+        page.expect("Schedule daily stops publishing to topic reports", "dialog")
+        page.press(ESCAPE)
+        page.click("Revoke")
+        expect_effects(page, api.ok("DELETE", "users/cron?dry_run=true"))
+        assert send(node, token).status_code == 200
