@@ -230,7 +230,7 @@ def test_node_removal_first_shows_its_consequences(pair: Pair) -> None:
     reported = ctl(pair[1], "cluster", "remove", "two", "--force")
     assert reported.returncode == 2
     assert reported.stderr.startswith(
-        "two is a replica of 4096 slots; 1 other node has their acknowledged"
+        "Sprawl warning: two is a replica of 4096 slots; 1 other node has their acknowledged"
     )
     assert "never force removal on both nodes" in reported.stderr
     assert "use --yes" in reported.stderr

@@ -1,63 +1,11 @@
-"""Removal warnings, slot summaries and rate calculation in ``sprawlctl``."""
+"""Slot summaries and rate calculation in ``sprawlctl``."""
 
 import pytest
 from msgspec.structs import replace
 
-from sprawl.cli.ctl.admin.cluster import SlotRange, describe_removal, group_slots
+from sprawl.cli.ctl.admin.cluster import group_slots
 from sprawl.cli.ctl.common.responses import Load
 from sprawl.cli.ctl.monitoring.top import rate
-
-
-def slot_range(*replicas: str, start: int = 0, end: int = 4096, lagging: str = "") -> SlotRange:
-    """Return a slot range led by the first replica, with ``lagging`` out of sync."""
-    isr = [name for name in replicas if name != lagging]
-    return SlotRange(start, end, replicas[0], list(replicas), isr)
-
-
-@pytest.mark.parametrize(
-    ("node_id", "table", "expected"),
-    [
-        ("two", [slot_range("one")], "two stores no messages, so none will be lost"),
-        (
-            "one",
-            [slot_range("one")],
-            "one is the only replica of 4096 slots, so the cluster will reject its removal unless it is forced",
-        ),
-        (
-            "two",
-            [slot_range("one", "two", "three")],
-            "two is a replica of 4096 slots; 2 other nodes have their acknowledged messages",
-        ),
-        (
-            "one",
-            [slot_range("one", "two", end=1000), slot_range("two", "one", "three", start=1000)],
-            (
-                "one is a replica of 4096 slots; 1 other node has their acknowledged "
-                "messages, which will be lost if that node is also lost. Messages that "
-                "one recently acknowledged with memory durability may be lost"
-            ),
-        ),
-        (
-            "one",
-            [slot_range("one", "two", "three", lagging="three")],
-            (
-                "three is out of sync, and without one there would be no majority: the "
-                "cluster rejects the removal while the lagging replica is unreachable, unless it is forced"
-            ),
-        ),
-        (
-            "three",
-            [slot_range("one", "two", "three", lagging="three")],
-            "three is a replica of 4096 slots; 2 other nodes have their acknowledged messages",
-        ),
-    ],
-    ids=["proxy", "alone", "follower", "leader", "peer lagging", "lagging"],
-)
-def test_removal_warning_describes_the_risk_of_data_loss(
-    node_id: str, table: list[SlotRange], expected: str
-) -> None:
-    assert describe_removal(node_id, table) == expected
-
 
 LOAD = Load(10.0, 1.0, 1, 1.0, 1, 100, 200, 0, 0.0)
 

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import Any
 
 import click
 import msgspec
@@ -10,22 +11,19 @@ import msgspec
 from sprawl.cli.ctl.admin.cluster_upgrade import upgrade
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    drop_preview_fields,
+    preview,
+    print_preview,
+)
 from sprawl.cli.ctl.common.responses import Member, list_field, member_objects, members, read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
-from sprawl.errors import BadAnswer, NotFound
+from sprawl.client.effects import Effect
+from sprawl.errors import BadAnswer
 from sprawl.limits import MIB
-
-_SPLIT_BRAIN_WARNING: Final = (
-    "The cluster will continue without contacting {0}, which cannot rejoin with its data. Make "
-    "sure that {0} is stopped, and never force removal on both nodes or both sides of a network "
-    "partition: their logs would diverge and one side's messages would be lost"
-)
-_LAST_COPY_WARNING: Final = (
-    "Messages stored only on {0} and other lost nodes are lost permanently, and their offsets may "
-    "be reused. Run without --force to check for such messages"
-)
 
 
 @click.group(invoke_without_command=True)
@@ -102,30 +100,28 @@ def remove(
 
     async def work() -> int:
         async with Client(nodes) as client:
-            if dry_run or not yes:
-                known = read(await client.get("/v1/cluster"), _Cluster).members
-                if all(member.node_id != node_id for member in known):
-                    raise NotFound(f"{node_id} is not a member", code="member_not_found")
-                table = read(await client.get("/v1/slots"), _Slots).slots
-                effect = describe_removal(node_id, table)
-                if is_forced:
-                    warnings = _LAST_COPY_WARNING, _SPLIT_BRAIN_WARNING
-                    effect = ". ".join((effect, *(text.format(node_id) for text in warnings)))
-                if dry_run:
-                    row = {"node_id": node_id, "status": "would be asked for", "effect": effect}
-                    out.record(row, output)
-                    return exits.OK
-                out.print_stderr(effect)
-                if not confirm(f"Remove {node_id} from the cluster?"):
-                    raise click.Abort
-            query = "?force=true" if is_forced else ""
-            response = await client.post(f"/v1/cluster/members/{node_id}:remove{query}")
+            path = f"/v1/cluster/members/{node_id}:remove{'?force=true' if is_forced else ''}"
+            find_effects = partial(preview, client, "POST", path)
+            if dry_run:
+                _print_request_preview({"node_id": node_id}, await find_effects(), output)
+                return exits.OK
+            question = f"Remove {node_id} from the cluster?"
+            await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+            response = await client.post(path)
         if not isinstance(response, dict):
             raise BadAnswer("the response is not a JSON object")
+        drop_preview_fields(response, output)
         out.record(response, output)
         return exits.OK
 
     run(work())
+
+
+def _print_request_preview(row: out.Row, effects: Sequence[Effect], output: str) -> None:
+    row = {**row, "status": "would be asked for"}
+    if output != "table":
+        row["effect"] = ". ".join(one.text for one in effects) or "nothing is lost"
+    print_preview(row, effects, output)
 
 
 @cluster.command("drain")
@@ -159,20 +155,14 @@ def accept_data_loss(yes: bool, dry_run: bool, nodes: tuple[str, ...], output: s
 
     async def work() -> int:
         async with Client(nodes) as client:
-            if dry_run or not yes:
-                table = read(await client.get("/v1/slots"), _Slots).slots
-                count = sum(slots.end - slots.start for slots in table if slots.leader is None)
-                effect = (
-                    f"{count} slots have no leader. Those that wait for corrupt logs will continue "
-                    "without the messages that only these logs had, whose offsets may be reused"
-                )
-                if dry_run:
-                    out.record({"status": "would be asked for", "effect": effect}, output)
-                    return exits.OK
-                out.print_stderr(effect)
-                if not confirm("Accept the loss?"):
-                    raise click.Abort
-            row = read(await client.post("/v1/cluster:accept-data-loss"), dict[str, object])
+            path = "/v1/cluster:accept-data-loss"
+            find_effects = partial(preview, client, "POST", path)
+            if dry_run:
+                _print_request_preview({}, await find_effects(), output)
+                return exits.OK
+            await confirm_effects("Accept the loss?", find_effects, yes=yes, always_asks=True)
+            row = read(await client.post(path), dict[str, object])
+        drop_preview_fields(row, output)
         out.record(row, output)
         return exits.OK
 
@@ -282,56 +272,6 @@ class _Name(msgspec.Struct, frozen=True):
 
 class _Cluster(msgspec.Struct, frozen=True):
     members: list[_Name]
-
-
-class SlotRange(msgspec.Struct, frozen=True):
-    """Slots ``[start, end)`` with the same replicas. ``isr`` lists the in-sync replicas."""
-
-    start: int
-    end: int
-    leader: str | None
-    replicas: list[str]
-    isr: list[str]
-
-
-class _Slots(msgspec.Struct, frozen=True):
-    slots: list[SlotRange]
-
-
-def describe_removal(node_id: str, table: Sequence[SlotRange]) -> str:
-    """Describe the risk of data loss from removing ``node_id``."""
-    assigned = [slots for slots in table if node_id in slots.replicas]
-    if not assigned:
-        return f"{node_id} stores no messages, so none will be lost"
-    count = sum(slots.end - slots.start for slots in assigned)
-    alone = sum(slots.end - slots.start for slots in assigned if len(slots.replicas) == 1)
-    if alone:
-        return (
-            f"{node_id} is the only replica of {alone} slots, so the cluster will reject "
-            "its removal unless it is forced"
-        )
-    if missing := {name for slots in assigned for name in _lagging_replicas(node_id, slots)}:
-        return (
-            f"{', '.join(sorted(missing))} is out of sync, and without {node_id} there would "
-            "be no majority: the cluster rejects the removal while the lagging replica "
-            "is unreachable, unless it is forced"
-        )
-    left = min(len({*slots.isr} - {node_id}) for slots in assigned)
-    others = "1 other node has" if left == 1 else f"{left} other nodes have"
-    text = f"{node_id} is a replica of {count} slots; {others} their acknowledged messages"
-    if left == 1:
-        text += ", which will be lost if that node is also lost"
-    if any(slots.leader == node_id for slots in assigned):
-        text += (
-            f". Messages that {node_id} recently acknowledged with memory durability may be lost"
-        )
-    return text
-
-
-def _lagging_replicas(node_id: str, slots: SlotRange) -> set[str]:
-    """Return the lagging replicas if removing in-sync ``node_id`` leaves no in-sync majority."""
-    others, in_sync = {*slots.replicas} - {node_id}, {*slots.isr} - {node_id}
-    return others - in_sync if node_id in slots.isr and 2 * len(in_sync) <= len(others) else set()
 
 
 def group_slots(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:

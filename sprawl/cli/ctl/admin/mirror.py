@@ -8,6 +8,7 @@ import importlib.util
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, closing
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -17,13 +18,16 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import (
     Choice,
     Duration,
-    confirm,
     nodes_option,
     option_set,
     output_option,
     yes_options,
 )
+from sprawl.cli.ctl.common.previews import confirm_effects, preview, print_previews
 from sprawl.cli.ctl.common.runner import run
+from sprawl.client import Client
+from sprawl.client.effects import Effect
+from sprawl.client.urls import path_segment
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.mirror.selection import Selection
@@ -295,11 +299,20 @@ def promote(
                 selected.update(one.name for one in await cluster.list_topics(selection))
         pending = await _find_unpromoted(target, sorted(selected))
         if dry_run:
-            out.rows([{"topic": name, "status": "would be promoted"} for name in pending], output)
+            previews = [
+                (
+                    {"topic": name, "status": "would be promoted"},
+                    await _preview_promotion(nodes, [name]),
+                )
+                for name in pending
+            ]
+            print_previews(previews, output)
             return True
+        find_effects = partial(_preview_promotion, nodes, pending)
         if pending and cluster:
             from sprawl.mirror.promotion import finish_copy
 
+            await confirm_effects(f"Promote {', '.join(pending)}?", find_effects, yes=yes)
             await finish_copy(
                 cluster, target, pending, quiet_s, out.print_stderr, skips_expired=skip_expired
             )
@@ -308,8 +321,8 @@ def promote(
                 "warning: records that are not copied yet will be missing, and a transaction "
                 "may be copied only in part"
             )
-            if not yes and not confirm(f"Promote {', '.join(pending)} without the source?"):
-                raise click.Abort
+            question = f"Promote {', '.join(pending)} without the source?"
+            await confirm_effects(question, find_effects, yes=yes, always_asks=True)
         rows = [
             {"topic": topic.name, "partition": one.partition, "end_offset": one.high_offset}
             for topic in await map_concurrently(target.promote, sorted(selected))
@@ -319,6 +332,12 @@ def promote(
         return True
 
     _run(nodes, work)
+
+
+async def _preview_promotion(nodes: tuple[str, ...], names: list[str]) -> list[Effect]:
+    paths = [f"/v1/topics/{path_segment(name, 'topic name')}:promote" for name in names]
+    async with Client(nodes) as client:
+        return [one for path in paths for one in await preview(client, "POST", path)]
 
 
 async def _find_unpromoted(target: Target, names: list[str]) -> list[str]:

@@ -2,16 +2,27 @@
 
 import sys
 from collections.abc import Mapping
+from functools import partial
+from typing import Final
 
 import click
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    drop_preview_fields,
+    preview,
+    print_previews,
+)
 from sprawl.cli.ctl.common.responses import query_nodes, read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
+from sprawl.client.effects import Effect
 from sprawl.errors import BadAnswer
+
+_ACCEPT_PATH: Final = "/v1/node/clock:accept"
 
 
 @click.group(invoke_without_command=True)
@@ -46,26 +57,41 @@ def node(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
 
 @node.command("clock")
 @click.option("--accept", is_flag=True, help="Accept the wall clock. Run this on the node's host.")
+@yes_options
 @nodes_option
 @output_option
-def clock(accept: bool, nodes: tuple[str, ...], output: str) -> None:
+def clock(accept: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
     """Show each node's time, wall clock and clock status.
 
     A node follows a step of the wall clock if that is safe; otherwise doctor says why not.
     Accepting a clock that is ahead takes effect at once and may expire messages. After accepting
     one that is behind, node time runs at half speed until the two match.
     """
+    if dry_run and not accept:
+        raise click.UsageError("--dry-run needs --accept")
+
+    async def find_effects(url: str) -> list[Effect]:
+        async with Client(url) as client:
+            return await preview(client, "POST", _ACCEPT_PATH)
 
     async def work() -> int:
+        if dry_run:
+            print_previews([({"node": url}, await find_effects(url)) for url in nodes], output)
+            return exits.OK
         rows: list[out.Row] = []
         for url in nodes:
             if accept:
                 async with Client(url) as client:
-                    found = await client.post("/v1/node/clock:accept")
+                    question = f"Accept the wall clock of {url}?"
+                    await confirm_effects(
+                        question, partial(preview, client, "POST", _ACCEPT_PATH), yes=yes
+                    )
+                    found = await client.post(_ACCEPT_PATH)
             else:
                 found = (await _get_object(url, "/v1/node")).get("clock")
             if not isinstance(found, dict):
                 raise BadAnswer(f"the response from {url} has no clock field")
+            drop_preview_fields(found, output)
             rows.append({"node": url} | found)
         out.rows(rows, output)
         return exits.OK

@@ -3,10 +3,16 @@
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
-import click
-
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import confirm
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    preview,
+    print_previews,
+    print_warnings,
+)
+from sprawl.client import Client
+from sprawl.client.effects import Effect
+from sprawl.client.urls import path_segment
 
 _Details_co = TypeVar("_Details_co", covariant=True)
 _Details = TypeVar("_Details")
@@ -18,11 +24,12 @@ class Resources(Protocol[_Details_co]):
     def get(self, name: str, /) -> Coroutine[Any, Any, _Details_co]:
         """Return the resource's details. Raise NotFound if it does not exist."""
 
-    def delete(self, name: str, /) -> Coroutine[Any, Any, None]:
-        """Delete the resource."""
+    def delete(self, name: str, /) -> Coroutine[Any, Any, list[Effect] | None]:
+        """Delete the resource, and return the effects if the node reports them."""
 
 
 async def delete_all(
+    client: Client,
     resources: Resources[_Details],
     names: Sequence[str],
     output: str,
@@ -39,12 +46,23 @@ async def delete_all(
     NotFound and click.Abort from the lookup and prompt are raised before anything is deleted.
     """
     counts = [messages(await resources.get(name)) for name in names]
+
+    async def preview_each() -> list[list[Effect]]:
+        paths = (f"/v1/{noun}s/{path_segment(name, f'{noun} name')}" for name in names)
+        return [await preview(client, "DELETE", path) for path in paths]
+
+    async def preview_all() -> list[Effect]:
+        return [one for effects in await preview_each() for one in effects]
+
     if dry_run:
-        rows = zip(names, counts, strict=True)
-        out.rows([{noun: name, f"would_{fate}_messages": count} for name, count in rows], output)
+        pairs = zip(names, counts, strict=True)
+        rows = ({noun: name, f"would_{fate}_messages": count} for name, count in pairs)
+        print_previews(list(zip(rows, await preview_each(), strict=True)), output)
         return
-    if not yes and not confirm(f"Delete {', '.join(names)} and {fate} {sum(counts)} messages?"):
-        raise click.Abort
+    question = f"Delete {', '.join(names)} and {fate} {sum(counts)} messages?"
+    await confirm_effects(question, preview_all, yes=yes, always_asks=True)
     for name in names:
-        await resources.delete(name)
+        effects = await resources.delete(name)
+        if yes:
+            print_warnings(effects or ())
     out.rows([{noun: name, "status": "deleted"} for name in names], output)

@@ -1,9 +1,6 @@
-"""Restate large byte counts and durations in the units that the options accept."""
+"""Restate byte counts and durations in the units that the options accept."""
 
-from typing import Final
-
-_BYTE_UNITS: Final = (("TiB", 2**40), ("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10))
-_TIME_UNITS: Final = (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1))
+from sprawl.units import format_bytes, format_seconds
 
 
 def describe_quantity(field: str, value: object) -> str | None:
@@ -12,16 +9,23 @@ def describe_quantity(field: str, value: object) -> str | None:
     >>> describe_quantity("retention_age_s", 90_000), describe_quantity("backlog_bytes", 1_536)
     ('1d1h', '1.5KiB')
     """
+    if not isinstance(value, int | float):
+        return None
+    return with_unit(field, value) if value >= (1_024 if _is_size(field) else 60) else None
+
+
+def with_unit(field: str, value: object) -> str | None:
+    """Return a size or a duration with its unit, or None if the field is neither.
+
+    >>> with_unit("retention_age_s", 7), with_unit("retention_bytes", 10)
+    ('7s', '10 bytes')
+    """
     if not isinstance(value, int | float) or "_per_" in field:
         return None
-    if "bytes" in field.rpartition(".")[2].split("_"):
-        larger = (f"{value / size:.4g}{unit}" for unit, size in _BYTE_UNITS if value >= size)
-        return next(larger, None)
-    if field.endswith("_s") and value >= 60:
-        parts, rest = [], round(value)
-        for unit, size in _TIME_UNITS:
-            count, rest = divmod(rest, size)
-            if count:
-                parts.append(f"{count}{unit}")
-        return "".join(parts)
-    return None
+    if _is_size(field):
+        return format_bytes(value)
+    return format_seconds(value) if field.endswith("_s") else None
+
+
+def _is_size(field: str) -> bool:
+    return "bytes" in field.rpartition(".")[2].split("_")

@@ -1,5 +1,6 @@
 """``sprawlctl message``: fetch, explain, promote or cancel a message in any storage tier."""
 
+from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
@@ -10,7 +11,12 @@ from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.escapes import escape_line
-from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    preview,
+    print_preview,
+)
 from sprawl.cli.ctl.common.responses import require_endpoint
 from sprawl.cli.ctl.common.runner import run, run_with
 from sprawl.cli.ctl.messages.message_json import message_row
@@ -87,10 +93,17 @@ def explain(
 @click.argument("name", metavar="ID")
 @_topic_option
 @click.option("--subscription", metavar="NAME", help="Cancel it only in this subscription.")
+@yes_options
 @nodes_option
 @output_option
 def cancel(
-    name: str, topic: str | None, subscription: str | None, nodes: tuple[str, ...], output: str
+    name: str,
+    topic: str | None,
+    subscription: str | None,
+    nodes: tuple[str, ...],
+    output: str,
+    yes: bool,
+    dry_run: bool,
 ) -> None:
     """Withdraw a delayed or waiting message from its subscriptions.
 
@@ -99,6 +112,14 @@ def cancel(
 
     async def work() -> int:
         async with Client(nodes) as client:
+            given = {"subscription": subscription, "topic": topic}
+            body = {field: value for field, value in given.items() if value is not None}
+            path = f"/v1/messages/{path_segment(name, 'message id')}:cancel"
+            find_effects = partial(preview, client, "POST", path, body)
+            if dry_run:
+                print_preview({"id": name}, await find_effects(), output)
+                return exits.OK
+            await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
             response = await client.cancel(name, subscription=subscription, topic=topic)
         results = response.subscriptions
         out.rows([{"subscription": one.name, "result": one.result} for one in results], output)

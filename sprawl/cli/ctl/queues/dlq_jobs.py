@@ -4,6 +4,7 @@ import os
 import re
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import click
@@ -11,12 +12,19 @@ import msgspec
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.documents import document_of
-from sprawl.cli.ctl.common.options import Choice, confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.options import Choice, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    preview,
+    print_preview,
+)
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.messages.message import fetch_message
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
+from sprawl.client.effects import Effect
+from sprawl.client.subscriptions import path_of
 from sprawl.decoding import prepared
 from sprawl.errors import NotFound
 
@@ -121,14 +129,18 @@ def _run_job(
         if "ids" in options:
             options["ids"] = [await _broker_id(client, name) for name in options["ids"]]
         await _replace_binary_key(letters, options)
+        find_effects = partial(_preview_purge, client, subscription, options)
         if dry_run:
             count = await _count_matching_dead_letters(letters, options)
-            out.record({"subscription": subscription, f"would_{action}_messages": count}, output)
+            row = {"subscription": subscription, f"would_{action}_messages": count}
+            if action == "purge":
+                print_preview(row, await find_effects(), output)
+            else:
+                out.record(row, output)
             return
-        if action == "purge" and not yes:
-            count = await _count_matching_dead_letters(letters, options)
-            if not confirm(f"Discard {count} dead letters of {subscription}?"):
-                raise click.Abort
+        if action == "purge":
+            question = f"Discard these dead letters of {subscription}?"
+            await confirm_effects(question, find_effects, yes=yes, always_asks=True)
         start = letters.purge if action == "purge" else letters.redrive
         job = await start(wait=False, **options)
         job = job if no_wait else await _wait_for_job(letters, job)
@@ -137,6 +149,14 @@ def _run_job(
             raise click.ClickException(f"{action} did not finish: {job.error or job.state}")
 
     run_with(nodes, work)
+
+
+async def _preview_purge(
+    client: Client, subscription: str, options: dict[str, Any]
+) -> list[Effect]:
+    selection = {name: value for name, value in options.items() if name not in ("limit", "rate")}
+    body = {"filter": selection} | ({"limit": options["limit"]} if "limit" in options else {})
+    return await preview(client, "POST", f"{path_of(subscription)}:purge-dead-letters", body)
 
 
 async def _broker_id(client: Client, name: str) -> str:

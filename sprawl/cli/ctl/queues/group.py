@@ -1,5 +1,6 @@
 """``sprawlctl group``: inspect, reset and delete consumer groups."""
 
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -8,6 +9,11 @@ import click
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    preview,
+    print_previews,
+)
 from sprawl.cli.ctl.common.responses import list_field, read, require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.client import Client
@@ -125,12 +131,16 @@ def delete(
     async def work(client: Client) -> None:
         partitions = list_field(await client.get(_path(name)), "partitions")
         count = sum(one["committed_offset"] is not None for one in partitions)
+        path = f"{_path(name)}?force=true" if force else _path(name)
         if dry_run:
-            out.rows([{"group": name, "would_delete_offsets": count}], output)
+            # Without force, the node would reject the preview of a group that has members.
+            effects = await preview(client, "DELETE", f"{_path(name)}?force=true")
+            print_previews([({"group": name, "would_delete_offsets": count}, effects)], output)
             return
-        if not yes and not confirm(f"Delete {name} and its offsets in {count} partitions?"):
-            raise click.Abort
-        await client.delete(f"{_path(name)}?force=true" if force else _path(name))
+        question = f"Delete {name} and its offsets in {count} partitions?"
+        find_effects = partial(preview, client, "DELETE", path)
+        await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+        await client.delete(path)
         out.rows([{"group": name, "status": "deleted"}], output)
 
     run_with(nodes, work)

@@ -1,6 +1,7 @@
 """``sprawlctl schedule``: publish a message at recurring times."""
 
 from base64 import b64encode
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -12,10 +13,14 @@ from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import (
     Choice,
     WholeSeconds,
-    confirm,
     nodes_option,
     output_option,
     yes_options,
+)
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    preview,
+    print_previews,
 )
 from sprawl.cli.ctl.common.responses import list_field, read
 from sprawl.cli.ctl.common.runner import run_with
@@ -122,11 +127,15 @@ def delete(name: str, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: 
 
     async def work(client: Client) -> None:
         topic = read(await client.get(_path(name)), dict[str, Any])["topic"]
-        if not dry_run:
-            if not yes and not confirm(f"Delete schedule {name}, which publishes to {topic}?"):
-                raise click.Abort
-            await client.delete(_path(name))
-        out.rows([{"schedule": name, "status": "would delete" if dry_run else "deleted"}], output)
+        find_effects = partial(preview, client, "DELETE", _path(name))
+        if dry_run:
+            row = {"schedule": name, "status": "would delete"}
+            print_previews([(row, await find_effects())], output)
+            return
+        question = f"Delete schedule {name}, which publishes to {topic}?"
+        await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+        await client.delete(_path(name))
+        out.rows([{"schedule": name, "status": "deleted"}], output)
 
     run_with(nodes, work)
 

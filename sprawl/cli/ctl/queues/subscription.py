@@ -1,8 +1,8 @@
 """``sprawlctl subscription``: manage subscriptions."""
 
-import sys
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, cast
 
 import click
@@ -12,11 +12,11 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.options import (
     Range,
-    confirm,
     nodes_option,
     output_option,
     yes_options,
 )
+from sprawl.cli.ctl.common.previews import confirm_effects, preview, print_preview
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.queues.subscription_config import (
     config_options,
@@ -29,12 +29,14 @@ from sprawl.cli.ctl.queues.subscription_jobs import messages, retry, workers
 from sprawl.cli.ctl.queues.subscription_progress import progress_rows
 from sprawl.cli.ctl.queues.subscription_table import print_subscription
 from sprawl.client import Client
+from sprawl.client.effects import Effect
 from sprawl.client.subscriptions import (
     PUSH_RESET,
     SubscriptionDetails,
     SubscriptionOptions,
     Subscriptions,
     encode_options,
+    path_of,
 )
 from sprawl.errors import Conflict, NotFound
 
@@ -53,6 +55,29 @@ def _show(
         print_subscription(await work(client.subscriptions()), output)
 
     run_with(nodes, print_result)
+
+
+def _change(
+    name: str,
+    nodes: tuple[str, ...],
+    output: str,
+    *,
+    question: str,
+    find_effects: Callable[[Client], Awaitable[list[Effect]]],
+    apply: Callable[[Subscriptions], Awaitable[SubscriptionDetails]],
+    yes: bool,
+    dry_run: bool,
+) -> None:
+    """Preview a change, or confirm and apply it."""
+
+    async def work(client: Client) -> None:
+        if dry_run:
+            print_preview({"subscription": name}, await find_effects(client), output)
+            return
+        await confirm_effects(question, partial(find_effects, client), yes=yes)
+        print_subscription(await apply(client.subscriptions()), output)
+
+    run_with(nodes, work)
 
 
 @subscription.command("ls")
@@ -95,26 +120,38 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     is_flag=True,
     help="Replace an existing configuration. Omitted options are reset; `edit` keeps them.",
 )
+@yes_options
 @nodes_option
 @output_option
-def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **given: Any) -> None:
+def create(
+    name: str,
+    nodes: tuple[str, ...],
+    output: str,
+    replace: bool,
+    yes: bool,
+    dry_run: bool,
+    **given: Any,
+) -> None:
     """Create subscription NAME for TOPICS.
 
-    TOPICS may be patterns: * matches one token and > matches the remaining tokens.
+    TOPICS may be patterns: * matches one token and > matches the remaining tokens. It warns if
+    the subscription skips stored messages, and asks first on a terminal.
     """
     options = given_options(given)
     require_push_url(options)
 
-    async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
+    async def find_effects(client: Client) -> list[Effect]:
+        body = encode_options(cast("SubscriptionOptions", options))
+        with _advise_edit():
+            return await preview(client, "PUT", path_of(name) + "?replace=true" * replace, body)
+
+    async def apply(subscriptions: Subscriptions) -> SubscriptionDetails:
         before = {}
         if replace:
             with suppress(NotFound):
                 before = current_options((await subscriptions.get(name)).config)
-        try:
+        with _advise_edit():
             details = await subscriptions.put(name, replace=replace, **options)
-        except Conflict as error:
-            detail = error.detail.replace("?replace=true", "`subscription edit`")
-            raise Conflict(detail, code=error.code) from error
         if resets := describe_resets(before, current_options(details.config), options):
             out.print_stderr(
                 f"warning: --replace reset {', '.join(resets)}; "
@@ -122,7 +159,25 @@ def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **give
             )
         return details
 
-    _show(nodes, output, work)
+    _change(
+        name,
+        nodes,
+        output,
+        question=f"Create {name} anyway?",
+        find_effects=find_effects,
+        apply=apply,
+        yes=yes,
+        dry_run=dry_run,
+    )
+
+
+@contextmanager
+def _advise_edit() -> Iterator[None]:
+    try:
+        yield
+    except Conflict as error:
+        detail = error.detail.replace("?replace=true", "`subscription edit`")
+        raise Conflict(detail, code=error.code) from error
 
 
 @subscription.command("edit")
@@ -131,7 +186,7 @@ def create(name: str, nodes: tuple[str, ...], output: str, replace: bool, **give
 @config_options
 @click.option("--no-filter", is_flag=True, help="Remove the header filter.")
 @click.option("--no-push", is_flag=True, help="Remove the webhook.")
-@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+@yes_options
 @nodes_option
 @output_option
 def edit(
@@ -141,6 +196,7 @@ def edit(
     no_filter: bool,
     no_push: bool,
     yes: bool,
+    dry_run: bool,
     **given: Any,
 ) -> None:
     """Change the given options of a subscription and keep the others.
@@ -157,28 +213,56 @@ def edit(
     if no_push:
         fields["push"] = PUSH_RESET | fields["push"] if "push" in fields else None
 
-    async def work(subscriptions: Subscriptions) -> SubscriptionDetails:
+    async def check_push(subscriptions: Subscriptions) -> None:
         if "push" in changes and (no_push or not (await subscriptions.get(name)).config.push):
             require_push_url(changes)
-        is_risky = not yes and sys.stdin.isatty() and await subscriptions.check_patch(name, fields)
-        if is_risky and not confirm(f"Change {name} anyway?"):
-            raise click.Abort
+
+    async def find_effects(client: Client) -> list[Effect]:
+        await check_push(client.subscriptions())
+        return await preview(client, "PATCH", path_of(name), fields)
+
+    async def apply(subscriptions: Subscriptions) -> SubscriptionDetails:
+        await check_push(subscriptions)
         return await subscriptions.patch(name, fields)
 
-    _show(nodes, output, work)
+    _change(
+        name,
+        nodes,
+        output,
+        question=f"Change {name} anyway?",
+        find_effects=find_effects,
+        apply=apply,
+        yes=yes,
+        dry_run=dry_run,
+    )
 
 
 @subscription.command("seek")
 @click.argument("name")
 @click.argument("from_", metavar="FROM", type=Range())
+@yes_options
 @nodes_option
 @output_option
-def seek(name: str, from_: str, nodes: tuple[str, ...], output: str) -> None:
+def seek(
+    name: str, from_: str, nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
+) -> None:
     """Move a subscription to the position FROM.
 
-    FROM is earliest, latest, offset:N, -10m (after --), @2026-01-01T00:00:00Z or cursor:C.
+    FROM is earliest, latest, offset:N, -10m (after --), @2026-01-01T00:00:00Z or cursor:C. It warns
+    if messages are skipped or delivered again, and asks first on a terminal.
     """
-    _show(nodes, output, lambda subscriptions: subscriptions.seek(name, from_))
+    _change(
+        name,
+        nodes,
+        output,
+        question=f"Move {name} anyway?",
+        find_effects=lambda client: preview(
+            client, "POST", f"{path_of(name)}:seek", {"from": from_}
+        ),
+        apply=lambda subscriptions: subscriptions.seek(name, from_),
+        yes=yes,
+        dry_run=dry_run,
+    )
 
 
 @subscription.command("pause")
@@ -211,6 +295,7 @@ def delete(
 
     async def work(client: Client) -> None:
         await delete_all(
+            client,
             client.subscriptions(),
             names,
             output,

@@ -1,7 +1,7 @@
 """``sprawlctl topic``: manage topics."""
 
-import sys
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -11,16 +11,24 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.options import (
-    confirm,
     nodes_option,
     output_option,
     yes_options,
 )
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    effects_of,
+    preview,
+    print_preview,
+)
+from sprawl.cli.ctl.common.quantities import with_unit
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.queues.topic_config import config_options
 from sprawl.client import Client
+from sprawl.client.effects import Effect
 from sprawl.client.topics import TopicDetails, Topics
-from sprawl.errors import InvalidRequest, NotFound
+from sprawl.client.urls import path_segment
+from sprawl.errors import NotFound
 
 
 @click.group()
@@ -63,14 +71,16 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @topic.command("create")
 @click.argument("name")
 @config_options
-@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+@yes_options
 @nodes_option
 @output_option
-def create(name: str, nodes: tuple[str, ...], output: str, yes: bool, **config: Any) -> None:
+def create(
+    name: str, nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool, **config: Any
+) -> None:
     """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
 
     async def work(client: Client) -> None:
-        _print_topic(await _put(client.topics(), name, config, yes=yes), output)
+        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run)
 
     run_with(nodes, work)
 
@@ -92,25 +102,36 @@ def edit(
         raise click.UsageError("nothing to change; give at least one option")
 
     async def work(client: Client) -> None:
-        if dry_run:
-            preview = await client.topics().put(name, dry_run=True, **config)
-            out.record({"topic": name, "warnings": preview.warnings}, output)
-            return
         await client.topics().get(name)  # A misspelled name must not create a topic.
-        _print_topic(await _put(client.topics(), name, config, yes=yes), output)
+        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run)
 
     run_with(nodes, work)
 
 
-async def _put(topics: Topics, name: str, config: dict[str, Any], *, yes: bool) -> TopicDetails:
-    """Apply settings. On a terminal, confirm those that cause a warning, which the client prints."""
-    if not yes and sys.stdin.isatty():
-        # The topic may be new, and a node before 0.5.0 rejects a dry run.
-        with suppress(NotFound, InvalidRequest):
-            preview = await topics.put(name, dry_run=True, **config)
-            if preview.warnings and not confirm(f"Change {name} anyway?"):
-                raise click.Abort
-    return await topics.put(name, **config)
+async def _put(
+    topics: Topics, name: str, config: dict[str, Any], output: str, *, yes: bool, dry_run: bool
+) -> None:
+    """Preview new settings, or confirm and apply them."""
+
+    async def find_effects() -> list[Effect]:
+        try:
+            await topics.get(name)
+        except NotFound:
+            return []
+        return await effects_of(topics.put(name, dry_run=True, **config))
+
+    given = {field: value for field, value in config.items() if value is not None}
+    changes = {
+        one.removesuffix("_s"): with_unit(one, value) or value for one, value in given.items()
+    }
+    if dry_run:
+        effects = await find_effects()
+        fields = changes if output == "table" else {"warnings": [one.text for one in effects]}
+        print_preview({"topic": name, **fields}, effects, output)
+        return
+    shown = ", ".join(f"{field} {value}" for field, value in changes.items())
+    await confirm_effects(f"Change {name} ({shown}) anyway?", find_effects, yes=yes)
+    _print_topic(await topics.put(name, **config), output)
 
 
 def _print_topic(details: TopicDetails, output: str) -> None:
@@ -131,6 +152,7 @@ def delete(
 
     async def work(client: Client) -> None:
         await delete_all(
+            client,
             client.topics(),
             names,
             output,
@@ -191,12 +213,18 @@ def purge(
     async def work(client: Client) -> None:
         topics = client.topics()
         count, is_deleted = await _count_messages(topics, name, topic_id, deleted=deleted)
+        body: dict[str, object] = {"deleted": True} if is_deleted else {}
+        path = f"/v1/topics/{path_segment(name, 'topic name')}:purge"
+        find_effects = partial(
+            preview, client, "POST", path, body | ({"topic_id": topic_id} if topic_id else {})
+        )
         if dry_run:
-            out.record({"topic": name, "would_purge_messages": count}, output)
+            row = {"topic": name, "would_purge_messages": count}
+            print_preview(row, await find_effects(), output)
             return
         target = f"the deleted topic {name}" if is_deleted else name
-        if not yes and not confirm(f"Permanently remove {count} messages from {target}?"):
-            raise click.Abort
+        question = f"Permanently remove {count} messages from {target}?"
+        await confirm_effects(question, find_effects, yes=yes, always_asks=True)
         left = (await topics.purge(name, deleted=is_deleted, topic_id=topic_id)).messages
         out.record({"topic": name, "messages_before": count, "messages": left}, output)
 

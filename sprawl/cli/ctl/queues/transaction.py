@@ -1,11 +1,17 @@
 """``sprawlctl transaction``: inspect and abort transactions."""
 
+from functools import partial
 from typing import Any, Final
 
 import click
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    preview,
+    print_previews,
+)
 from sprawl.cli.ctl.common.responses import list_field, read
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.client import Client
@@ -65,12 +71,14 @@ def abort(
     async def work(client: Client) -> None:
         path = _path(transactional_id)
         found = read(await client.get(path), dict[str, Any])
+        is_open = found["state"] == "open"
+        find_effects = partial(preview, client, "POST", f"{path}:abort")
         if dry_run:
-            out.rows([{**_summary(found), "would_abort": found["state"] == "open"}], output)
+            row = {**_summary(found), "would_abort": is_open}
+            print_previews([(row, await find_effects() if is_open else [])], output)
             return
         question = f"Abort {transactional_id} and discard its messages?"
-        if found["state"] == "open" and not yes and not confirm(question):
-            raise click.Abort
+        await confirm_effects(question, find_effects, yes=yes or not is_open, always_asks=True)
         await client.post(f"{path}:abort")
         out.rows([{"id": transactional_id, "status": "aborted"}], output)
 

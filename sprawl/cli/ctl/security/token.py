@@ -1,9 +1,11 @@
 """``sprawlctl token``: manage the users of a cluster, or the tokens of an auth file."""
 
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -11,7 +13,21 @@ from urllib.parse import quote
 import click
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import WholeSeconds, nodes_option, output_option
+from sprawl.cli.ctl.common.options import (
+    WholeSeconds,
+    confirm,
+    nodes_option,
+    output_option,
+    yes_options,
+)
+from sprawl.cli.ctl.common.previews import (
+    confirm_effects,
+    drop_preview_fields,
+    preview,
+    print_preview,
+    print_warnings,
+    unknown_effects,
+)
 from sprawl.cli.ctl.common.responses import require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.security.token_options import (
@@ -25,7 +41,7 @@ from sprawl.cli.ctl.security.token_options import (
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
 from sprawl.clock import SECOND_NS, rfc3339
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, NotFound
 from sprawl.security.auth_file import add_password, create_token, read_rules, revoke_token
 from sprawl.security.rules import Rule, generate_token
 from sprawl.security.users import CERTIFICATE_PREFIX
@@ -97,10 +113,18 @@ def list_(path: Path | None, nodes: tuple[str, ...], output: str) -> None:
 @rights_options
 @click.option("--remove", is_flag=True, help="Remove the given rights instead of adding them.")
 @click.option("--replace", is_flag=True, help="Replace each given list of patterns. '' empties it.")
+@yes_options
 @output_option
 @nodes_option
 def edit(
-    name: str, remove: bool, replace: bool, nodes: tuple[str, ...], output: str, **options: Any
+    name: str,
+    remove: bool,
+    replace: bool,
+    nodes: tuple[str, ...],
+    output: str,
+    yes: bool,
+    dry_run: bool,
+    **options: Any,
 ) -> None:
     """Add rights to a user, or change its quotas or expiry. A quota of 0 removes it."""
     if not (fields := request_fields(options)):
@@ -112,7 +136,13 @@ def edit(
     if replace:
         fields |= {right: [] for right, patterns in fields.items() if patterns == ("",)}
     mode = "replace" if replace else "remove" if remove else "add"
-    _print_users([_call(nodes, "PATCH", _path(name), fields | {"mode": mode})], output)
+    body = fields | {"mode": mode}
+    if dry_run:
+        _print_dry_run(nodes, name, "PATCH", _path(name), body, output)
+        return
+    user = _call(nodes, "PATCH", _path(name), body, None if yes else f"Change {name} anyway?")
+    drop_preview_fields(user, output)
+    _print_users([user], output)
 
 
 @token.command()
@@ -126,6 +156,7 @@ def edit(
 )
 @expires_option
 @secret_options
+@yes_options
 @nodes_option
 def rotate(
     name: str,
@@ -133,11 +164,17 @@ def rotate(
     expires: int | None,
     scram: bool,
     password: str | None,
+    yes: bool,
+    dry_run: bool,
     nodes: tuple[str, ...],
 ) -> None:
     """Replace a user's token or password, and print the new token. Its rights do not change."""
     body = request_fields({"expires": expires}) | _secret_fields(name, password, scram=scram)
-    user = _call(nodes, "POST", f"{_path(name)}:rotate", body | {"overlap_s": overlap})
+    body["overlap_s"], path = overlap, f"{_path(name)}:rotate"
+    if dry_run:
+        _print_dry_run(nodes, name, "POST", path, body, "table")
+        return
+    user = _call(nodes, "POST", path, body, None if yes else f"Rotate {name} anyway?")
     out.line(user.get("token") or f"changed the password of {name}")
     if end := user["previous_secret_expires"]:
         out.print_stderr(f"The old secret is valid until {end}.")
@@ -149,15 +186,48 @@ def rotate(
 
 @token.command()
 @click.argument("name", type=clean_value)
+@yes_options
+@output_option
 @file_or_nodes_option
-def revoke(name: str, path: Path | None, nodes: tuple[str, ...]) -> None:
-    """Delete a user with its ACLs and quotas, and close its connections."""
-    if path is None:
-        is_partial = _call(nodes, "DELETE", _path(name))["unconfirmed_nodes"]
-        out.line(f"revoked {name} on {'the reachable' if is_partial else 'all'} nodes")
+def revoke(
+    name: str, path: Path | None, nodes: tuple[str, ...], yes: bool, dry_run: bool, output: str
+) -> None:
+    """Delete a user with its ACLs and quotas, and close its connections.
+
+    It names the schedules and subscriptions that stop, and asks first on a terminal.
+    """
+    if path is not None:
+        _revoke_in_file(path, name, output, yes=yes, is_dry_run=dry_run)
+    elif dry_run:
+        _print_dry_run(nodes, name, "DELETE", _path(name), None, output)
+    else:
+        question = None if yes else f"Revoke {name} anyway?"
+        response = _call(nodes, "DELETE", _path(name), question=question)
+        if output == "table":
+            is_partial = response["unconfirmed_nodes"]
+            out.line(f"revoked {name} on {'the reachable' if is_partial else 'all'} nodes")
+        else:
+            out.record({"user": name} | response, output)
+
+
+def _revoke_in_file(path: Path, name: str, output: str, *, yes: bool, is_dry_run: bool) -> None:
+    if is_dry_run and not any(rule.name == name for rule in read_rules(path)):
+        raise NotFound(f"{path} has no token named {name!r}")
+    effects = unknown_effects(
+        f"--file asks no node; the schedules that {name} wrote stop, and `doctor` names them"
+    )
+    if is_dry_run:
+        print_preview({"user": name}, effects, output)
         return
+    asks = not yes and sys.stdin.isatty()
+    if asks:
+        print_warnings(effects)
+        if not confirm(f"Revoke {name} anyway?"):
+            raise click.Abort
     with _warn_if_readers_lose_access(path):
         revoke_token(path, name)
+    if not asks:
+        print_warnings(effects)
     out.line(f"removed {name} from {path}")
     out.line("It still works on nodes with another copy of the file, or if it was imported.")
 
@@ -182,11 +252,31 @@ def import_(file: str, nodes: tuple[str, ...], output: str) -> None:
         )
 
 
-def _call(nodes: tuple[str, ...], method: str, path: str, body: object = None) -> dict[str, Any]:
-    """Send one request, and warn about the nodes that may not have its change yet."""
+def _print_dry_run(
+    nodes: tuple[str, ...], name: str, method: str, path: str, body: object, output: str
+) -> None:
+    async def work(client: Client) -> None:
+        effects = await require_endpoint(preview(client, method, path, body), since="0.5.0")
+        print_preview({"user": name}, effects, output)
+
+    run_with(nodes, work)
+
+
+def _call(
+    nodes: tuple[str, ...], method: str, path: str, body: object = None, question: str | None = None
+) -> dict[str, Any]:
+    """Send one request, and warn about the nodes that may not have its change yet.
+
+    On a terminal, it asks ``question`` first if the change has effects.
+    """
     response: dict[str, Any] = {}
 
     async def work(client: Client) -> None:
+        if question is not None:
+            confirmation = confirm_effects(
+                question, partial(preview, client, method, path, body), yes=False
+            )
+            await require_endpoint(confirmation, since="0.5.0")
         # The public API has no PATCH, and discards the response to a DELETE.
         request = client._caller.call_json(method, path, body, dict[str, Any])  # noqa: SLF001
         response.update(await require_endpoint(request, since="0.5.0"))

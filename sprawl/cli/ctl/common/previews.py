@@ -1,0 +1,144 @@
+"""Show what a command would destroy or stop, and ask before it does.
+
+The node computes the effects. Without a terminal, the client prints those of the real response as
+warnings.
+"""
+
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+import msgspec
+
+from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.escapes import escape_line
+from sprawl.cli.ctl.common.options import confirm
+from sprawl.cli.ctl.common.responses import read
+from sprawl.client import Client
+from sprawl.client.effects import Effect
+from sprawl.errors import NotAvailable, SprawlError
+
+_WARNING_PREFIX: Final = "Sprawl warning: "
+
+
+class _Preview(msgspec.Struct):
+    dry_run: bool = False
+    effects: list[Effect] = []
+    warnings: list[str] = []
+
+
+def unknown_effects(reason: str) -> list[Effect]:
+    """Return the effects of a change that could not be previewed."""
+    return [Effect("unknown", "cluster", f"the effects are unknown: {reason}")]
+
+
+_OLDER_NODE: Final = unknown_effects("a preview needs nodes of version 0.6.0 or later")
+
+
+async def preview(client: Client, method: str, path: str, body: object = None) -> list[Effect]:
+    """Send a request as a dry run, and return its effects."""
+    target = f"{path}{'&' if '?' in path else '?'}dry_run=true"
+    # The public API has no PATCH, and discards the response to a DELETE.
+    return await effects_of(client._caller.call_json(method, target, body, object))  # noqa: SLF001
+
+
+async def effects_of(dry_run: Awaitable[object]) -> list[Effect]:
+    """Await a dry run and return its effects. An older node rejects it, and changes nothing."""
+    with _captured_warnings() as warnings:
+        try:
+            response = read(msgspec.to_builtins(await dry_run), _Preview)
+        except SprawlError as error:
+            is_unknown = error.code == "invalid_parameter" and "unknown parameter" in error.detail
+            if is_unknown or error.code == "method_not_allowed":
+                return _OLDER_NODE
+            raise
+    effects = response.effects
+    if not response.dry_run:
+        # Version 0.5.0 has a few dry runs, which check less.
+        effects = [*(Effect("delete", "topic", one) for one in response.warnings), *_OLDER_NODE]
+    texts = {one.text for one in effects}
+    for warning in warnings:
+        if warning not in texts and not warning.endswith(" more effects"):
+            out.print_stderr(_WARNING_PREFIX + warning)
+    return effects
+
+
+@contextmanager
+def _captured_warnings() -> Iterator[list[str]]:
+    """Collect the client's warnings. It logs each only once, so the real request repeats none."""
+    logger, warnings = logging.getLogger("sprawl.client.node_warnings"), list[str]()
+
+    def capture(record: logging.LogRecord) -> bool:
+        warnings.append(record.getMessage().removeprefix(_WARNING_PREFIX))
+        return False
+
+    logger.addFilter(capture)
+    try:
+        yield warnings
+    finally:
+        logger.removeFilter(capture)
+
+
+async def confirm_effects(
+    question: str,
+    find_effects: Callable[[], Awaitable[Sequence[Effect]]],
+    *,
+    yes: bool,
+    always_asks: bool = False,
+) -> None:
+    """Print the effects and ask, if there are any and stdin is a terminal. Raise click.Abort on no.
+
+    With ``always_asks``, it also asks without effects, and a script needs ``--yes``.
+    """
+    if yes or not (always_asks or sys.stdin.isatty()):
+        return
+    try:
+        effects = await find_effects()
+    except SprawlError as error:
+        if not (error.retryable or isinstance(error, NotAvailable)):
+            raise
+        effects = unknown_effects(error.detail)
+    print_warnings(effects)
+    if (effects or always_asks) and not confirm(question):
+        raise click.Abort
+
+
+def print_warnings(effects: Sequence[Effect]) -> None:
+    """Print effects to stderr."""
+    for one in effects:
+        out.print_stderr(_WARNING_PREFIX + one.text)
+
+
+def print_preview(row: out.Row, effects: Sequence[Effect], output: str) -> None:
+    """Print the result of ``--dry-run`` as a record."""
+    out.record(_with_effects(row, effects, output), output)
+    _print_texts(effects, output)
+
+
+def print_previews(previews: Sequence[tuple[out.Row, Sequence[Effect]]], output: str) -> None:
+    """Print the result of ``--dry-run`` as one row for each resource."""
+    out.rows([_with_effects(row, effects, output) for row, effects in previews], output)
+    _print_texts([one for _, effects in previews for one in effects], output)
+
+
+def drop_preview_fields(row: dict[str, Any], output: str) -> None:
+    """Remove the fields of a preview from a resource, except real effects in the JSON formats."""
+    row.pop("dry_run", None)
+    if output == "table" or not row.get("effects"):
+        row.pop("effects", None)
+
+
+def _with_effects(row: out.Row, effects: Sequence[Effect], output: str) -> out.Row:
+    return row if output == "table" else {**row, "effects": msgspec.to_builtins(effects)}
+
+
+def _print_texts(effects: Sequence[Effect], output: str) -> None:
+    if output == "raw":
+        print_warnings(effects)
+    elif output == "table":
+        out.line("\nEffects:" if effects else "\nEffects: none")
+        for one in effects:
+            out.line(f"  {escape_line(one.text)}")

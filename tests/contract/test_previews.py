@@ -1,0 +1,382 @@
+"""Every route and command that destroys or stops something has a preview that changes nothing."""
+
+import json
+
+import click
+import httpx
+import pytest
+from confluent_kafka import Producer
+
+from sprawl.cli.ctl.app import root
+from sprawl.edge.access.origin import SAFE_METHODS
+from sprawl.edge.endpoints import ENDPOINTS
+from tests.support.api.imports import SOURCE
+from tests.support.kafka.nodes import address
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import TIMEOUT_S, until
+from tests.support.security.users import Admin
+
+# A new route or command fails the tests below until it has a preview, or is listed here.
+HARMLESS_ROUTES = {
+    # They add or restore something.
+    *("publish", "publish_transaction", "put_reply", "create_ticket", "create_user"),
+    *("import_users", "put_schedule", "undelete_topic", "redrive", "run_backup_step"),
+    *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier"),
+    # A consumer handles its own messages.
+    *("pull", "ack", "nack", "extend", "term", "receive_reply"),
+    # They change only when or where messages are delivered.
+    *("pause", "resume", "promote_message", "retry_messages", "cancel_redrive"),
+    *("rebalance", "drain_member", "decommission_member"),
+    # It erases only what the topics' settings remove anyway.
+    "start_compaction",
+    # Its dry run checks the members instead.
+    "finish_upgrade",
+}
+HARMLESS_COMMANDS = {
+    "": "capacity completion diagnose doctor health help publish pull request slots sub subscribe test top",
+    "ai": "advice anomalies train",
+    "backup": "create restore verify",
+    "bench": "latency pub pubsub queue sub",
+    "cluster": "decommission drain moves",
+    "context": "ls save select show unselect",
+    "dlq": "cancel ls show status",
+    "group": "ls show",
+    "key": "generate rotate show",
+    "message": "explain get promote",
+    "mirror": "plan run status verify",
+    "schedule": "create ls show",
+    "secure": "add-node init remove-node renew",
+    "subscription": "ls messages pause resume retry show workers",
+    "tier": "compact fork move query restore status verify",
+    "token": "create import list",
+    "topic": "ls show undelete",
+    "transaction": "ls show",
+}
+
+
+def test_every_destructive_route_has_a_preview():
+    changes = [one for one in ENDPOINTS if one.method not in SAFE_METHODS and not one.is_legacy]
+    assert {one.name for one in changes if not one.has_preview} == HARMLESS_ROUTES
+    assert {one.name for one in changes if one.has_preview} == CHANGES.keys()
+
+
+def test_every_destructive_command_has_a_dry_run():
+    def commands(group, path=""):
+        for name, command in group.commands.items():
+            if isinstance(command, click.Group):
+                yield from commands(command, name)
+            elif not command.hidden:  # An alias is hidden.
+                yield path, name, {option.name for option in command.params}
+
+    found = list(commands(root))
+    harmless = {(path, name) for path, names in HARMLESS_COMMANDS.items() for name in names.split()}
+    assert {(path, name) for path, name, options in found if "dry_run" not in options} == harmless
+    without_yes = {(path, name) for path, name, it in found if "dry_run" in it and "yes" not in it}
+    assert without_yes == {("", "pub"), ("cluster", "rebalance")}
+
+
+class World(httpx.Client):
+    """An admin's client. ``name`` is that of the topic, subscription and so on of one test."""
+
+    def __init__(self, node, admin, name):
+        headers = {"Authorization": f"Bearer {admin.token}"}
+        super().__init__(base_url=f"{node.url}/v1", headers=headers, timeout=60, verify=False)
+        self.node, self.admin, self.name = node, admin, name
+
+    def ok(self, method, path, **body):
+        response = self.request(method, path.replace("NAME", self.name), json=body or None)
+        assert response.is_success, response.text
+        return response.json() if response.content else None
+
+    def add_queue(self):
+        """Create a topic with five messages, which a subscription and a group have not read."""
+        self.ok("PUT", "topics/NAME")
+        self.ok("PUT", "subscriptions/NAME", topics=[self.name])
+        for _ in range(5):
+            self.post(f"topics/{self.name}/messages", content="job").raise_for_status()
+        self.ok("POST", "consumer-groups/NAME/offsets:reset", to="earliest", topic=self.name)
+
+    def add_schedule(self):
+        """Create a user, and a schedule and a subscription of that user. Return its token."""
+        rights = {"publish": [self.name], "read": [self.name]}
+        token = self.admin.create(self.node, self.name, **rights)
+        for path, body in (
+            (f"schedules/{self.name}", {"topic": self.name, "cron": "0 0 29 2 *"}),
+            (f"subscriptions/{self.name}", {"topics": [self.name]}),
+        ):
+            self.put(path, json=body, headers=bearer(token)).raise_for_status()
+        return token
+
+    def add_dead_letters(self):
+        self.add_queue()
+        ids = [one["ack_id"] for one in self.ok("POST", "subscriptions/NAME:pull")["messages"]]
+        self.ok("POST", "subscriptions/NAME:term", ack_ids=ids)
+        until(lambda: self.ok("GET", "subscriptions/NAME")["dead_letter_depth"] == 5)
+
+    def add_message(self):
+        self.add_queue()
+        headers = {"Idempotency-Key": self.name}
+        self.post(f"topics/{self.name}/messages", content="job", headers=headers).raise_for_status()
+
+    def add_mirror(self):
+        self.ok("PUT", "topics/NAME", mirror=SOURCE)
+
+    def add_transaction(self):
+        self.ok("PUT", "topics/NAME")
+        login = {
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": "ops",
+            "sasl.password": self.admin.token,
+        }
+        config = {"bootstrap.servers": address(self.node), "security.protocol": "sasl_plaintext"}
+        self.producer = Producer(config | login | {"transactional.id": self.name, "log_level": 0})
+        self.producer.init_transactions(TIMEOUT_S)
+        self.producer.begin_transaction()
+        self.producer.produce(self.name, "open")
+        assert self.producer.flush(TIMEOUT_S) == 0
+
+    def state(self):
+        """Return the stable fields of everything that has this test's name."""
+        fields = {
+            "topics/NAME": ("config", "messages"),
+            "subscriptions/NAME": ("config", "backlog", "dead_letter_depth"),
+            "subscriptions/NAME-new": ("config",),
+            "consumer-groups/NAME": ("lag",),
+            "schedules/NAME": ("topic",),
+            "users/NAME": ("publish", "token_id"),
+            "transactions/NAME": ("state",),
+        }
+        found = {path: self.get(path.replace("NAME", self.name)).json() for path in fields}
+        return {path: [found[path].get(one) for one in names] for path, names in fields.items()}
+
+    def audited(self):
+        lines = (self.admin.file.parent / "audit").read_text().splitlines()
+        return [one for one in map(json.loads, lines) if "query.dry_run" not in one]
+
+
+def bearer(token):
+    return {"Authorization": f"Bearer {token}"}
+
+
+UNREAD = [("delete", "consumer_group", 5), ("delete", "subscription", 5)]
+STOPPED = [("stop", "schedule", None), ("stop", "subscription", None)]
+# By route: how to prepare it, the request's body, and the effects as (kind, resource, messages).
+CHANGES = {
+    "put_topic": (
+        World.add_queue,
+        {"retention": {"count": 2}},
+        [("delete", "consumer_group", 3), ("delete", "subscription", 3)],
+    ),
+    "purge_topic": (World.add_queue, None, [("delete", "topic", 5), *UNREAD]),
+    "delete_topic": (
+        World.add_queue,
+        None,
+        [("delete", "topic", 5), *UNREAD, ("stop", "subscription", None)],
+    ),
+    "promote_topic": (World.add_mirror, None, [("stop", "topic", None)]),
+    "put_subscription": (
+        World.add_queue,
+        {"topics": ["put_subscription"]},
+        [("skip", "subscription", 5)],
+    ),
+    "patch_subscription": (World.add_queue, {"topics": ["other"]}, [("skip", "subscription", 5)]),
+    "delete_subscription": (World.add_queue, None, [("skip", "subscription", 5)]),
+    "seek": (World.add_queue, {"from": "offset:2"}, [("skip", "subscription", 2)]),
+    "purge_dead_letters": (World.add_dead_letters, {"limit": 4}, [("delete", "subscription", 4)]),
+    "cancel_message": (World.add_message, None, [("skip", "subscription", 1)]),
+    "reset_offsets": (World.add_queue, {"to": "latest"}, [("skip", "consumer_group", 5)]),
+    "delete_group": (
+        World.add_queue,
+        None,
+        [("delete", "consumer_group", None), ("skip", "consumer_group", 5)],
+    ),
+    "delete_schedule": (World.add_schedule, None, STOPPED[:1]),
+    "revoke_user": (World.add_schedule, None, STOPPED),
+    "edit_user": (World.add_schedule, {"publish": []}, STOPPED[:1]),
+    "rotate_user": (World.add_schedule, {"overlap_s": 0}, [("stop", "user", None)]),
+    "abort_transaction": (World.add_transaction, None, [("delete", "transaction", None)]),
+    # A healthy single node has nothing to apply these to.
+    "remove_member": (None, None, [("stop", "node", None)]),
+    "accept_data_loss": (None, None, []),
+    "accept_clock": (None, None, []),
+}
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("previews")
+    admin = Admin(folder)
+    settings = admin.settings(
+        SPRAWL_AUDIT_FILE=str(folder / "audit"), SPRAWL_LOG_FORMAT="json", SPRAWL_ENABLE_AI="false"
+    )
+    with NodeProcess(folder / "data", folder / "log", settings) as node:
+        node.start()
+        yield node, admin
+        assert "Traceback" not in node.log.read_text()
+
+
+@pytest.fixture
+def world(secured, request):
+    name = getattr(request.node, "callspec", None)
+    with World(*secured, name.id if name else request.node.name[5:40]) as world:
+        yield world
+
+
+def summary(response):
+    assert response.status_code in (200, 201), response.text
+    return [(one["kind"], one["resource"], one["messages"]) for one in response.json()["effects"]]
+
+
+def texts(response):
+    return [one["text"] for one in response.json()["effects"]]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("route", CHANGES)
+def test_a_dry_run_needs_the_rights_changes_nothing_and_predicts_the_effects(world, route):
+    (endpoint,) = (one for one in ENDPOINTS if one.name == route)
+    prepare, body, expected = CHANGES[route]
+    target = {
+        "put_subscription": f"{route}-new",
+        "remove_member": world.ok("GET", "node")["node_id"],
+    }
+    prefix, _, rest = endpoint.path.removeprefix("/v1").partition("{")
+    path = prefix + (rest and target.get(route, route) + rest.partition("}")[2])
+    if prepare is not None:
+        prepare(world)
+    observer = world.admin.create(world.node, f"{route}-observer", describe=[">"], monitor=True)
+
+    def send(query="", **headers):
+        return world.request(endpoint.method, path + query, json=body, headers=headers)
+
+    assert send("?dry_run=true", **bearer(observer)).status_code == 403
+    assert send("?dry_run=perhaps").status_code == 400
+    state, audited = world.state(), world.audited()
+    dry = send("?dry_run=true")
+    assert (summary(dry), dry.json()["dry_run"], dry.status_code) == (expected, True, 200)
+    assert "token" not in dry.json()
+    assert (world.state(), world.audited()) == (state, audited)
+    if prepare is not None:
+        real = send(Prefer="return=representation") if 204 in endpoint.responses else send()
+        assert (real.json()["effects"], real.json()["dry_run"]) == (dry.json()["effects"], False)
+        warnings = real.headers.get_list("sprawl-warning", split_commas=True)
+        assert warnings == ([] if 204 in endpoint.responses else texts(dry))
+        assert world.state() != state
+
+
+@pytest.mark.medium
+def test_a_deletion_still_responds_with_204(world):
+    world.add_queue()
+    for kind in ("subscriptions", "consumer-groups", "topics"):
+        response = world.delete(f"{kind}/{world.name}")
+        assert (response.status_code, response.content) == (204, b"")
+        assert " 5 " in response.headers["sprawl-warning"]
+        assert world.delete(f"{kind}/{world.name}?dry_run=true").status_code == 404
+    purge = world.post(f"topics/{world.name}:purge?dry_run=true")
+    assert summary(purge) == [("delete", "topic", 5)]
+    assert world.ok("POST", "topics/NAME:undelete")["messages"] == 5
+
+
+@pytest.mark.medium
+def test_effects_name_only_what_the_caller_may_see(world):
+    name = world.name
+    world.add_queue()
+    world.ok("PUT", "topics/secret")
+    world.ok("PUT", "subscriptions/secret", topics=[name, "secret"], **{"from": "earliest"})
+    world.ok("PUT", "schedules/secret", topic=name, cron="0 0 29 2 *")
+    for topic in (name, "secret"):
+        world.ok("POST", "consumer-groups/secret/offsets:reset", to="earliest", topic=topic)
+    token = world.admin.create(world.node, name, manage=[name], describe=[name])
+    response = world.delete(f"topics/{name}?dry_run=true", headers=bearer(token))
+    assert "secret" not in response.text + response.headers["sprawl-warning"]
+    assert {(one["resource"], one["name"]) for one in response.json()["effects"]} == {
+        *((resource, name) for resource in ("topic", "subscription", "consumer_group")),
+        *((resource, None) for resource in ("subscription", "consumer_group", "schedule")),
+    }
+
+
+@pytest.mark.medium
+def test_only_the_author_may_preview_deleting_a_schedule(world):
+    author = world.add_schedule()
+    other = world.admin.create(world.node, "other", publish=[world.name], read=[world.name])
+    path = f"schedules/{world.name}?dry_run=true"
+    assert [world.delete(path, headers=bearer(one)).status_code for one in (other, author)] == [
+        403,
+        200,
+    ]
+
+
+@pytest.mark.medium
+def test_counts_follow_acknowledgements_filters_and_holds(world):
+    name = world.name
+    world.add_queue()
+    world.ok("DELETE", "consumer-groups/NAME")
+    ids = [one["ack_id"] for one in world.ok("POST", "subscriptions/NAME:pull")["messages"]]
+    world.ok("POST", "subscriptions/NAME:ack", ack_ids=[ids[0], ids[2]])
+
+    def preview(method, path, **body):
+        return texts(world.request(method, f"{path}?dry_run=true", json=body))
+
+    assert preview("POST", f"topics/{name}:purge", below=[4]) == [
+        f"the purge removes 4 messages of topic {name}",
+        f"the purge removes 2 unread messages of subscription {name}",
+    ]
+    assert preview("POST", f"subscriptions/{name}:seek", **{"from": "earliest"}) == [
+        f"the seek delivers up to 2 earlier messages to subscription {name} again"
+    ]
+    assert preview("PUT", f"topics/{name}", retention={"age_s": 7})[0].startswith(
+        "the retention age of 7s deletes 3 unread messages"
+    )
+    assert (
+        "size of 10 bytes deletes about 3"
+        in preview("PUT", f"topics/{name}", retention={"bytes": 10})[0]
+    )
+    world.ok("PATCH", "subscriptions/NAME", hold_retention=True)
+    assert preview("PUT", f"topics/{name}", retention={"count": 1}) == []
+    beyond = world.post(f"subscriptions/{name}:seek?dry_run=true", json={"from": "offset:99"})
+    assert beyond.json()["code"] == "offset_out_of_range"
+
+
+@pytest.mark.medium
+def test_a_filtered_purge_counts_the_matching_dead_letters(world):
+    world.add_dead_letters()
+    letters = world.ok("GET", "subscriptions/NAME/dead-letters")["messages"]
+    path = f"subscriptions/{world.name}:purge-dead-letters?dry_run=true"
+    selected = world.post(path, json={"filter": {"ids": [one["id"] for one in letters[:2]]}})
+    assert summary(selected) == [("delete", "subscription", 2)]
+    assert summary(world.post(path, json={"filter": {"cause": "max_attempts"}})) == []
+
+
+@pytest.mark.medium
+def test_an_earlier_expiry_says_when_schedules_stop(world):
+    world.add_schedule()
+    path = f"users/{world.name}?dry_run=true"
+    assert summary(world.patch(path, json={"monitor": True})) == []
+    expiring = world.patch(path, json={"expires": "2999-01-01T00:00:00Z"})
+    assert summary(expiring) == STOPPED
+    assert all(" at 2999-01-01T00:00:00Z (in " in one for one in texts(expiring))
+
+
+@pytest.mark.medium
+def test_many_effects_and_odd_names_fit_the_header(world):
+    world.add_queue()
+    for number in range(10):
+        world.ok(
+            "POST",
+            f"consumer-groups/%E2%82%AC,{number}/offsets:reset",
+            to="earliest",
+            topic=world.name,
+        )
+    response = world.post(f"topics/{world.name}:purge")
+    header = response.headers.get_list("sprawl-warning", split_commas=True)
+    assert (len(header), header[-1]) == (6, "and 8 more effects")
+    assert "€,9" in {one["name"] for one in response.json()["effects"]}
+
+
+@pytest.mark.medium
+def test_the_legacy_api_rejects_a_dry_run_instead_of_ignoring_it(world):
+    world.add_queue()
+    state = world.state()
+    for path in ("subscribe", "consumer-groups"):
+        assert world.delete(f"{world.node.url}/{path}/{world.name}?dry_run=true").status_code == 400
+    assert world.state() == state
