@@ -64,6 +64,7 @@ from tests.accounting.operations.rights import (
     rotate_token,
     use_foreign_names,
 )
+from tests.accounting.operations.space import churn_jobs
 from tests.accounting.operations.subscriptions import (
     change_topics,
     create_subscription,
