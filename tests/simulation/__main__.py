@@ -20,7 +20,7 @@ def parse_options() -> argparse.Namespace:
     add("--keep-going", action="store_true", help="continue after a failed seed")
     add("--shrink", type=float, default=0, metavar="S", help="shrink a failure for S seconds")
     add("--bug", help="plant a bug of tests/simulation/planted.py")
-    add("--self-check", metavar="NAME", help="run a scenario of tests/simulation/self_checks.py")
+    add("--scenario", metavar="NAME", help="run a scenario of tests/simulation/scenarios.py")
     add("--output", type=Path, default=Path("build/simulation"), help="where to keep logs")
     return parser.parse_args()
 

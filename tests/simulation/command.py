@@ -13,7 +13,7 @@ from typing import Final
 from tests.accounting.plan import Plan
 from tests.simulation.isolation import Result, import_server, run_isolated
 from tests.simulation.plans import load_plan, plan_of_seed, save_plan, shrink_plan, simulate
-from tests.simulation.self_checks import SELF_CHECKS
+from tests.simulation.scenarios import SCENARIOS
 
 _COMMAND: Final = ".venv/bin/python -m tests.simulation"
 _FAILURE_LINES_MAX: Final = 60
@@ -22,8 +22,8 @@ _FAILURE_LINES_MAX: Final = 60
 def run_command(options: Namespace) -> int:
     """Return the exit status."""
     import_server()
-    if options.self_check:
-        return _run_self_check(options.self_check, options.output)
+    if options.scenario:
+        return _run_scenario(options.scenario, options.output)
     if options.bug:
         from tests.simulation.planted import plant
 
@@ -56,10 +56,10 @@ def run_command(options: Namespace) -> int:
     return int(failed_count > 0)
 
 
-def _run_self_check(name: str, output: Path) -> int:
-    if name not in SELF_CHECKS:
-        raise SystemExit(f"there is no self-check {name!r}; choose from {', '.join(SELF_CHECKS)}")
-    result = run_isolated(SELF_CHECKS[name], 0, _emptied(output / name))
+def _run_scenario(name: str, output: Path) -> int:
+    if name not in SCENARIOS:
+        raise SystemExit(f"there is no scenario {name!r}; choose from {', '.join(SCENARIOS)}")
+    result = run_isolated(SCENARIOS[name], 0, _emptied(output / name))
     print(f"{name}: {result.failure or 'passed'}")
     return int(bool(result.kind))
 

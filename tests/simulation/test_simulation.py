@@ -10,7 +10,7 @@ import pytest
 
 from tests.accounting.plan import draw_plan
 from tests.simulation.preload import ROOT
-from tests.simulation.self_checks import SELF_CHECKS
+from tests.simulation.scenarios import SCENARIOS
 from tests.simulation.shrink import shrink
 
 pytestmark = pytest.mark.timeout(900)
@@ -46,9 +46,9 @@ def test_a_seed_has_the_same_trace_alone_and_after_another_seed(tmp_path, is_clu
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", SELF_CHECKS)
-def test_each_fault_takes_effect(tmp_path, name):
-    assert f"{name}: passed" in simulate(tmp_path, "--self-check", name)
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_scenario(tmp_path, name):
+    assert f"{name}: passed" in simulate(tmp_path, "--scenario", name)
 
 
 @pytest.mark.long

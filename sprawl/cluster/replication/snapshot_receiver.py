@@ -68,6 +68,7 @@ class SnapshotReceiver:
         # The ticks of the first and the latest of a transfer's consecutive failures.
         self._failures: dict[Transfer, tuple[int, int]] = {}
         self._plan_tick = 0
+        self._discard_tick = 0
 
     def restore(self, state: bytes, *, is_lost: bool = False) -> None:
         """Load the last saved state at startup. ``is_lost`` means that the log was discarded."""
@@ -186,9 +187,12 @@ class SnapshotReceiver:
         with contextlib.suppress(_StepFailed, StopIteration):
             self._job.throw(_StepFailed())
         transfer, self._job, self._current = self._current, None, None
-        if transfer is None:
-            return
         now = self._context.ticks
+        if transfer is None:
+            # Let the transfers run first. A drop seals the log, which the uncommitted entries of
+            # another slot can prevent until that slot's own transfer has truncated them.
+            self._discard_tick = now + limits.SNAPSHOT_RETRY_TICKS
+            return
         since, _ = self._failures.pop(transfer, (now, now))
         # A learner can wait for its source to restart, but a quorum may need an assigned replica.
         patience = (
@@ -228,7 +232,8 @@ class SnapshotReceiver:
             one.slots &= assignments.stored if one.cursor else replaceable
         self._transfers = [one for one in self._transfers if one.slots]
         self._failures = {one: ticks for one, ticks in self._failures.items() if one.slots}
-        if abandoned := context.installing - self._resumable_slots():
+        abandoned = context.installing - self._resumable_slots()
+        if abandoned and context.ticks >= self._discard_tick:
             return self._discard_partial_snapshots(abandoned)
         if complete := self._caught_up():
             return self._complete(complete)

@@ -1,7 +1,12 @@
-"""Scenarios that show that each simulated fault takes effect. ``--self-check NAME`` runs one."""
+"""Scripted runs, of which ``--scenario NAME`` runs one.
+
+The first ones show that each simulated fault takes effect. The others reproduce faults that a seed
+has found, and that depend on timing too much to be kept as a plan.
+"""
 
 import time
 from datetime import datetime
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -109,10 +114,39 @@ def join_and_decommission(nodes: SimulatedNodes, _: Path) -> None:
     assert [one["payload"] for one in deployment.read_all(_MESSAGES)] == ["kept"]
 
 
-SELF_CHECKS: Final = {
+def snapshots_from_several_leaders(nodes: SimulatedNodes, folder: Path) -> None:
+    """A node rejoins whose unsealed log has topic creations, in slots that all need snapshots."""
+    deployment = Deployment(nodes, 4, folder / "bucket", 0)
+    topics = ["orders", "invoices", "refunds"]
+
+    def publish_everywhere() -> None:
+        for topic, partition in product(topics, range(4)):
+            path = f"/v1/topics/{topic}/messages?partition={partition}"
+            deployment.call("POST", path, content="m")
+
+    for topic in topics:
+        deployment.call("PUT", f"/v1/topics/{topic}", {"partitions": 4})
+    publish_everywhere()
+    victim = deployment.nodes[3]
+    deployment.stop(victim, is_graceful=False)
+    publish_everywhere()
+    for topic in topics:
+        deployment.call("POST", "/store/tiers", {"topic": topic, "tier": "cloud"})
+    time.sleep(12)
+    victim.spawn()
+
+    def is_installed() -> bool:
+        return "Installed a snapshot" in victim.log.read_text()
+
+    until(is_installed, victim.log.read_text, timeout_s=40, interval_s=1)
+    deployment.wait_until_settled()
+
+
+SCENARIOS: Final = {
     check.__name__: check
     for check in (
         *(kill_at_an_event, network_partition, clock_offset),
         *(bucket_errors, backup_and_kafka, join_and_decommission),
+        snapshots_from_several_leaders,
     )
 }
