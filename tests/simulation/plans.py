@@ -15,7 +15,7 @@ from tests.simulation.shrink import shrink
 def plan_of_seed(seed: int, step_count: int) -> Plan:
     """Draw a plan. A cluster runs half of the steps, which cost five times as much there."""
     plan = draw_plan(seed, step_count)
-    return replace(plan, steps=plan.steps[: step_count // 2]) if plan.node_count > 1 else plan
+    return draw_plan(seed, step_count // 2) if plan.node_count > 1 else plan
 
 
 def simulate(plan: Plan, output: Path | None = None) -> Result:
