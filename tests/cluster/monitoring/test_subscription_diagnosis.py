@@ -100,13 +100,13 @@ def test_busy_workers_are_listed_with_their_messages_and_count_as_consumers(node
     assert second["id"] in ctl(node, "subscription", "workers", queue.name).stdout
 
 
-def test_worker_stays_busy_when_an_edit_drops_the_consumer_ids(node):
+def test_worker_keeps_its_job_through_an_edit(node):
     queue = Jobs(node, "edited")
     queue.add("a")
     job = queue.lease("web-1")
     queue.edit(max_attempts=3)
     assert queue.send("web-1", "extend", ack_ids=[job["ack_id"]]) == {"results": ["ok"]}
-    assert queue.workers() == {"web-1": ("busy", []), None: ("busy", [job["id"]])}
+    assert queue.workers() == {"web-1": ("busy", [job["id"]])}
     assert queue.stat("consumers") == 1
 
 
