@@ -5,5 +5,5 @@ transaction needs. Acknowledged retention, job ids, previews and ``doctor`` all 
 
 Start with ``model``. ``service`` collects the claims on a partition's leader, ``groups`` has those
 of a group coordinator, and ``release`` decides whose acknowledgements can cause a removal.
-``delays`` releases the engine's holds on delayed messages that are settled.
+``acknowledged`` and ``delays`` are the jobs that remove what no claim needs.
 """

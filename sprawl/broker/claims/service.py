@@ -86,7 +86,7 @@ class Claims:
             claims.append(Claim("transaction", "", stable_offset, holds_retention=True))
         found = PartitionClaims(partition, start, end, claims)
         held = self._engine.delay_hold(partition)
-        if held is not None and (offset := max(held, found.settled_offset or 0)) < end:
+        if held is not None and (offset := max(held, found.settled_end)) < end:
             claims.append(Claim("delay", "", offset, holds_retention=True))
         return found
 
@@ -143,12 +143,18 @@ class Claims:
             return [], None
         first = max(first, found.start, release_start)
         end = found.needed_from("group", "transaction")
-        subscriptions = self._loaded_subscriptions(found.partition)
+        return self.settled_ranges(found.partition, first, end, count_max)
+
+    def settled_ranges(
+        self, partition: Partition, first: int, end: int, count_max: int
+    ) -> tuple[list[Range], int | None]:
+        """Like ``removable_ranges``, for all that the subscriptions have settled below ``end``."""
+        subscriptions = self._loaded_subscriptions(partition)
         if first >= end or not subscriptions or None in subscriptions.values():
             return [], None
         ranges, next_offset = [(first, end)], end
         for live in filter(None, subscriptions.values()):
-            settled, more = live.native.settled_ranges(found.partition, first, count_max)
+            settled, more = live.native.settled_ranges(partition, first, count_max)
             ranges = intersect_ranges(ranges, settled)
             next_offset = next_offset if more is None else min(next_offset, more)
         return ranges, next_offset if next_offset < end else None

@@ -236,6 +236,9 @@ def test_a_limit_keeps_a_job_that_is_not_due_even_without_a_subscription(sprawl,
     crash(sprawl, node := leader_of(sprawl, topic.name))
     for number in range(20):
         topic.publish([f"{number:01000}"])
+    # A reader that skips the job does not release it.
+    reader = topic.subscribe("dashboard", **{"from": "earliest"})
+    topic.call("POST", f"subscriptions/{reader}:seek", **{"from": "latest"})
     topic.await_starts(1)
     await_retention(sprawl)
     assert (topic.starts(), topic.diagnosis()["code"]) == ([1], "delay_holds_retention")

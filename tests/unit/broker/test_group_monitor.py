@@ -91,6 +91,12 @@ async def test_finding(node, state, offset, seconds, expected):
     assert await node.after(seconds) == expected
 
 
+async def test_an_abandoned_group_stays_a_warning_while_it_keeps_messages(node):
+    node.config = {"retention": {"acknowledged": True}}
+    node.commit(500)
+    assert await node.after(GROUP_ABANDONED_S) == "warning no_consumer"
+
+
 @pytest.mark.parametrize(
     ("step", "age_s", "expected"),
     [

@@ -1,0 +1,94 @@
+"""A pending delay under a retention limit, and the settings and levels that change retention."""
+
+import pytest
+
+from tests.support.api import jobs
+from tests.support.api.calls import ask, call, payloads
+from tests.support.api.queues import Queue
+from tests.support.api.tiers import publish_lines
+from tests.support.api.upgrades import finalize
+from tests.support.nodes.process import NodeProcess
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with NodeProcess(tmp_path / "data", tmp_path / "log") as node:
+        node.start()
+        yield node
+        assert "Traceback" not in node.log.read_text()
+
+
+def start_offset(node, topic):
+    return ask(node, f"/v1/topics/{topic}")["partitions"][0]["low_offset"]
+
+
+def test_finished_jobs_behind_a_far_delay_are_removed_down_to_the_limit(broker):
+    call(broker, "PUT", "topics/jobs", retention={"count": 10})
+    queue = Queue(broker, "worker", topics=["jobs"])
+    job = jobs.publish(broker, "jobs", "far", delay_s=30 * 86_400)
+    publish_lines(broker, "jobs", [{"payload": str(number)} for number in range(100)])
+    queue.respond("ack", queue.take(100))
+    late = 0
+
+    def count_for_a_new_subscription():
+        nonlocal late
+        late += 1
+        reader = Queue(broker, f"late-{late}", topics=["jobs"])
+        count = len(reader.pull(max=1_000))
+        call(broker, "DELETE", f"subscriptions/{reader.name}")
+        return count
+
+    until(lambda: count_for_a_new_subscription() == 10, interval_s=2)
+    call(broker, "POST", f"messages/{job}:promote")
+    assert ([one["payload"] for one in queue.take(1)], queue.stat("lost")) == (["far"], 0)
+
+
+def test_a_hold_survives_the_checkpoint_of_its_window(broker):
+    call(broker, "PUT", "topics/jobs", retention={"count": 1})
+    jobs.publish(broker, "jobs", "old")
+    jobs.publish(broker, "jobs", "far", delay_s=86_400)
+    assert ctl(broker, "tier", "compact").returncode == 0
+    broker.stop()
+    broker.start()
+    for _ in range(3):
+        jobs.publish(broker, "jobs", "new")
+    call(broker, "PUT", "topics/probe", retention={"age_s": 1})
+    jobs.publish(broker, "probe", "probe")
+    until(lambda: start_offset(broker, "probe") == 1)
+    assert payloads(broker, "jobs") == ["far", "new", "new", "new"]
+
+
+def test_delays_are_held_only_once_the_upgrade_is_finalized(tmp_path):
+    with NodeProcess(tmp_path / "data", tmp_path / "log", program="unfinalized") as node:
+        node.start()
+        call(node, "PUT", "topics/jobs", retention={"count": 1})
+        jobs.publish(node, "jobs", "before", delay_s=86_400)
+        jobs.publish(node, "jobs", "first")
+        until(lambda: payloads(node, "jobs") == ["first"])
+        finalize(node)
+        jobs.publish(node, "jobs", "after", delay_s=86_400)
+        jobs.publish(node, "jobs", "second")
+        assert payloads(node, "jobs") == ["after", "second"]
+
+
+def test_a_setting_lets_a_pattern_cause_removals(tmp_path):
+    settings = {"SPRAWL_ANY_SUBSCRIPTION_RELEASES": "true"}
+    with NodeProcess(tmp_path / "data", tmp_path / "log", settings) as node:
+        node.start()
+        call(node, "PUT", "topics/jobs.eu", retention={"acknowledged": True})
+        queue = Queue(node, "worker", topics=["jobs.*"])
+        jobs.publish(node, "jobs.eu", "job")
+        queue.respond("ack", queue.take(1))
+        until(lambda: start_offset(node, "jobs.eu") == 1)
+
+
+def test_doctor_names_a_schedule_that_cannot_publish(broker):
+    call(broker, "PUT", "schedules/large", topic="large", payload="12345", every_s=1)
+    call(broker, "PUT", "topics/large", max_message_bytes=1)
+    until(lambda: ask(broker, "/v1/schedules/large")["error"])
+    done = ctl(broker, "doctor")
+    assert (done.returncode, "schedule large cannot publish: " in done.stdout) == (0, True), done
