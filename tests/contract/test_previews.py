@@ -278,6 +278,14 @@ def test_a_deletion_still_responds_with_204(world):
 
 
 @pytest.mark.medium
+def test_an_explicit_start_position_causes_no_warning(world):
+    world.add_queue()
+    response = world.put("subscriptions/listener", json={"topics": [world.name], "from": "latest"})
+    assert summary(response) == [("skip", "subscription", 5)]
+    assert "sprawl-warning" not in response.headers
+
+
+@pytest.mark.medium
 def test_effects_name_only_what_the_caller_may_see(world):
     name = world.name
     world.add_queue()

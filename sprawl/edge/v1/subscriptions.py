@@ -41,7 +41,9 @@ async def put(call: Call) -> Response:
     )
     if is_dry_run(call) and name not in call.broker.delivery:
         return effects_response(call, effects)
-    return effects_response(call, effects, await _describe_change(call), status)
+    # A caller that names the start position knows what it skips.
+    warns = status != 201 or "from" not in fields
+    return effects_response(call, effects, await _describe_change(call), status, warns=warns)
 
 
 async def patch(call: Call) -> Response:
