@@ -194,6 +194,7 @@ class Delivery:
     """Whether a seek below feature level 12 has moved it. Version 0.5.0 forgets its cancellation."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
+    had_stale_lease: bool = False
     may_be_rewound: bool = False
     """Whether a seek has moved back over it although it is released, so that it may be pending."""
     precedes_start: bool = False
@@ -364,7 +365,7 @@ class Subscription:
 
     def release(self, delivery: Delivery) -> None:
         """Forget a lease that has ended without effect."""
-        delivery.lease = None
+        delivery.lease, delivery.had_stale_lease = None, True
         if not delivery.is_copy and delivery.message.removed_by is not None:
             self.lose(delivery)
 

@@ -1,5 +1,6 @@
 """Read all that a user can see and that only its own requests should change."""
 
+import math
 import time
 from collections.abc import Iterator
 from datetime import datetime
@@ -68,7 +69,9 @@ def _subscription_state(
         if row and is_stable and not (one.is_copy or one.message.removable_by):
             yield f"{name} job {one.message}", {field: row[field] for field in _JOB_FIELDS}
             if row["until"] and _seconds_until(row["until"]) > _STABLE_S:
-                yield f"{name} job {one.message} until", (row["state"], row["until"])
+                # Stored times are rounded up to a second.
+                until_s = math.ceil(datetime.fromisoformat(row["until"]).timestamp())
+                yield f"{name} job {one.message} until", (row["state"], until_s)
 
 
 def _seconds_until(text: str) -> float:

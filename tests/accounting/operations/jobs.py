@@ -154,6 +154,8 @@ def _cancel_results(context: Context, subscription: Subscription, delivery: Deli
     if context.model.is_valid(delivery.lease, time.time()):
         return {"leased"}
     may_be_leased = delivery.lease is not None or subscription.has_unknown_leases
+    # Version 0.5.0 assumes that a consumer still works under a lease that a crash has ended.
+    may_be_leased |= delivery.had_stale_lease and not context.has_job_state
     return {"cancelled", "leased"} if may_be_leased else {"cancelled"}
 
 
