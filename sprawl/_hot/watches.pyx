@@ -5,6 +5,8 @@ from sprawl._hot.callbacks cimport ConnectionCallbacks
 
 from sprawl._native import Reader, TopicTrie
 
+cdef str RESTORED_MARK = "~restored-"
+
 
 cdef class Watch:
     """A reader and the callback or connection to notify when it has new data."""
@@ -91,12 +93,18 @@ cdef class Watches:
         return readers
 
     cdef void add_topics(self, list created):
-        """Offer newly created topics to the readers whose patterns match them."""
+        """Offer new and grown topics to the readers whose patterns may match them."""
         cdef Watch watch
         if not self.awaiting:
             return
         found = {}
-        for topic, numbers in zip(created, self.awaited.matches(self.engine.topic_names(created))):
+        topics, names = list(created), self.engine.topic_names(created)
+        for topic, name in zip(created, list(names)):
+            # A topic that an undelete has renamed keeps the subscriptions of its original name.
+            if RESTORED_MARK in name:
+                topics.append(topic)
+                names.append(name.rpartition(RESTORED_MARK)[0])
+        for topic, numbers in zip(topics, self.awaited.matches(names)):
             for number in numbers:
                 found.setdefault(number, []).append(topic)
         for number, topics in found.items():

@@ -42,6 +42,16 @@ def test_dead_letters_of_a_renamed_topic_can_be_redriven(node, http, topic):
     assert [message["payload"] for message in queue.pull(wait_s=30)] == ["job"]
 
 
+def test_a_subscription_gets_the_partitions_added_to_a_renamed_topic(node, http, topic):
+    queue = Queue(node, topic)
+    delete(http, topic)
+    resize(http, topic, 1)
+    name = undelete(http, topic, rename="true").json()["name"]
+    resize(http, name, 2)
+    http.post(f"/v1/topics/{name}/messages?partition=1", content="job").raise_for_status()
+    assert [message["payload"] for message in queue.pull(wait_s=10)] == ["job"]
+
+
 def test_rename_keeps_both_topics(http, topic):
     resize(http, topic, 3)
     old = publish_keyed(http, topic, "old", 10)
