@@ -4,6 +4,7 @@ import re
 import shlex
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,9 @@ def traces(printed: str) -> list[str]:
 
 
 def first_seed(*, is_cluster: bool, has_bucket: bool) -> int:
-    plans = (draw_plan(seed, 1) for seed in range(1, 100))
+    """Return a seed of that kind which follows a seed with one node, the cheapest kind."""
+    pairs = pairwise(draw_plan(seed, 2) for seed in range(100))
+    plans = (plan for before, plan in pairs if before.node_count == 1)
     wanted = is_cluster, has_bucket
     return next(one.seed for one in plans if (one.node_count > 1, one.has_bucket) == wanted)
 
@@ -53,7 +56,8 @@ def test_scenario(tmp_path, name):
 
 @pytest.mark.long
 def test_a_failure_prints_a_command_that_replays_and_shrinks_it(tmp_path):
-    found = simulate(tmp_path, "--bug", "progress-lost", "--first", 1, "--seeds", 20, status=1)
+    seeds = "--first", first_seed(is_cluster=False, has_bucket=False), "--seeds", 20, "--steps", 10
+    found = simulate(tmp_path, "--bug", "progress-lost", *seeds, status=1)
     arguments = shlex.split(re.search(r"-m tests.simulation (.*)", found)[1])
     replayed = simulate(tmp_path, *arguments, status=1)
     assert traces(replayed)[0] == traces(found)[-1]
