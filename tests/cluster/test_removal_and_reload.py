@@ -95,7 +95,8 @@ class Topic:
         removed = jobs_of(["leased", "ready"], 2)
         kept = jobs_of([*tenants(20), "leased", "ready"])
         delayed = [job | {"delay_s": 590} for job in jobs_of(["removed", "cancelled", "promoted"])]
-        if self.moves_start:
+        if removal == "purge":
+            # A limit keeps a message that is not due.
             removed += delayed[:1]
         if removal == "size":
             removed = [job | {"payload": "x" * SIZE_LIMIT} for job in removed]
