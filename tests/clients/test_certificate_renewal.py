@@ -1,7 +1,9 @@
 """A running client uses a certificate that was renewed on disk for its next connection."""
 
 import os
+import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -37,8 +39,14 @@ def tls_node(tmp_path, clients):
         yield node
 
 
-def check_renewal(node, clients, files, publish):
-    """Renew the expired certificate in ``files``, and then leave a second renewal half done."""
+@pytest.fixture
+def ca_file(tmp_path, tls_node):
+    """The client's own copy of the node's CA certificate."""
+    return Path(shutil.copy(tls_node.ca.file, tmp_path / "trusted.pem"))
+
+
+def check_renewal(node, clients, files, ca_file, publish):
+    """Renew the expired certificate in ``files``, and then leave other renewals half done."""
     assert not publish()
     assert clients.issue("app") == files
     assert publish()
@@ -46,13 +54,16 @@ def check_renewal(node, clients, files, publish):
     node.stop()
     node.start()
     assert publish()
+    clients.issue("app")
+    ca_file.write_text(ca_file.read_text()[:100])
+    node.stop()
+    node.start()
+    assert publish()
 
 
-def test_python_client_reloads_its_certificate(tls_node, clients):
+def test_python_client_reloads_its_certificate(tls_node, clients, ca_file):
     cert, key = clients.issue("app", age_days=40)
-    with sync.Client(
-        tls_node.url, ca_file=tls_node.ca.file, cert_file=cert, key_file=key
-    ) as client:
+    with sync.Client(tls_node.url, ca_file=ca_file, cert_file=cert, key_file=key) as client:
 
         def publish():
             try:
@@ -60,16 +71,16 @@ def test_python_client_reloads_its_certificate(tls_node, clients):
             except ConnectionFailed:
                 return None
 
-        check_renewal(tls_node, clients, (cert, key), publish)
+        check_renewal(tls_node, clients, (cert, key), ca_file, publish)
 
 
 @pytest.mark.needs("javascript-client")
 @pytest.mark.usefixtures("compiled_client")
-def test_javascript_client_reloads_its_certificate(tls_node, clients):
+def test_javascript_client_reloads_its_certificate(tls_node, clients, ca_file):
     cert, key = clients.issue("app", age_days=40)
     environment = os.environ | {
         "SPRAWL_URL": tls_node.url,
-        "SPRAWL_CA_FILE": str(tls_node.ca.file),
+        "SPRAWL_CA_FILE": str(ca_file),
         "SPRAWL_CERT_FILE": str(cert),
         "SPRAWL_KEY_FILE": str(key),
     }
@@ -82,4 +93,4 @@ def test_javascript_client_reloads_its_certificate(tls_node, clients):
             return program.stdout.readline() == "stored\n"
 
         assert program.stdout.readline() == "ready\n"
-        check_renewal(tls_node, clients, (cert, key), publish)
+        check_renewal(tls_node, clients, (cert, key), ca_file, publish)

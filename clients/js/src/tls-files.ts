@@ -55,6 +55,10 @@ class TlsFiles {
       const text = readFileSync(path, "utf8");
       // Node.js would treat an empty file as an option that is not set.
       if (!text.trim()) throw invalid(`${path} is empty`);
+      // It would also ignore a truncated CA certificate, and then reject every node.
+      if (part === "ca" && !text.includes("-----END ", text.lastIndexOf("-----BEGIN "))) {
+        throw invalid(`${path} has an incomplete PEM certificate`);
+      }
       return text;
     });
   }
