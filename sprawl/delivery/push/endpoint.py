@@ -21,17 +21,23 @@ import orjson
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.circuit import Circuit, add_jitter
+from sprawl.delivery.push.connection import Response
 from sprawl.delivery.push.connector import Connector, ReusableConnection
 from sprawl.delivery.push.deferrals import Deferrals
 from sprawl.delivery.push.pool import ConnectionPool, PoolShare
-from sprawl.delivery.push.request import REDUCED_HEAD_BYTES_MAX, encode_request, head_bytes
+from sprawl.delivery.push.request import (
+    COMMON_HEAD_BYTES_MAX,
+    encode_request,
+    head_bytes,
+    head_size_limits,
+)
 from sprawl.delivery.push.response import PushResult, classify_response
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.rpc.messages import Verb
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
+from sprawl.errors import ConnectionFailed, NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     MIB,
     PUSH_IDLE_S,
@@ -303,34 +309,15 @@ class Endpoint:
         elif result.is_retry_later:
             self._deferrals.record_deferral(message_id, self._now_ns())
             if self._deferrals.is_over_limit(message_id):
-                cause = f"{result.cause}, and the time limit for such retries has passed"
+                cause = f"{result.cause} for over an hour, while it accepted other messages"
                 return PushResult("nack", cause, result.retry_after_s)
         return result
 
     async def _send_request(
         self, connection: ReusableConnection, message: dict[str, Any]
     ) -> PushResult:
-        clock = asyncio.get_running_loop().time
-        timeout_s = self.live.config.lease_s
-        deadline_s = clock() + timeout_s
         try:
-            encode = partial(
-                encode_request,
-                self._target,
-                self._push_config,
-                message,
-                topic=message.get("topic", self.live.config.topics[0]),
-                subscription=self.live.name,
-                secrets=self._connector.secrets(self._push_config),
-                now_s=self._now_ns() // SECOND_NS,
-            )
-            request = encode()
-            response = await connection.post(request, timeout_s)
-            if response.status in _HEAD_TOO_LARGE_STATUSES and not response.retry_after:
-                reduced = encode(head_bytes_max=REDUCED_HEAD_BYTES_MAX)
-                if head_bytes(request) > max(head_bytes(reduced), REDUCED_HEAD_BYTES_MAX):
-                    connection.close()
-                    response = await connection.post(reduced, deadline_s - clock())
+            response = await self._post(connection, message)
         except SprawlError as error:
             # A request that certainly did not reach the endpoint is not an attempt.
             return PushResult("defer" if error.outcome == "none" else "nack", error.detail)
@@ -339,6 +326,43 @@ class Endpoint:
             return PushResult("nack", "internal error; see the node's log for details")
         now_s = self._now_ns() / SECOND_NS
         return classify_response(response.status, response.retry_after, now_s, response.date)
+
+    async def _post(self, connection: ReusableConnection, message: dict[str, Any]) -> Response:
+        """Send a message, and resend it with fewer headers while the endpoint rejects their size."""
+        clock = asyncio.get_running_loop().time
+        timeout_s = self.live.config.lease_s
+        deadline_s = clock() + timeout_s
+        encode = partial(
+            encode_request,
+            self._target,
+            self._push_config,
+            message,
+            topic=message.get("topic", self.live.config.topics[0]),
+            subscription=self.live.name,
+            secrets=self._connector.secrets(self._push_config),
+            now_s=self._now_ns() // SECOND_NS,
+        )
+        first_limit, *smaller_limits = head_size_limits(message)
+        request = encode(head_bytes_max=first_limit)
+        for limit in smaller_limits:
+            size_bytes = head_bytes(request)
+            if (
+                size_bytes <= limit
+                or head_bytes(smaller := encode(head_bytes_max=limit)) >= size_bytes
+            ):
+                continue
+            try:
+                response = await connection.post(request, timeout_s)
+            except ConnectionFailed as error:
+                # A server that closes without reading the request can lose its 431 in a TCP reset.
+                if error.code != "connection_lost" or size_bytes <= COMMON_HEAD_BYTES_MAX:
+                    raise
+            else:
+                if response.status not in _HEAD_TOO_LARGE_STATUSES or response.retry_after:
+                    return response
+            connection.close()
+            request, timeout_s = smaller, deadline_s - clock()
+        return await connection.post(request, timeout_s)
 
     async def _ack_in_batch(self, ack_id: str) -> None:
         """Add an ack to the current batch. The first caller applies the whole batch."""

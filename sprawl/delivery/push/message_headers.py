@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-from sprawl.limits import CONTENT_TYPE_BYTES_MAX
+from sprawl.limits import CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX
 
 HEADER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+", re.ASCII)
 
@@ -51,6 +51,7 @@ class _Field(NamedTuple):
     source: int
     name: str
     value: str
+    is_lossless: bool = True
 
 
 def encode_message_headers(
@@ -66,12 +67,13 @@ def encode_message_headers(
     content_type = _find_content_type(message, headers)
     # Structured and batched events carry their attributes in the body.
     is_binary_mode = not content_type.lower().startswith("application/cloudevents")
-    fields = [
-        field
-        for source, (name, value) in enumerate(headers)
-        if value is not None and HEADER_NAME_PATTERN.fullmatch(name)
-        for field in _header_fields(source, name.lower(), value, is_binary_mode=is_binary_mode)
-    ]
+    fields: list[_Field] = []
+    seen_names: set[str] = set()
+    for source, (name, value) in enumerate(headers):
+        lower = name.lower()
+        if value is not None and HEADER_NAME_PATTERN.fullmatch(name) and lower not in seen_names:
+            seen_names.add(lower)
+            fields += _header_fields(source, lower, value, is_binary_mode=is_binary_mode)
     omitted = {source: name for source, (name, _) in enumerate(headers)}
     if "key" in message or "key_base64" in message:
         is_taken = any(field.name == "ce-partitionkey" for field in fields)
@@ -79,12 +81,13 @@ def encode_message_headers(
         omitted = {_KEY: "sprawl-key", **omitted}
 
     selected: dict[str, str] = {}
-    for _, source, name, value in sorted(fields):
-        size = line_bytes(name, value)
-        if name not in selected and size <= bytes_max and len(selected) < count_max:
-            selected[name] = value
+    for field in sorted(fields):
+        size = line_bytes(field.name, field.value)
+        if field.name not in selected and size <= bytes_max and len(selected) < count_max:
+            selected[field.name] = field.value
             bytes_max -= size
-            omitted.pop(source, None)
+            if field.is_lossless:
+                omitted.pop(field.source, None)
     if omitted_count := len(omitted) + len(pairs) - len(headers):
         selected["sprawl-omitted-headers"] = f"{omitted_count}"
         selected["sprawl-omitted-names"] = _list_names(list(omitted.values()))
@@ -92,6 +95,17 @@ def encode_message_headers(
         selected["content-type"] = content_type
     # The publisher's CloudEvents attributes override the generated ones.
     return _generated_attributes(message, topic) | selected if is_binary_mode else selected
+
+
+def fits_http_publish(message: Mapping[str, Any]) -> bool:
+    """Return whether the key and headers are within the size limits of an HTTP publish."""
+    headers_bytes = sum(
+        len(name) + len(_decode(value) or b"")
+        for name, value in islice(message.get("headers", {}).items(), _EXAMINED_HEADERS_MAX)
+        if not name.startswith(_BROKER_PREFIXES)
+    )
+    key = message.get("key") or message.get("key_base64", "")
+    return headers_bytes <= RECORD_HEADERS_BYTES_MAX and len(key) <= KEY_BYTES_MAX
 
 
 def line_bytes(name: str, value: str) -> int:
@@ -155,8 +169,12 @@ def _header_fields(
             yield _Field(_Priority.PROTOCOL, source, f"ce-{name[3:]}", text)
             # Receivers written for 0.5.0 read the attribute from sprawl-header-ce_NAME.
             priority = _Priority.COPY
-    text = _percent_encode(value, _VALUE_SAFE_CHARS)
-    yield _Field(priority, source, f"sprawl-header-{name}", text)
+    # Existing receivers use printable ASCII without decoding it, so it must not be escaped. If
+    # that makes the value ambiguous, a second header carries the lossless encoding.
+    text, encoded = quote(value, safe=_PRINTABLE_ASCII), _percent_encode(value, _VALUE_SAFE_CHARS)
+    yield _Field(priority, source, f"sprawl-header-{name}", text, is_lossless=text == encoded)
+    if text != encoded:
+        yield _Field(_Priority.COPY, source, f"sprawl-encoded-{name}", encoded)
 
 
 def _percent_encode(value: bytes, safe_chars: str) -> str:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from sprawl.delivery.push.message_headers import (
     HEADER_NAME_PATTERN,
     encode_message_headers,
+    fits_http_publish,
     line_bytes,
 )
 from sprawl.delivery.push.secret import sign
@@ -21,10 +22,12 @@ from sprawl.delivery.state.config import PushConfig
 from sprawl.errors import InvalidRequest
 from sprawl.limits import KIB
 
-HEAD_BYTES_MAX: Final = 15 * KIB
-"""The size of a request's head. Node.js accepts 16 KiB, including what proxies add."""
-REDUCED_HEAD_BYTES_MAX: Final = 7 * KIB
-"""The size for an endpoint that rejects a larger head. Many servers have a limit of 8 KiB."""
+COMMON_HEAD_BYTES_MAX: Final = 15 * KIB
+"""The size of a request head that Node.js accepts. Its limit of 16 KiB includes what proxies add."""
+# Enough for the key and headers of any HTTP publish, which percent-encoding can triple.
+_FULL_HEAD_BYTES_MAX: Final = 96 * KIB
+# Many servers have a limit of 8 KiB.
+_SMALL_HEAD_BYTES_MAX: Final = 7 * KIB
 
 # Apache and Python's http.server accept 100 header lines.
 _HEADERS_COUNT_MAX: Final = 96
@@ -59,6 +62,12 @@ def check_headers(headers: Iterable[tuple[str, str]]) -> None:
         )
 
 
+def head_size_limits(message: Mapping[str, Any]) -> tuple[int, ...]:
+    """Return the values of ``head_bytes_max`` to try in turn, until the endpoint accepts the head."""
+    limits = (COMMON_HEAD_BYTES_MAX, _SMALL_HEAD_BYTES_MAX)
+    return (_FULL_HEAD_BYTES_MAX, *limits) if fits_http_publish(message) else limits
+
+
 def encode_request(
     target: Target,
     push: PushConfig,
@@ -68,7 +77,7 @@ def encode_request(
     subscription: str,
     secrets: Sequence[bytes],
     now_s: int,
-    head_bytes_max: int = HEAD_BYTES_MAX,
+    head_bytes_max: int = COMMON_HEAD_BYTES_MAX,
 ) -> bytes:
     """Build the signed POST request for a message. ``now_s`` is the time of this attempt."""
     text = message.get("payload")

@@ -1,32 +1,45 @@
-"""The time limit on responses that use no attempt."""
+"""Only a message that an otherwise working endpoint keeps deferring starts to use attempts."""
 
 import pytest
 
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.push.deferrals import DEFERRAL_S_MAX, OUTAGE_DEFERRAL_S_MAX, Deferrals
+from sprawl.delivery.push.deferrals import Deferrals
+
+MINUTE_NS = 60 * SECOND_NS
+DAY_MINUTES = 24 * 60
 
 
-@pytest.mark.parametrize(
-    ("accepts_others", "limit_s"), [(True, DEFERRAL_S_MAX), (False, OUTAGE_DEFERRAL_S_MAX)]
-)
-def test_limit_is_longer_during_an_outage(*, accepts_others: bool, limit_s: int) -> None:
+def _defer(deferrals: Deferrals, minutes: range, *, accepts_others: bool, name: str = "a") -> bool:
+    """Defer a message at each of ``minutes``, and return whether it is then over the limit."""
+    for minute in minutes:
+        if accepts_others:
+            deferrals.record_success("other", minute * MINUTE_NS - 1)
+        deferrals.record_deferral(name, minute * MINUTE_NS)
+    return deferrals.is_over_limit(name)
+
+
+def test_message_is_over_the_limit_after_an_hour_in_which_others_are_accepted() -> None:
     deferrals = Deferrals()
-    deferrals.record_success("earlier", 0)
-    deferrals.record_deferral("a", 1)
-    if accepts_others:
-        deferrals.record_success("b", 2)
-    deferrals.record_deferral("a", limit_s * SECOND_NS)
-    assert not deferrals.is_over_limit("a")
-    deferrals.record_deferral("a", limit_s * SECOND_NS + 1)
-    assert deferrals.is_over_limit("a")
+    assert not _defer(deferrals, range(61), accepts_others=True)
+    assert _defer(deferrals, range(61, 62), accepts_others=True)
 
 
-def test_full_table_replaces_only_stale_messages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sprawl.delivery.push.deferrals._TRACKED_MESSAGES_MAX", 2)
-    deferrals, day_ns = Deferrals(), OUTAGE_DEFERRAL_S_MAX * SECOND_NS
-    for message_id in ("purged", "a", "b"):
-        deferrals.record_deferral(message_id, 0)
-    for now_ns, expected in ((day_ns, [True, False]), (2 * day_ns, [True, True])):
-        for message_id in "ab":
-            deferrals.record_deferral(message_id, now_ns)
-        assert [deferrals.is_over_limit(message_id) for message_id in "ab"] == expected
+def test_outage_uses_no_attempts() -> None:
+    deferrals, end = Deferrals(), 3 * DAY_MINUTES
+    # Requests that were in flight succeed after the first deferral.
+    assert not _defer(deferrals, range(2), accepts_others=True)
+    assert not _defer(deferrals, range(2, end, 30), accepts_others=False)
+    # The backlog briefly overloads the endpoint after it recovers.
+    assert not _defer(deferrals, range(end, end + 3), accepts_others=True)
+
+
+def test_hourly_quota_uses_no_attempts() -> None:
+    assert not _defer(Deferrals(), range(0, 300, 60), accepts_others=True)
+
+
+def test_full_table_evicts_only_stale_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sprawl.delivery.push.deferrals._TRACKED_MESSAGES_MAX", 1)
+    deferrals = Deferrals()
+    deferrals.record_deferral("expired", 0)
+    assert not _defer(deferrals, range(100), accepts_others=True)
+    assert _defer(deferrals, range(DAY_MINUTES, DAY_MINUTES + 100), accepts_others=True)

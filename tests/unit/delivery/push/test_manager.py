@@ -309,28 +309,41 @@ async def test_rejected_messages_do_not_take_every_probe(
 async def test_message_that_is_always_deferred_becomes_a_dead_letter(
     status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl.delivery.push.deferrals.OUTAGE_DEFERRAL_S_MAX", 0.05)
-    with Receiver(lambda _: answer(status)) as receiver:
+    monkeypatch.setattr("sprawl.delivery.push.deferrals.DEFERRALS_COUNT_MAX", 1)
+    monkeypatch.setattr("sprawl.delivery.push.deferrals.DEFERRAL_S_MAX", 0)
+    monkeypatch.setattr(circuit, "PUSH_PAUSE_S_MAX", 0.02)
+    with Receiver(lambda request: OK if request.text == "good" else answer(status)) as receiver:
         async with _harness() as harness:
-            await harness.push(receiver.url(), max_attempts=2)
-            harness.publish("jobs", {"payload": "1"})
+            await harness.push(receiver.url(), order="none", max_attempts=2)
+            harness.publish("jobs", {"payload": "bad"})
+            await harness.until(lambda: len(receiver.requests) >= 3)
+            assert {request.headers["sprawl-attempt"] for request in receiver.requests} == {"1"}
+            harness.publish("jobs", {"payload": "good"})
             await harness.until(lambda: harness.dead)
-            attempts = [request.headers["sprawl-attempt"] for request in receiver.requests]
-            assert attempts[:2] == ["1", "1"] and attempts[-1] == "2"
+            bad = [request for request in receiver.requests if request.text == "bad"]
+            assert bad[-1].headers["sprawl-attempt"] == "2"
 
 
 @pytest.mark.parametrize("status", [400, 431])
-async def test_rejected_large_head_is_resent_with_fewer_headers(status: int) -> None:
+@pytest.mark.parametrize(
+    ("accepted", "omitted"),
+    [("greek", [None]), ("large", [None, "greek"]), ("a", [None, "greek", "greek,large"])],
+)
+async def test_headers_are_omitted_only_after_the_endpoint_rejects_them(
+    status: int, accepted: str, omitted: list[str | None]
+) -> None:
+    headers = {"greek": "λ" * 3_000, "large": "x" * 9_000, "a": "b"}
+
     def respond(request: Received) -> bytes:
-        return answer(status) if "sprawl-header-large" in request.headers else OK
+        largest = next(name for name in headers if f"sprawl-header-{name}" in request.headers)
+        return OK if largest == accepted else answer(status)
 
     with Receiver(respond) as receiver:
         async with _harness() as harness:
             await harness.push(receiver.url(), max_attempts=1)
-            harness.publish("jobs", {"payload": "1", "headers": {"large": "x" * 9_000, "a": "b"}})
+            harness.publish("jobs", {"payload": "1", "headers": headers})
             await harness.until(lambda: harness.dead or not harness.backlog)
-            _, resent = (request.headers for request in receiver.requests)
-            assert (resent["sprawl-omitted-names"], resent["sprawl-header-a"]) == ("large", "b")
+            assert [r.headers.get("sprawl-omitted-names") for r in receiver.requests] == omitted
             assert not harness.dead
 
 

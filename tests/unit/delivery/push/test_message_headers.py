@@ -37,7 +37,23 @@ def _received(**message: Any) -> dict[str, str]:
 @example(b" ")
 def test_percent_decoding_restores_any_value(value: bytes) -> None:
     received = _received(headers={"name": {"base64": b64encode(value).decode()}})
-    assert unquote_to_bytes(received["sprawl-header-name"]) == value
+    text = received.get("sprawl-encoded-name", received["sprawl-header-name"])
+    assert unquote_to_bytes(text) == value
+
+
+@pytest.mark.parametrize("value", ["50%", "https://example.com/?q=a%20b"])
+def test_printable_ascii_arrives_unchanged(value: str) -> None:
+    received = _received(headers={"name": value})
+    assert received["sprawl-header-name"] == value and "sprawl-omitted-headers" not in received
+
+
+def test_ambiguous_value_is_reported_if_its_lossless_form_does_not_fit() -> None:
+    received = _received(headers={"name": "%" * 5_000})
+    assert received["sprawl-omitted-names"] == "name" and "sprawl-encoded-name" not in received
+
+
+def test_repeated_name_does_not_replace_the_first_value() -> None:
+    assert "sprawl-encoded-a" not in _received(header_list=[["a", "1"], ["a", "2%"]])
 
 
 @pytest.mark.parametrize(
