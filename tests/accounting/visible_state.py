@@ -41,10 +41,11 @@ def _topic_state(client: Client, model: Model, topic: Topic) -> Iterator[tuple[s
     yield f"{topic.name} config", found["config"] | {"replicas": None}
     yield f"{topic.name} identity", (found["topic_id"], found["created"])
     has_removals = any(one.removable_by for one in topic.messages)
-    for row in () if client.allows_gaps else found["partitions"]:
+    # A transaction's markers can arrive after everything else has converged.
+    for row in () if client.allows_gaps or model.has_transactions else found["partitions"]:
         place = f"{topic.name}/{row['partition']}"
         yield f"{place} high_offset", row["high_offset"]
-        if not has_removals and not model.has_transactions:
+        if not has_removals:
             yield f"{place} range", (row["low_offset"], row["oldest"], row["newest"])
     if topic.group_offsets:
         for row in client.request("GET", topic.group_path).json().get("partitions", []):
