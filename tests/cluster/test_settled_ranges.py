@@ -27,7 +27,7 @@ __all__ = ["cloud", "minio_place"]  # fixtures
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-DISK_MIB = 64
+DISK_MIB = 40
 WINDOW_BYTES = 4 * MIB
 
 

@@ -2,6 +2,7 @@
 
 import json
 import random
+import time
 from base64 import b64encode
 
 import httpx
@@ -14,7 +15,9 @@ from tests.support.polling import until
 MIB = 1 << 20
 MONTH_S = 30 * 86_400
 JOB_BYTES = 4_000
-JOBS_PER_REQUEST = 50
+JOBS_PER_REQUEST = 200
+# Removal takes about three seconds, and the smallest disk limit must hold their messages.
+BYTES_PER_S_MAX = 4 * MIB
 
 
 def limits(disk_mib, window_mib=4):
@@ -58,8 +61,11 @@ class ScatteredJobs:
         requests_count = -(-size_bytes // (JOB_BYTES * JOBS_PER_REQUEST))
         total = requests_count * JOBS_PER_REQUEST
         staying = {0, *self._random.sample(range(1, total), pending_count - 1)}
+        started_s = time.monotonic()
         with httpx.Client(base_url=f"{self.node.url}/v1/", timeout=60) as http:
             for first in range(0, total, JOBS_PER_REQUEST):
+                due_s = started_s + first * JOB_BYTES / BYTES_PER_S_MAX
+                until(lambda due_s=due_s: time.monotonic() >= due_s)
                 numbers = range(first, first + JOBS_PER_REQUEST)
                 jobs = [self._new_job(stays=at in staying) | fields for at in numbers]
                 self._publish(http, jobs)
