@@ -93,7 +93,7 @@ def revoke_token(path: Path, name: str) -> None:
 
 def replace_private(path: Path, data: bytes) -> None:
     """Atomically replace ``path`` with a file of mode 0600 and the same owner. Raises OSError."""
-    write_atomically(path, data, mode=0o600, is_shared=True)
+    write_atomically(path, data, mode=0o600, is_shared=True, keeps_owner=True)
 
 
 def _add_rule(path: Path, rule: Rule) -> None:

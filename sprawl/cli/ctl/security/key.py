@@ -119,6 +119,6 @@ def _add_key(private: Path, public: Path, previous_pem: bytes) -> out.Row:
 def _replace_file(path: Path, data: bytes, mode: int) -> None:
     """Write a file atomically. An existing file keeps its owner and permissions."""
     mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else mode
-    write_atomically(path, data, mode=mode, is_shared=True)
+    write_atomically(path, data, mode=mode, is_shared=True, keeps_owner=True)
     with _open_directory(path.parent) as directory:
         portable.fsync(directory)
