@@ -4,7 +4,6 @@ A derived method has the signature and the docstring of the original. Its class 
 in ``_loop``, and the asyncio object in ``_api``.
 """
 
-import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from types import GenericAlias
@@ -19,11 +18,11 @@ def blocking(
 ) -> Callable[Concatenate[Any, _P], _T]:
     """Return a method that runs a coroutine method and waits for its result."""
 
-    @functools.wraps(method)
     def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         result: _T = self._loop.call(getattr(self._api, method.__name__)(*args, **kwargs))
         return result
 
+    _describe(call, method, inspect.signature(method).return_annotation)
     return call
 
 
@@ -32,12 +31,22 @@ def blocking_iterator(
 ) -> Callable[Concatenate[Any, _P], Iterator[_T]]:
     """Return a method that iterates lazily over the items of an asynchronous generator method."""
 
-    @functools.wraps(method)
     def iterate(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_T]:
         items: Iterator[_T] = self._loop.each(getattr(self._api, method.__name__)(*args, **kwargs))
         return items
 
-    signature = inspect.signature(method)
-    returned = GenericAlias(Iterator, get_args(signature.return_annotation))
-    iterate.__signature__ = signature.replace(return_annotation=returned)  # type: ignore[attr-defined]
+    item_types = get_args(inspect.signature(method).return_annotation)
+    _describe(iterate, method, GenericAlias(Iterator, item_types))
     return iterate
+
+
+def _describe(derived: Any, original: Callable[..., object], return_type: object) -> None:
+    """Give a derived method the name, docstring and parameters of the original.
+
+    ``functools.wraps`` would also set ``__wrapped__``. Tools that follow it, such as ``Mock(spec=...)``
+    in newer versions of Python, would then treat the method as a coroutine function.
+    """
+    derived.__name__, derived.__qualname__ = original.__name__, original.__qualname__
+    derived.__doc__ = original.__doc__
+    derived.__annotations__ = {**original.__annotations__, "return": return_type}
+    derived.__signature__ = inspect.signature(original).replace(return_annotation=return_type)

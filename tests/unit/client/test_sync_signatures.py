@@ -1,6 +1,8 @@
 """The blocking client has the methods of the asyncio client, with the same parameters."""
 
 import inspect
+from collections.abc import Iterator
+from typing import get_type_hints
 
 import pytest
 
@@ -54,7 +56,9 @@ def test_methods_and_parameters_agree(original, blocking, unshared):
     originals, derived = _methods(original), _methods(blocking)
     assert originals.keys() ^ derived.keys() == unshared
     for name in originals.keys() & derived.keys():
-        assert not inspect.iscoroutinefunction(derived[name]), name
+        unwrapped = inspect.unwrap(derived[name])
+        assert not inspect.iscoroutinefunction(unwrapped), name
+        assert not inspect.isasyncgenfunction(unwrapped), name
         # `Topics.put` forwards `**config`, and the asyncio producer's `publish_nowait` is compiled.
         if derived[name] is not sync.Topics.put and inspect.isfunction(originals[name]):
             assert _parameters(derived[name]) == _parameters(originals[name]), name
@@ -67,3 +71,12 @@ def test_constructors_agree():
 
 def test_publish_nowait_has_the_parameters_of_publish():
     assert _parameters(sync.Producer.publish_nowait) == _parameters(client.Producer.publish)
+
+
+@pytest.mark.parametrize(
+    "blocking", [sync.Topics, sync.Subscriptions, sync.Schedules, sync.DeadLetters]
+)
+def test_type_hints_match_the_signatures(blocking):
+    for name, method in _methods(blocking).items():
+        assert get_type_hints(method)["return"] == inspect.signature(method).return_annotation, name
+    assert get_type_hints(blocking.list)["return"].__origin__ is Iterator
