@@ -38,10 +38,11 @@ TOPIC_SETTINGS: Final = (
             unit="seconds", is_zero_unlimited=True),
     # `Engine.levels` lists the levels that a node supports.
     Setting("durability", Literal["default", "memory", "disk", "quorum", "quorum-disk", "cloud"],
-            "default", "Where a message is when its publish succeeds; cloud is not available yet",
+            "default", "Default durability level of a publish; cloud is not available yet",
             link="reference/guarantees.md#durability"),
     Setting("discard", Literal["old", "new"], "new",
-            "When storage is full, reject new messages or drop old ones; old without a disk tier"),
+            "When storage is full, reject new messages or drop old ones; the default is old "
+            "without a disk tier"),
     Setting("dedup_window_s", integer(0, limits.DEDUP_WINDOW_S_MAX), 600,
             "How long idempotency keys are remembered; 0 deduplicates only resends",
             unit="seconds", link="reference/guarantees.md#limits"),
@@ -54,7 +55,7 @@ TOPIC_SETTINGS: Final = (
             "Minimum time that a tombstone outlives its key's older messages",
             unit="seconds", kafka="delete.retention.ms"),
     Setting("min_compaction_lag_s", _SECONDS, 0,
-            "Younger messages neither replace others nor are removed by compaction",
+            "Minimum age at which a message is compacted or replaces an older one",
             unit="seconds", kafka="min.compaction.lag.ms"),
     Setting("partitioner", Literal["xxh3", "murmur2"], "xxh3",
             "Key hash; murmur2 matches Kafka's Java client", link="reference/topics.md#partitioner"),

@@ -50,12 +50,12 @@ spec:
                     count: {"type": "integer", "minimum": 0, "maximum": 9007199254740991, "description": "Messages kept per partition; 0 is unlimited."}
                     acknowledged: {"type": "boolean", "description": "Remove the messages that all subscriptions have settled."}
                 ttlSeconds: {"type": "integer", "minimum": 0, "maximum": 3162240000, "description": "TTL of messages that have none of their own; 0 is unlimited."}
-                durability: {"type": "string", "enum": ["cloud", "default", "disk", "memory", "quorum", "quorum-disk"], "description": "Where a message is when its publish succeeds; cloud is not available yet."}
-                discard: {"type": "string", "enum": ["new", "old"], "description": "When storage is full, reject new messages or drop old ones; old without a disk tier."}
+                durability: {"type": "string", "enum": ["cloud", "default", "disk", "memory", "quorum", "quorum-disk"], "description": "Default durability level of a publish; cloud is not available yet."}
+                discard: {"type": "string", "enum": ["new", "old"], "description": "When storage is full, reject new messages or drop old ones; the default is old without a disk tier."}
                 dedupWindowSeconds: {"type": "integer", "minimum": 0, "maximum": 86400, "description": "How long idempotency keys are remembered; 0 deduplicates only resends."}
                 cleanupPolicy: {"type": "string", "enum": ["compact", "compact,delete", "delete"], "description": "Remove messages by the retention limits, by key compaction, or both."}
                 tombstoneRetentionSeconds: {"type": "integer", "minimum": 0, "maximum": 3162240000, "description": "Minimum time that a tombstone outlives its key's older messages."}
-                minCompactionLagSeconds: {"type": "integer", "minimum": 0, "maximum": 3162240000, "description": "Younger messages neither replace others nor are removed by compaction."}
+                minCompactionLagSeconds: {"type": "integer", "minimum": 0, "maximum": 3162240000, "description": "Minimum age at which a message is compacted or replaces an older one."}
                 partitioner: {"type": "string", "enum": ["murmur2", "xxh3"], "description": "Key hash; murmur2 matches Kafka's Java client."}
                 maxMessageBytes: {"type": "integer", "minimum": 1, "maximum": 10485760, "description": "Largest payload."}
                 timeBasis: {"type": "string", "enum": ["append", "record"], "description": "Whether age limits and start times use the append time or the record's timestamp."}
