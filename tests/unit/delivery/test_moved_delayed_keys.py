@@ -7,6 +7,7 @@ import random
 import pytest
 
 from sprawl._native import partition_of_key, slot_of
+from sprawl.features import Feature
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
 KEYS = [f"k{number}" for number in range(40)]
@@ -29,6 +30,11 @@ async def log(request, monkeypatch):
 
 def leader(log, partition):
     return log.nodes[log.leads[slot_of("jobs", partition)]]
+
+
+def set_feature_level(log, level):
+    for node in log.nodes.values():
+        node.replicas.common_feature_level = level
 
 
 async def resize(log, partitions):
@@ -89,6 +95,58 @@ async def test_a_job_that_was_delayed_after_the_growth_waits_for_an_earlier_leas
     await ack_and_expect(log, running, "delayed")
 
 
+@pytest.mark.parametrize("level", [Feature.JOB_STATE - 1, Feature.JOB_STATE])
+async def test_withheld_jobs_do_not_stop_the_replay_that_they_wait_for(log, level):
+    set_feature_level(log, level)
+    await resize(log, 2)
+    keys = [key for key in KEYS if partition_of_key(key.encode(), 2) == 0][:2]
+    # With fair delivery, a restore reopens the first job without reading the log.
+    await log.subscribe("jobs", order="key", lease_s=3_000, fair=True)
+    await publish(log, keys[0], keys[0])
+    await log.pull()
+    await log.subscribe("jobs", order="key", lease_s=3_000)
+    await publish(log, keys[1], keys[1])
+    await log.pull()
+    await log.settle(3_100)
+    # That job fills the partition before the replay has started.
+    await log.subscribe("jobs", order="key", lease_s=3_000, max_in_flight=1)
+    for key in keys:
+        (message,) = await log.pull()
+        assert message["payload"] == key
+        await log.ack(message)
+
+
+async def test_a_job_that_runs_while_the_upgrade_is_finalized_keeps_its_key(log):
+    set_feature_level(log, Feature.JOB_STATE - 1)
+    await publish(log, "delayed", delay_s=100)
+    await resize(log, 2)
+    await log.settle(60)
+    await publish(log, "earlier")
+    await log.ack(*await log.pull())
+    await log.settle(60)
+    (delayed,) = await log.pull()
+    set_feature_level(log, Feature.JOB_STATE)
+    await publish(log, "next")
+    await ack_and_expect(log, delayed, "next")
+
+
+@pytest.mark.parametrize("log", ["acaa"], indirect=True)
+async def test_a_due_job_waits_for_an_unreachable_partition_but_other_keys_do_not(log):
+    other = next(key for key in KEYS if partition_of_key(key.encode(), 2) == 0)
+    await publish(log, "delayed", delay_s=100)
+    await resize(log, 2)
+    await log.settle(60)
+    await publish(log, "earlier", other)
+    await log.ack(*await log.pull())
+    log.cut_off("c")
+    await log.settle(60)
+    await publish(log, "unrelated", other)
+    assert texts(await log.pull()) == ["unrelated"]
+    log.partitioned.clear()
+    await log.settle(1)
+    assert texts(await log.pull()) == ["delayed"]
+
+
 async def test_polling_stops_once_the_job_has_finished(log):
     await publish(log, "delayed", delay_s=50)
     await resize(log, 2)
@@ -109,6 +167,7 @@ async def test_polling_stops_once_the_job_has_finished(log):
 async def test_keys_stay_exclusive_through_growth_edits_and_leader_changes(log, seed):
     rng, leased, unfinished, count = random.Random(seed), {}, set(), 1
     owner_slot = log.owner.all.table.get("work").slot
+    settings = {"order": "key", "lease_s": 3_000, "retry": [5], "max_attempts": 0}
 
     async def pull():
         for message in await log.pull(rng.randint(1, 4)):
@@ -120,8 +179,11 @@ async def test_keys_stay_exclusive_through_growth_edits_and_leader_changes(log, 
         await log.ack(message)
         unfinished.remove(message["payload"])
 
+    await log.subscribe("jobs", **settings)
     for step in range(120):
-        action = rng.choices(["publish", "pull", "ack", "wait", "change"], [6, 6, 3, 2, 2])[0]
+        action = rng.choices(
+            ["publish", "pull", "ack", "nack", "wait", "change"], [6, 6, 2, 1, 2, 3]
+        )[0]
         if action == "publish":
             delay = rng.choice([{}, {"delay_s": rng.choice([1, 30, 90])}])
             await publish(log, f"job {step}", rng.choice(KEYS[:4]), **delay)
@@ -130,12 +192,15 @@ async def test_keys_stay_exclusive_through_growth_edits_and_leader_changes(log, 
             await pull()
         elif action == "ack" and leased:
             await ack()
+        elif action == "nack" and leased:
+            await log.apply_ack("nack", leased.pop(rng.choice(sorted(leased))))
         elif action == "wait":
             await log.settle(25)
         elif action == "change" and count < 4 and rng.random() < 0.4:
             await resize(log, count := count + 1)
-        elif action == "change" and rng.random() < 0.2:
-            await log.subscribe("jobs", order="key", lease_s=3_000 + step)
+        elif action == "change" and rng.random() < 0.4:
+            limit, is_fair = rng.choice([1, 2, 100]), rng.random() < 0.4
+            await log.subscribe("jobs", **settings, max_in_flight=limit, fair=is_fair)
         elif action == "change":
             await log.settle(2)
             slot = rng.choice([owner_slot, *(slot_of("jobs", number) for number in range(count))])

@@ -361,10 +361,12 @@ impl Progress {
     }
 
     /// Returns `true` if turns, parked records or the keys of delayed ones may wait for the end of the replay.
+    /// Fenced records do too, because the partition's key report is incomplete until then.
     fn waits_for_replay(&self, policy: &Policy) -> bool {
+        let has_unleased = !self.open.ready().is_empty() || self.open.fenced_count() > 0;
         policy.is_fair
             || !self.parked.is_empty() && self.open.can_open(policy)
-            || policy.by_key && !self.open.ready().is_empty() && self.open.len() < SUBSCRIPTION_OPEN_MAX
+            || policy.by_key && has_unleased && self.open.len() < SUBSCRIPTION_OPEN_MAX
     }
 
     /// Settles the oldest record and returns its offset if the unsettled records exceed the limit.

@@ -273,6 +273,7 @@ impl Subscription {
             let is_limited = !allows_job_state && !self.policy.drops_oldest;
             let limit = if is_limited { SUBSCRIPTION_IN_FLIGHT_MAX } else { usize::MAX };
             self.policy.in_flight_max = self.in_flight_max.min(limit);
+            self.recheck_grown_topics();
             for at in 0..self.sources.len() as u32 {
                 self.sources[at as usize].progress.page_job_state();
                 self.ready.push(at);

@@ -100,9 +100,9 @@ impl Subscription {
     /// Replaces the key reports from other nodes. A new `claims_epoch` repeats the checks of grown topics.
     pub fn set_key_reports(&mut self, log: &Log, reports: Vec<KeyReport>, is_owner: bool, claims_epoch: u64) {
         self.apply_features(log);
-        if std::mem::replace(&mut self.fences.claims_epoch, claims_epoch) != claims_epoch {
-            self.fences.invalidate();
-            self.sources.iter_mut().for_each(|source| source.progress.open.recheck_order());
+        let is_new_epoch = std::mem::replace(&mut self.fences.claims_epoch, claims_epoch) != claims_epoch;
+        if is_new_epoch && self.policy.allows_job_state {
+            self.recheck_grown_topics();
         }
         self.fences.remote.clear();
         let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(KeyClaims::is_claims_report);
@@ -110,6 +110,12 @@ impl Subscription {
         for report in reports {
             self.fences.remote.entry(report.topic_id).or_default().push(report);
         }
+    }
+
+    /// Fences the keyed records of grown topics again, because a delayed record may be leased without a claim.
+    pub(super) fn recheck_grown_topics(&mut self) {
+        self.fences.invalidate();
+        self.sources.iter_mut().for_each(|source| source.progress.open.recheck_order());
     }
 
     /// Reports the oldest `keys_max` unsettled keys of a topic. Returns `None` unless the topic is known to have grown.
