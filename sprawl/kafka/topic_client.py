@@ -103,8 +103,8 @@ class TopicClient:
             raise Rejected(ErrorCode.invalid_request, detail)
         config = decode_fields(msgspec.json.encode(config), TopicConfig)
         if getattr(self._call.request, "validate_only", False):
-            if isinstance(requested := config.get("partitions"), int):
-                self._call.node.topics.quotas.check_partitions(self._name, requested)
+            # The caller has asked the leader whether the topic exists.
+            self._call.node.topics.check_put(self._name, config, "any")
             return None
         stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
         count = len(stored.partitions)

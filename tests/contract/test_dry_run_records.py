@@ -15,12 +15,18 @@ def node(tmp_path_factory):
         node.start()
         httpx.put(f"{node.url}/v1/subscriptions/q", json={"topics": ["t"]}).raise_for_status()
         httpx.post(f"{node.url}/v1/topics/t/messages", json={"a": 1}).raise_for_status()
+        httpx.put(f"{node.url}/v1/topics/wide", json={"partitions": 2}).raise_for_status()
         yield node
 
 
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [
+        ("PUT", "topics/wide", {"partitions": 1}),
+        ("PUT", "topics/wide", {"durability": "quorum"}),
+        ("PUT", "topics/wide", {"cleanup_policy": "delete", "compaction": True}),
+        ("PUT", "topics/wide?mode=create", {}),
+        ("PUT", "topics/missing?mode=update", {}),
         ("DELETE", "topics/missing", None),
         ("POST", "topics/missing:purge", {}),
         ("POST", "topics/t:purge", {"below": [2]}),
@@ -33,7 +39,8 @@ def node(tmp_path_factory):
 )
 def test_a_dry_run_is_rejected_like_the_change(node, method, path, body):
     url = f"{node.url}/v1/{path}"
-    dry, real = (httpx.request(method, url + query, json=body) for query in ("?dry_run", ""))
+    dry = httpx.request(method, httpx.URL(url).copy_add_param("dry_run", "true"), json=body)
+    real = httpx.request(method, url, json=body)
     assert real.is_client_error
     assert (dry.status_code, dry.json()["code"]) == (real.status_code, real.json()["code"])
 

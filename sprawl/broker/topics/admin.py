@@ -17,6 +17,7 @@ from sprawl.broker.peers import Peers
 from sprawl.broker.tiers import Disk
 from sprawl.broker.topics.config import (
     check_remote_ttls,
+    check_topic_config,
     put_topic,
     requests_compaction,
 )
@@ -66,6 +67,24 @@ class TopicAdmin:
         self._peers: Final = peers
         self.quotas: Final = TopicQuotas(engine, view, router)
 
+    def check_put(self, name: str, config: Mapping[str, object], mode: PutMode) -> None:
+        """Validate the mode, the settings and the partition count of a ``put``, and change nothing."""
+        self._check_mode(name, mode)
+        check_topic_config(self._engine, name, config)
+        if isinstance(count := config.get("partitions"), int):
+            _, current = self._engine.topic_id_and_partitions(name) or (0, 0)
+            if count < current:
+                detail = f"topic has {current} partitions and cannot shrink to {count}"
+                raise Conflict(detail, code="topic_conflict", location="/partitions")
+            if count > current:
+                self.quotas.check_partitions(name, count)
+
+    def _check_mode(self, name: str, mode: PutMode) -> None:
+        if mode == "update":
+            find_topic(self._engine, name)
+        elif mode == "create" and self._engine.topic_get(name) is not None:
+            raise PreconditionFailed(f"topic {name!r} already exists")
+
     async def put(
         self, name: str, config: Mapping[str, object], mode: PutMode
     ) -> tuple[TopicInfo, bool]:
@@ -82,10 +101,7 @@ class TopicAdmin:
         await self._spread_new_partitions(name, config.get("partitions"), mode)
         if requests_compaction(config) and mode != "create":
             await check_remote_ttls(self._engine, self._remote_partitions, name)
-        if mode == "update":
-            find_topic(self._engine, name)
-        elif mode == "create" and self._engine.topic_get(name) is not None:
-            raise PreconditionFailed(f"topic {name!r} already exists")
+        self._check_mode(name, mode)
         is_created = put_topic(self._engine, name, config) == "created"
         topic = find_topic(self._engine, name)
         await self._wait_propagated()

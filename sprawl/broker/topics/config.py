@@ -27,6 +27,19 @@ def put_topic(
     count or the TTL of a compacted topic would shrink, and Unavailable while the cluster is
     enabling ``quorum`` durability.
     """
+    check_topic_config(engine, name, config)
+    if config.get("durability") == "quorum" and not engine.ask_quorum():
+        # Older versions could not read the topic.
+        raise Unavailable(
+            "durability level quorum is being enabled; retry once every node supports it",
+            location="/durability",
+            retry_after_s=1,
+        )
+    return engine.topic_put(name, _engine_config(engine, config))
+
+
+def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) -> None:
+    """Raise InvalidRequest or Conflict for settings that the engine does not validate itself."""
     reject_redrive_topic(check_topic_name(name))
     policy = config.get("cleanup_policy")
     if policy is not None and config.get("compaction") == (policy == "delete"):
@@ -48,14 +61,6 @@ def put_topic(
             location="/durability",
             members={"offered": list(offered)},
         )
-    if durability == "quorum" and not engine.ask_quorum():
-        # Older versions could not read the topic.
-        raise Unavailable(
-            "durability level quorum is being enabled; retry once every node supports it",
-            location="/durability",
-            retry_after_s=1,
-        )
-    return engine.topic_put(name, _engine_config(engine, config))
 
 
 def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, object]) -> None:

@@ -12,9 +12,7 @@ from sprawl.broker.operation_table.execution import authorize, preview
 from sprawl.broker.operation_table.topics import put_topic
 from sprawl.broker.operations.requests.topics import DeleteTopic, PurgeTopic, PutMode, PutTopic
 from sprawl.broker.storage.maintenance import reclaim_space
-from sprawl.broker.topics.config import (
-    requests_compaction,
-)
+from sprawl.broker.topics.config import requests_compaction
 from sprawl.broker.topics.lookup import find_topic, visible_topics_page
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
@@ -48,9 +46,11 @@ async def put(call: Call) -> Response:
     effects = await preview(execution, operation)
     # The topic may have been created or deleted during the preview.
     authorize(execution, operation)
-    found = (
-        find_topic(call.engine, name) if is_dry else await put_topic(execution, operation, effects)
-    )
+    if is_dry:
+        call.broker.topics.check_put(name, config, mode)
+        found = find_topic(call.engine, name)
+    else:
+        found = await put_topic(execution, operation, effects)
     if requests_compaction(config) and tuple(call.engine.levels) == ("memory",):
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:

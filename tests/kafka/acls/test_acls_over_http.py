@@ -192,6 +192,14 @@ def test_the_list_of_mirrors_needs_describe_configs(secured):
     assert len(user.request("GET", "/v1/mirrors").json()["mirrors"]) == 1
 
 
+def test_a_dry_run_with_only_create_does_not_show_an_existing_topic(secured):
+    user = secured.user("allow create topic @")
+    path = f"/v1/topics/{user.name}"
+    secured.call("PUT", path, partitions=2)
+    assert user.status("PUT", f"{path}?mode=create&dry_run=true", partitions=2) == 412
+    assert user.status("PUT", f"{path}?dry_run=true", partitions=2) == 403
+
+
 @pytest.mark.parametrize("missing", ["allow read topic @", "allow read group @"])
 def test_resetting_offsets_needs_read_on_the_group_and_the_topic(secured, missing):
     others = {"allow read topic @", "allow read group @"} - {missing}
