@@ -19,7 +19,6 @@ from starlette.types import Receive, Scope, Send
 
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.operation_table.permissions import authorize
-from sprawl.broker.operation_table.rows import BY_AUDIT_NAME
 from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
 from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.console import console_response
@@ -50,7 +49,6 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import KNOWN_PATHS_MAX
-from sprawl.security.acls import Operation
 from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
@@ -246,9 +244,7 @@ async def _authorize_and_read_call(
     if (guard := _connection_guard(request)) is not None:
         if guard.error is not None and endpoint.permission != "public":
             raise guard.error
-        parts = row.permission_parts if (row := BY_AUDIT_NAME.get(endpoint.name)) else ()
-        if endpoint.method == "DELETE" and "group" in parameters:
-            parts = (Operation.DELETE,)
+        parts = endpoint.permission_parts
         authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery, parts)
     elif endpoint.guard == "local":
         check_local(peer, request.headers)

@@ -1,7 +1,7 @@
 """Record the requests that change or delete state in the audit log.
 
 The node that runs the handler writes the record, so a forwarded request is recorded once. Every
-route with an unsafe method is audited unless it is listed in ``UNAUDITED``.
+route with an unsafe method is audited unless its row says ``is_routine``.
 """
 
 from collections.abc import Mapping
@@ -21,16 +21,6 @@ from sprawl.errors import InvalidRequest
 from sprawl.predictor.thresholds import ROWS
 from sprawl.security import audit
 
-UNAUDITED: Final = frozenset(
-    {
-        *("publish", "original_publish", "pull", "ack", "nack", "extend", "term"),
-        *("publish_transaction", "put_reply", "receive_reply"),
-        *("post_ai_predictions", "post_ai_anomalies", "create_ticket"),
-        *("report_mirrors", "put_mirror_offsets"),
-    }
-)
-"""Message and mirror traffic, and POST routes that change nothing."""
-
 # Version 0.5.0 already recorded the dry runs of these routes.
 _RECORDED_DRY_RUNS: Final = frozenset(
     {"put_topic", "patch_subscription", "reset_offsets", "rebalance", "finish_upgrade"}
@@ -39,7 +29,7 @@ _RECORDED_DRY_RUNS: Final = frozenset(
 
 def is_audited(endpoint: Endpoint) -> bool:
     """Return True if requests to the endpoint must go through ``run_audited``."""
-    return endpoint.method not in SAFE_METHODS and endpoint.name not in UNAUDITED
+    return endpoint.method not in SAFE_METHODS and not endpoint.is_routine
 
 
 async def run_audited(endpoint: Endpoint, call: Call) -> Response:
@@ -55,7 +45,7 @@ async def run_audited(endpoint: Endpoint, call: Call) -> Response:
 
 def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> None:
     body = _known_fields(endpoint, call.body)
-    if _is_routine(endpoint, body) or _is_unrecorded_dry_run(endpoint, call):
+    if _has_routine_body(endpoint, body) or _is_unrecorded_dry_run(endpoint, call):
         return
     user = None if call.principal is None else call.principal.name
     fields = audit.request_fields(user, call.peer, call.method, call.url_path)
@@ -69,7 +59,7 @@ def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> N
     audit.record(endpoint.name, outcome, fields)
 
 
-def _is_routine(endpoint: Endpoint, body: Mapping[str, object]) -> bool:
+def _has_routine_body(endpoint: Endpoint, body: Mapping[str, object]) -> bool:
     """Return True for a consumer's offset commit (not a reset), or a later step of a backup."""
     if endpoint.name in {"original_commit", "original_put_offset"}:
         return body.get("generation") is not None

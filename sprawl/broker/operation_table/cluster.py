@@ -56,16 +56,10 @@ def _report_capacity(it: Execution, _: monitoring.ReportCapacity) -> NodeReport:
 _schedule: Final = partial(
     Row[Any],
     route=Route(lambda op, _: slot_of_subscription(op.name), is_delivery=True),
-    handler=lambda it, op: it.broker.schedules.execute(op, it.principal),
     permission="authenticated",
 )
 _schedule_change: Final = partial(_schedule, is_write=True, permission="publish")
-_users: Final = partial(
-    Row[Any],
-    route=COORDINATOR,
-    handler=lambda it, op: it.broker.user_coordinator.execute(op),
-    feature=Feature.USERS,
-)
+_users: Final = partial(Row[Any], route=COORDINATOR, feature=Feature.USERS)
 
 ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
@@ -93,15 +87,33 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         audit=Audit("configure_group", "KAFKA", "AlterConfigs"),
         audit_fields=lambda op: {"group": op.group} | body_fields(op.changes),
     ),
-    _schedule_change(schedules.PutSchedule, audit=Audit("put_schedule", "PUT", _SCHEDULE_PATH)),
     _schedule_change(
-        schedules.DeleteSchedule, audit=Audit("delete_schedule", "DELETE", _SCHEDULE_PATH)
+        schedules.PutSchedule,
+        handler=lambda it, op: it.broker.schedules.serve_put(op.name, op.config, it.principal),
+        audit=Audit("put_schedule", "PUT", _SCHEDULE_PATH),
     ),
-    _schedule(schedules.DescribeSchedule, audit=Audit("get_schedule", "GET", _SCHEDULE_PATH)),
-    _schedule(schedules.ListSchedules, route=Route(lambda op, _: op.slots[0], is_delivery=True)),
-    _users(users.GetUsersVersion),
-    _users(users.WatchUsers),
-    _users(users.WriteUsers, is_write=True),
+    _schedule_change(
+        schedules.DeleteSchedule,
+        handler=lambda it, op: it.broker.schedules.serve_delete(op.name, it.principal),
+        audit=Audit("delete_schedule", "DELETE", _SCHEDULE_PATH),
+    ),
+    _schedule(
+        schedules.DescribeSchedule,
+        handler=lambda it, op: it.broker.schedules.serve_describe(op.name, it.principal),
+        audit=Audit("get_schedule", "GET", _SCHEDULE_PATH),
+    ),
+    _schedule(
+        schedules.ListSchedules,
+        handler=lambda it, op: it.broker.schedules.serve_list(op, it.principal),
+        route=Route(lambda op, _: op.slots[0], is_delivery=True),
+    ),
+    _users(users.GetUsersVersion, handler=lambda it, _: it.broker.user_coordinator.serve_version()),
+    _users(users.WatchUsers, handler=lambda it, op: it.broker.user_coordinator.serve_watch(op)),
+    _users(
+        users.WriteUsers,
+        handler=lambda it, op: it.broker.user_coordinator.serve_write(op.writes),
+        is_write=True,
+    ),
     Row(
         monitoring.ListDiagnoses,
         BY_SLOT,

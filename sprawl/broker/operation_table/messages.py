@@ -149,12 +149,14 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         handler=_pull,
         wait_s=lambda op: op.wait_s,
         permission="consume",
+        is_routine=True,
         audit=Audit("pull", "POST", f"{PATH}:pull"),
     ),
     subscription_row(
         subscriptions.SettleMessages,
         handler=_settle,
         permission="consume",
+        is_routine=True,
         audit=Audit("ack", "POST", f"{PATH}:ack"),
     ),
     _change(

@@ -57,6 +57,8 @@ class Row(Routing[Request], Generic[Request]):
     is_host_only: bool = False
     """Whether, with authentication off, the client must be on its node's host."""
     audit: Audit | None = None
+    is_routine: bool = False
+    """Whether it is message traffic, of which the audit log records only denials."""
     audit_fields: Callable[[Request], Mapping[str, object]] | None = None
     """Makes the leader record a routed change. Without it, only an HTTP request is recorded."""
     preview: Callable[[Execution, Request], Awaitable[Effects]] | None = None

@@ -16,11 +16,9 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.schedules import (
-    DeleteSchedule,
     DescribeSchedule,
     ListSchedules,
     PutSchedule,
-    ScheduleOperation,
     ScheduleStatus,
 )
 from sprawl.broker.operations.router import OperationRouter
@@ -52,7 +50,7 @@ from sprawl.security.principal import Principal
 
 
 class ScheduleAdmin:
-    """``put`` and ``page`` run on the node that gets a request, and ``execute`` on a slot's leader."""
+    """The ``serve_`` methods run on a slot's leader, and the others on the node that gets a request."""
 
     def __init__(
         self,
@@ -121,30 +119,23 @@ class ScheduleAdmin:
         if not (rights.may_publish_any(principal) and any(one.name == name for one in own)):
             raise _not_author_error(principal, name)
 
-    async def execute(self, operation: ScheduleOperation, principal: Principal | None) -> object:
-        """Run an operation with the rights of ``principal``. A change is durable when it returns."""
-        if isinstance(operation, ListSchedules):
-            return self._local_page(operation, principal)
-        self._delivery.require_local_slot(operation.name)
-        if isinstance(operation, PutSchedule):
-            return await self._store(operation.name, operation.config, principal)
-        if (schedule := self._table.by_name.get(operation.name)) is None:
-            detail = f"schedule {operation.name[:64]!r} does not exist"
-            raise NotFound(detail, code="schedule_not_found")
-        match operation:
-            case DescribeSchedule(name):
-                if not _may_see(principal, schedule):
-                    raise rights.forbidden(principal, f"see schedule {name!r}")
-                return _status(schedule)
-            case DeleteSchedule(name):
-                _require_author(principal, schedule)
-                self._table.delete(name)
-                await self._wait_durable()
-                return None
+    def serve_describe(self, name: str, principal: Principal | None) -> ScheduleStatus:
+        """Return a schedule that the caller may see."""
+        if not _may_see(principal, schedule := self._find_local(name)):
+            raise rights.forbidden(principal, f"see schedule {name!r}")
+        return _status(schedule)
 
-    async def _store(
+    async def serve_delete(self, name: str, principal: Principal | None) -> None:
+        """Durably delete one of the caller's schedules."""
+        _require_author(principal, self._find_local(name))
+        self._table.delete(name)
+        await self._wait_durable()
+
+    async def serve_put(
         self, name: str, config: ScheduleConfig, principal: Principal | None
     ) -> tuple[ScheduleStatus, bool]:
+        """Durably store a schedule that ``put`` has validated."""
+        self._delivery.require_local_slot(name)
         rights.require_publish(principal, config.topic)
         if (known := self._table.by_name.get(name)) is not None:
             _require_author(principal, known)
@@ -158,9 +149,10 @@ class ScheduleAdmin:
         await self._wait_durable()
         return _status(schedule), known is None
 
-    def _local_page(
+    def serve_list(
         self, request: ListSchedules, principal: Principal | None
     ) -> list[ScheduleStatus]:
+        """Return the first matching schedules that the caller may see."""
         slots = frozenset(request.slots)
         if not slots <= self._delivery.table.slots:
             raise not_leader_error()
@@ -179,6 +171,12 @@ class ScheduleAdmin:
             replace(one, config=replace(one.config, value=b"", key=None, headers={}))
             for one in found
         ]
+
+    def _find_local(self, name: str) -> Schedule:
+        self._delivery.require_local_slot(name)
+        if (schedule := self._table.by_name.get(name)) is None:
+            raise NotFound(f"schedule {name[:64]!r} does not exist", code="schedule_not_found")
+        return schedule
 
     def _check_topic(self, config: ScheduleConfig) -> None:
         """Raise an error if the topic would reject the message, or could store it twice."""

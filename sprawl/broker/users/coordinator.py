@@ -7,15 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.operations.requests.users import (
-    GetUsersVersion,
-    UserChanges,
-    UserOperation,
-    UsersWritten,
-    UserWrite,
-    WatchUsers,
-    WriteUsers,
-)
+from sprawl.broker.operations.requests.users import UserChanges, UsersWritten, UserWrite, WatchUsers
 from sprawl.broker.pacing import paced
 from sprawl.broker.peers import Peers
 from sprawl.broker.transactions.served_slots import ServedSlots
@@ -51,19 +43,15 @@ class UserCoordinator:
         self._applied_by_node: Final[dict[str, UsersVersion]] = {}
         self._watch_received: Final = asyncio.Event()
 
-    async def execute(self, operation: UserOperation) -> object:
-        """Run an operation. Raises Unavailable unless this node is the coordinator."""
+    async def serve_version(self) -> UsersVersion:
+        """Return the version that includes every completed change."""
         self._slots.require(COORDINATOR_SLOT)
-        match operation:
-            case GetUsersVersion():
-                await self._slots.confirm(COORDINATOR_SLOT, time.monotonic())
-                return self._table.version
-            case WatchUsers():
-                return await self._watch(operation)
-            case WriteUsers(writes):
-                return await self._write(writes)
+        await self._slots.confirm(COORDINATOR_SLOT, time.monotonic())
+        return self._table.version
 
-    async def _watch(self, request: WatchUsers) -> UserChanges:
+    async def serve_watch(self, request: WatchUsers) -> UserChanges:
+        """Wait for a version other than the node's, and return the ranges that differ."""
+        self._slots.require(COORDINATOR_SLOT)
         table = self._table
         self._applied_by_node[request.node_id] = request.version
         self._watch_received.set()
@@ -85,7 +73,9 @@ class UserCoordinator:
                 size += sum(map(len, ranges[index].values()))
         return UserChanges(ranges, table.version)
 
-    async def _write(self, writes: Sequence[UserWrite]) -> UsersWritten | None:
+    async def serve_write(self, writes: Sequence[UserWrite]) -> UsersWritten | None:
+        """Durably replace records, or return None if one differs from its expected value."""
+        self._slots.require(COORDINATOR_SLOT)
         if not writes:
             return UsersWritten(await self._wait_for_nodes(self._table.version))
         if not all(is_user_key(one.key) for one in writes):

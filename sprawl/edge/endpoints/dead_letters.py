@@ -5,6 +5,7 @@ from typing import Final
 
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
+from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
 from sprawl.edge.schemas.effects import Preview
 from sprawl.edge.schemas.explain import (
@@ -82,12 +83,9 @@ def endpoints() -> Iterator[Endpoint]:
         errors=_CHANGE_ERRORS,
         since="0.4.0",
     )
-    yield Endpoint(
-        method="POST",
-        path=f"{one}:retry",
-        name="retry_messages",
+    yield operation_endpoint(
+        "retry_messages",
         summary="Make all messages that wait for a retry due now.",
-        permission="consume",
         handler=subscription_messages.retry,
         request=Nothing,
         responses={200: Retried},
@@ -110,12 +108,9 @@ def endpoints() -> Iterator[Endpoint]:
         errors=("subscription_not_found", "invalid_parameter", "not_available"),
         since="0.4.0",
     )
-    yield Endpoint(
-        method="GET",
-        path=f"{one}/messages/{{id}}",
-        name="explain_delivery",
+    yield operation_endpoint(
+        "explain_delivery",
         summary="Show a message's state in one subscription.",
-        permission="consume",
         handler=messages.explain_delivery,
         responses={200: DeliveryExplanation},
         errors=_LOOKUP_ERRORS,

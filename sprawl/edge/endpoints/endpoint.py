@@ -9,11 +9,8 @@ from sprawl.broker.operation_table.permissions import Permission
 from sprawl.edge.request.call import Handler
 from sprawl.edge.request.problems import ErrorFormat
 from sprawl.edge.schemas.effects import Preview
-from sprawl.limits import (
-    COLD_BODY_BYTES_MAX,
-    PARTITIONS_MAX,
-    TOPICS_PAGE_MAX,
-)
+from sprawl.limits import COLD_BODY_BYTES_MAX, PARTITIONS_MAX, TOPICS_PAGE_MAX
+from sprawl.security.acls import Operation
 
 
 class Parameter(Struct, frozen=True):
@@ -44,6 +41,8 @@ class Endpoint:
         errors: Codes from ``errors.REGISTRY``, besides those that any endpoint can return.
         since: The first release with this method and path. Set it on every new endpoint.
         permission: What the caller needs if authentication is on. None denies everyone.
+        permission_parts: The ACL operations that may replace ``permission``.
+        is_routine: The audit log omits it, because it is message or mirror traffic, or only reads.
         guard: With authentication off, ``local`` allows only clients on the node's own host.
         ports: ``both`` also serves the endpoint on the health port.
         has_preview: The endpoint destroys or stops something, and its handler follows
@@ -66,6 +65,8 @@ class Endpoint:
     since: str = "0.1.0"
     error_format: ErrorFormat = "problem"
     permission: Permission | None = None
+    permission_parts: tuple[Operation, ...] = ()
+    is_routine: bool = False
     guard: Literal["none", "local"] = "none"
     ports: Literal["main", "both"] = "main"
     has_preview: bool = False

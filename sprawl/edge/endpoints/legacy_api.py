@@ -23,6 +23,7 @@ from sprawl.edge.schemas import legacy
 from sprawl.limits import (
     TOPICS_LEGACY_PAGE_MAX,
 )
+from sprawl.security.acls import Operation
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -35,6 +36,7 @@ def endpoints() -> Iterator[Endpoint]:
         legacy.OriginalReceipt,
         permission="publish",
         implementation="native",
+        is_routine=True,
         request=legacy.OriginalPublish,
         errors=("bad_json", "missing_field", *PUBLISH_ERRORS[2:]),
     )
@@ -119,6 +121,7 @@ def endpoints() -> Iterator[Endpoint]:
         "Delete a consumer group.",
         legacy.OriginalGroupDeleted,
         permission="consume",
+        permission_parts=(Operation.DELETE,),
         handler=groups.delete,
         errors=("group_not_found", "group_not_empty"),
     )

@@ -338,6 +338,7 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/tickets",
         name="create_ticket",
+        is_routine=True,
         summary="Issue a short-lived ticket with which a browser can open streams.",
         permission="authenticated",
         handler=credentials.create_ticket,

@@ -12,4 +12,5 @@ def operation_endpoint(audit_name: str, /, **fields: Any) -> Endpoint:
     assert row.audit is not None
     fields.setdefault("has_preview", row.preview is not None)
     fields["guard"] = "local" if row.is_host_only else "none"
+    fields |= {"permission_parts": row.permission_parts, "is_routine": row.is_routine}
     return Endpoint(**row.audit._asdict() | fields, permission=row.permission)

@@ -43,6 +43,7 @@ def endpoints() -> Iterator[Endpoint]:
             "Forecast this node's use of a resource for each minute of the next hour.",
             legacy.Prediction,
             permission="monitor",
+            is_routine=True,
             handler=predictor.predictions,
             request=legacy.Predict if method == "POST" else None,
             parameters=(Parameter("resource", _Resource, "The resource to forecast."),),
@@ -84,6 +85,7 @@ def endpoints() -> Iterator[Endpoint]:
             "List load anomalies, newest first.",
             legacy.Anomalies,
             permission="monitor",
+            is_routine=True,
             handler=predictor.anomalies,
         )
     for path, name in (("/ai", "ai"), ("/api/v1/ai", "api_v1_ai")):

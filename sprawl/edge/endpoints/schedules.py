@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 
 from sprawl.edge.endpoints.endpoint import PAGE, Endpoint, Parameter
+from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas.schedules import Schedule, SchedulePage, ScheduleRequest
 from sprawl.edge.v1 import schedules
 
 
 def endpoints() -> Iterator[Endpoint]:
     """Yield this module's rows of the endpoint table."""
-    one = "/v1/schedules/{schedule}"
     yield Endpoint(
         method="GET",
         path="/v1/schedules",
@@ -22,12 +22,9 @@ def endpoints() -> Iterator[Endpoint]:
         errors=("invalid_parameter", "older_version"),
         since="0.3.0",
     )
-    yield Endpoint(
-        method="PUT",
-        path=one,
-        name="put_schedule",
+    yield operation_endpoint(
+        "put_schedule",
         summary="Create or replace a schedule, which publishes a message at recurring times.",
-        permission="publish",
         handler=schedules.put,
         request=ScheduleRequest,
         responses={200: Schedule, 201: Schedule},
@@ -45,23 +42,17 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         since="0.3.0",
     )
-    yield Endpoint(
-        method="GET",
-        path=one,
-        name="get_schedule",
+    yield operation_endpoint(
+        "get_schedule",
         summary="Show a schedule, its next occurrence and its last error.",
-        permission="authenticated",
         handler=schedules.get,
         responses={200: Schedule},
         errors=("invalid_parameter", "older_version", "schedule_not_found"),
         since="0.3.0",
     )
-    yield Endpoint(
-        method="DELETE",
-        path=one,
-        name="delete_schedule",
+    yield operation_endpoint(
+        "delete_schedule",
         summary="Delete a schedule.",
-        permission="publish",
         handler=schedules.delete,
         responses={204: None},
         errors=("invalid_parameter", "older_version", "schedule_not_found"),

@@ -238,6 +238,7 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path=stream,
         name="publish",
+        is_routine=True,
         summary="Publish one message (raw) or a batch (JSON, NDJSON, RecordBatch v2), or import into a mirror.",
         permission="publish",
         implementation="native",

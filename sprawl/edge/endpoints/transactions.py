@@ -22,6 +22,7 @@ def endpoints() -> Iterator[Endpoint]:
         method="POST",
         path="/v1/transactions",
         name="publish_transaction",
+        is_routine=True,
         summary="Publish messages to any topics and partitions, all or none.",
         permission="publish",
         handler=transactions.publish,

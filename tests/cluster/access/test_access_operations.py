@@ -490,3 +490,13 @@ def test_endpoints_agree_with_the_rows_of_their_operations():
                 endpoint.guard == "local",
             )
             assert is_audited(endpoint) or row.audit_fields is None
+
+
+def test_only_message_traffic_and_reads_are_left_out_of_the_audit_log():
+    changes = (one for one in ENDPOINTS if one.method not in ("GET", "HEAD"))
+    assert {one.name for one in changes if not is_audited(one)} == {
+        *("publish", "original_publish", "pull", "ack", "nack", "extend", "term"),
+        *("publish_transaction", "put_reply", "receive_reply"),
+        *("post_ai_predictions", "post_ai_anomalies", "create_ticket"),
+        *("report_mirrors", "put_mirror_offsets"),
+    }

@@ -49,6 +49,3 @@ class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True, omit_d
     limit: Annotated[int, Meta(ge=1)]
     topic: str = ""
     author: str = ""
-
-
-ScheduleOperation = PutSchedule | DescribeSchedule | DeleteSchedule | ListSchedules

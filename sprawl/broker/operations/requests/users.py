@@ -46,6 +46,3 @@ class WriteUsers(Operation[UsersWritten | None], tag=93, frozen=True):
     """Replace user records. If one differs from the expected value, do nothing and return None."""
 
     writes: list[UserWrite]
-
-
-UserOperation = GetUsersVersion | WatchUsers | WriteUsers
