@@ -34,7 +34,7 @@ from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
 from sprawl.edge.transport.asgi import AsgiServer
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn, Watcher
+from sprawl.edge.transport.interfaces import Connection, Listener, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
@@ -71,7 +71,7 @@ class Dispatcher:
         self._loop = loop
         self._date_header_cache = DateCache()
         self._request_ids = request_ids(broker.view.node_id)
-        self._watcher: Watcher | None = None
+        self._watcher: Listener | None = None
         self._websockets: dict[WebSocket, WebSocketApplication] = {}
         self._input_budget = InputBudget()
         self._is_draining = False
@@ -89,7 +89,7 @@ class Dispatcher:
             broker.atomic_publisher, reject=partial(self._reject, closes=False), now_ns=self._now_ns
         )
 
-    def attach(self, watcher: Watcher) -> None:
+    def attach(self, watcher: Listener) -> None:
         """Provide the reader notifications that topic WebSockets need."""
         self._watcher = watcher
 

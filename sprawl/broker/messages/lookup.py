@@ -113,26 +113,9 @@ def incomplete_search_error() -> Unavailable:
 
 
 async def await_message(
-    engine: Engine,
-    disk: DiskWaits,
-    message_id: str,
-    principal: Principal | None = None,
-    search: KeySearch | None = None,
-    scope: SearchScope | None = None,
-    *,
-    includes_uncommitted: bool = False,
+    engine: Engine, find: Callable[[], Awaitable[FoundMessage]]
 ) -> FoundMessage:
-    """Call ``find_message``, retrying for half a second in case replication is lagging."""
-    find = partial(
-        find_message,
-        engine,
-        disk,
-        message_id,
-        principal,
-        search,
-        scope,
-        includes_uncommitted=includes_uncommitted,
-    )
+    """Run a lookup by ``find_message``, retrying for half a second in case replication is lagging."""
     for wait_s in _RETRY_DELAYS_S:
         is_current = engine.has_all_metadata
         try:

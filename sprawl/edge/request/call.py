@@ -12,7 +12,7 @@ from starlette.responses import Response
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message
+from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message, find_message
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operation_table.execution import execute, preview
 from sprawl.broker.operation_table.row import Execution
@@ -114,6 +114,11 @@ class Call(Struct, kw_only=True):
         return None if self.guard is None else self.guard.principal
 
     @property
+    def caller(self) -> Caller:
+        """The caller with its address, for an operation."""
+        return Caller(self.principal, self.peer)
+
+    @property
     def broker(self) -> LocalBroker:
         """The node's services."""
         return self.context.broker
@@ -130,7 +135,7 @@ class Call(Struct, kw_only=True):
 
     def execution(self) -> Execution:
         """Return the context in which an operation runs for this client."""
-        return Execution(self.broker, Caller(self.principal, self.peer), warnings=self.warnings)
+        return Execution(self.broker, self.caller, warnings=self.warnings)
 
     async def run(self, operation: Operation[Result]) -> Result:
         """Authorize and run an operation on this node, to which the engine routed the request."""
@@ -156,16 +161,13 @@ class Call(Struct, kw_only=True):
         *,
         includes_uncommitted: bool = False,
     ) -> FoundMessage:
-        """Find a message that the caller may read. Raises as ``await_message`` does."""
+        """Find a message that the caller may read. Raises as ``lookup.find_message`` does."""
         search = partial(self.broker.search.find_newest, patterns=scope.patterns if scope else None)
+        find = partial(
+            find_message, self.engine, self.broker.disk_waits, message_id, self.principal
+        )
         return await await_message(
-            self.engine,
-            self.broker.disk_waits,
-            message_id,
-            self.principal,
-            search,
-            scope,
-            includes_uncommitted=includes_uncommitted,
+            self.engine, partial(find, search, scope, includes_uncommitted=includes_uncommitted)
         )
 
 

@@ -14,7 +14,7 @@ from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerId
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
 from sprawl.delivery.rpc.messages import Form, Verb
 from sprawl.delivery.subscriptions.consumer import PulledBatch
-from sprawl.edge.request.json_body import convert
+from sprawl.edge.request.json_body import convert, parse
 from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 from sprawl.security.principal import Principal
@@ -104,6 +104,15 @@ def _topic_field(topics: tuple[str, ...]) -> bytes:
     if len(topics) != 1 or "*" in topics[0] or ">" in topics[0]:
         return b""
     return b',"topic":' + orjson.dumps(topics[0])
+
+
+def parse_command(message: bytes, names: str) -> tuple[str, object]:
+    """Return the name and value of a WebSocket command. The error lists the valid ``names``."""
+    command = parse(message)
+    if not isinstance(command, dict) or len(command) != 1:
+        detail = f"a command must be an object with exactly one field: {names}"
+        raise InvalidRequest(detail, code="invalid_member")
+    return command.popitem()
 
 
 def grant_credit(credit: Credit, value: object) -> None:

@@ -43,11 +43,9 @@ class QuotaUsage(TypedDict):
     stored_bytes: Count
 
 
-class Caller(TypedDict):
-    """The caller's rights. If `authentication` is off, `name` is null and `admin` is true."""
+class Rights(TypedDict):
+    """The rights and quotas of a credential."""
 
-    authentication: bool
-    name: str | None
     admin: bool
     monitor: bool
     publish: list[str]
@@ -56,8 +54,15 @@ class Caller(TypedDict):
     describe: list[str]
     manage: list[str]
     subscriptions: list[str]
-    acls: list[dict[str, str]]
     quotas: Quotas
+
+
+class Caller(Rights):
+    """The caller's rights. If `authentication` is off, `name` is null and `admin` is true."""
+
+    authentication: bool
+    name: str | None
+    acls: list[dict[str, str]]
     usage: QuotaUsage | None
     expires: Time | None
     kafka_address: str | None

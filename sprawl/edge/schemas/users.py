@@ -4,7 +4,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from sprawl.edge.schemas.credentials import Quotas, QuotaUsage
+from sprawl.edge.schemas.credentials import QuotaUsage, Rights
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import COLD_BODY_BYTES_MAX, TOPIC_BYTES_MAX, TTL_S_MAX
@@ -77,22 +77,13 @@ class UserImport(Struct, forbid_unknown_fields=True):
     rules: Annotated[str, Meta(max_length=COLD_BODY_BYTES_MAX)] = ""
 
 
-class UserSummary(TypedDict):
+class UserSummary(Rights):
     """A user without its secrets. With `source` `both`, the auth file overrides an imported copy."""
 
     name: str
     source: Literal["cluster", "file", "both"]
     kind: Literal["token", "password", "certificate", "none"]
     status: Literal["active", "expiring", "expired"]
-    admin: bool
-    monitor: bool
-    publish: list[str]
-    read: list[str]
-    fetch: list[str]
-    describe: list[str]
-    manage: list[str]
-    subscriptions: list[str]
-    quotas: Quotas
     token_id: str | None
     scram: list[str]
     acls_count: Count

@@ -19,8 +19,8 @@ from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.acks import Acks, Applied
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions.consumer import STALLED_CONSUMER_MESSAGE
-from sprawl.edge.request.consumer_requests import ack_command, grant_credit
-from sprawl.edge.request.json_body import convert, parse, unknown_field
+from sprawl.edge.request.consumer_requests import ack_command, grant_credit, parse_command
+from sprawl.edge.request.json_body import convert, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS
 from sprawl.edge.transport.interfaces import Spawn
 from sprawl.edge.transport.websocket import WebSocket
@@ -34,6 +34,7 @@ from sprawl.limits import (
 
 _BATCH_BYTES_MAX: Final = 256 * 1024
 _BATCH_MESSAGES_MAX: Final = 1_000
+_COMMAND_NAMES: Final = ", ".join(("credit", *ACK_REQUESTS))
 _INTERNAL_ERROR: Final = 1011
 _SERVICE_RESTART: Final = 1012
 _TRY_AGAIN_LATER: Final = 1013
@@ -170,13 +171,7 @@ class SubscriptionSocket:
             return error
 
     def _apply(self, message: bytes) -> Applied | None:
-        command = parse(message)
-        if not isinstance(command, dict) or len(command) != 1:
-            raise InvalidRequest(
-                f"a command must be an object with exactly one field: credit, {', '.join(ACK_REQUESTS)}",
-                code="invalid_member",
-            )
-        ((name, value),) = command.items()
+        name, value = parse_command(message, _COMMAND_NAMES)
         if name == "credit":
             grant_credit(self._credit, value)
             self._update_flow()

@@ -20,9 +20,9 @@ import orjson
 from sprawl._native import Credit
 from sprawl.broker.engine import Engine, Reader
 from sprawl.client.http import Connection, Request, Response
-from sprawl.edge.request.consumer_requests import grant_credit
-from sprawl.edge.request.json_body import parse, unknown_field
-from sprawl.edge.transport.interfaces import Guard, Watcher
+from sprawl.edge.request.consumer_requests import grant_credit, parse_command
+from sprawl.edge.request.json_body import unknown_field
+from sprawl.edge.transport.interfaces import Guard, Listener
 from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
@@ -54,7 +54,7 @@ class TopicSocket:
         topic: str,
         peer: tuple[str, int],
         *,
-        watcher: Watcher,
+        watcher: Listener,
         connect: Connect,
         call_soon: Callable[[Callable[[], None]], object],
         now_ns: Callable[[], int],
@@ -144,13 +144,7 @@ class TopicSocket:
             self._loopback.close()
 
     def _execute(self, message: bytes) -> None:
-        command = parse(message)
-        if not isinstance(command, dict) or len(command) != 1:
-            raise InvalidRequest(
-                "a command must be an object with exactly one field: credit or publish",
-                code="invalid_member",
-            )
-        ((name, value),) = command.items()
+        name, value = parse_command(message, "credit or publish")
         if name == "credit":
             grant_credit(self._credit, value)
             self._deliver_batch()

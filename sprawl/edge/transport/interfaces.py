@@ -6,18 +6,14 @@ path) to a ``RequestHandler``, one at a time per connection: the next pipelined 
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any, Protocol
+from typing import Protocol
 
-from sprawl._native import LoadedRecords, Page, Reader, RecordRead
-from sprawl.cluster.reads.interfaces import Listener as ReadListener
+from sprawl._hot.listener import Listener as Listener  # noqa: PLC0414 - exported
+from sprawl.cluster.forward.sink import Sink
+from sprawl.delivery.push.endpoint import Spawn as Spawn  # noqa: PLC0414 - exported
 from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.errors import SprawlError
-from sprawl.native_types import ReadRequest
 from sprawl.security.principal import Principal
-
-Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
-"""Starts a named task under the node's supervision."""
 
 
 class ParsedRequest(Protocol):
@@ -176,25 +172,6 @@ class RequestHandler(Protocol):
         """Handle end of input during a request. The client has half-closed or disconnected."""
 
 
-class Sink(Protocol):
-    """Receives the remote node's side of a forwarded stream."""
-
-    def fed(self, data: bytes) -> None:
-        """Process the next response bytes."""
-
-    def ended(self, unseen: int) -> None:
-        """Handle a clean close. The remote node did not process the last ``unseen`` bytes sent."""
-
-    def cut(self, unseen: int) -> None:
-        """Handle a broken stream. The last ``unseen`` bytes sent are known not to have arrived."""
-
-    def write_paused(self) -> None:
-        """Stop sending, because the remote node applies backpressure."""
-
-    def write_resumed(self) -> None:
-        """Resume sending to the remote node."""
-
-
 class Stream(Protocol):
     """A byte stream that forwards one client's requests to another node."""
 
@@ -223,127 +200,8 @@ class OpenStream(Protocol):
         """Open a stream for the client at ``address``. ``hops`` is the hop count on arrival."""
 
 
-class Watcher(Protocol):
-    """Notifies readers of new messages, and writers when their data is durable."""
-
-    def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Call ``callback`` once in each event loop iteration in which the reader has new data."""
-
-    def suspend(self, reader: object) -> None:
-        """Suspend the reader's notifications until ``resume``. Ignores unwatched readers."""
-
-    def resume(self, reader: object) -> None:
-        """Resume the reader's notifications."""
-
-    def unwatch(self, reader: object) -> None:
-        """Stop notifying the reader. Ignores unwatched readers."""
-
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Start the disk read that the reader needs. Return False if it needs none.
-
-        If a read was started, ``callback`` receives True if it succeeds.
-        """
-
-    def when_synced(
-        self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
-    ) -> None:
-        """Call ``callback(True)`` once commit sequence ``mark`` is durable, in registration order.
-
-        Calls it with False if leadership changes or the publish timeout passes, leaving the outcome
-        unknown. ``is_patient`` disables the timeout.
-        """
-
-
-class Listener(Watcher, ReadListener, Protocol):
-    """The compiled side of one listening port."""
-
-    @property
-    def factory(self) -> Callable[[], asyncio.Protocol]:
-        """The asyncio protocol factory for new connections."""
-
-    def use_disk(
-        self,
-        wake_committer: Callable[[], None],
-        read_disk: Callable[
-            [ReadRequest | RecordRead, Callable[[Page | LoadedRecords | None], None]], None
-        ],
-    ) -> None:
-        """Attach the disk tier's callbacks for committing pending writes and reading pages."""
-
-    def pattern_readers(self) -> dict[str, Reader]:
-        """Return one open stream or waiting read for each pattern that is being read."""
-
-    def use_key_lookups(self, start: Callable[[], None]) -> None:
-        """Add a callback that starts the lookups or checks of idempotency keys."""
-
-    def after_key_lookup(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` when the next lookup of idempotency keys has finished."""
-
-    def key_lookup_finished(self) -> None:
-        """Retry the publishes that wait for a lookup of idempotency keys."""
-
-    def use_reserve(self, take: Callable[[asyncio.Transport], None]) -> None:
-        """Pass connections that exceed the limits to ``take`` instead of rejecting them."""
-
-    def use_client_address(self, client_address: Callable[[str, int], str]) -> None:
-        """Identify each direct client by ``client_address(socket_address, now_ns)``."""
-
-    def use_trusted_proxies(self, is_trusted_proxy: Callable[[str], bool]) -> None:
-        """Use ``X-Forwarded-For`` on the connections for which ``is_trusted_proxy(socket_address)``."""
-
-    def use_guards(self, new_guard: Callable[..., Guard | None]) -> None:
-        """Restrict connections. ``new_guard`` has the signature of ``GuardFactory.new_guard``."""
-
-    def use_forwarder(self, open_stream: OpenStream) -> None:
-        """Set the function that opens forwarding streams to other nodes."""
-
-    @property
-    def open_stream(self) -> OpenStream | None:
-        """The function set by ``use_forwarder``, or None until the node has a cluster."""
-
-    def schedule_tick(self) -> None:
-        """End the current tick soon, to commit and deliver what another listener has appended."""
-
-    def synced(self, end_lsn: int, mark: int) -> None:
-        """Report an fsync up to log position ``end_lsn`` and commit sequence ``mark``.
-
-        Releases the responses and readers that were waiting for those writes.
-        """
-
-    def on_replicated(self, woken: list[int]) -> None:
-        """Handle replication progress: send unblocked responses and wake readers.
-
-        ``woken`` lists the partitions that have newly readable messages.
-        """
-
-    def fail_pending_commits(self) -> None:
-        """Fail all requests that are waiting for durability, with an unknown outcome."""
-
-    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
-        """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
-
-    def histograms(self) -> dict[str, tuple[list[int], int]]:
-        """Return the latency of each stage as power-of-two bucket counts and a sum in ns."""
-
-    @property
-    def connections_count(self) -> int:
-        """The number of open connections, including forwarded ones."""
-
-    def tick(self) -> None:
-        """Run periodic work: heartbeats, long-poll timeouts and slow-request deadlines."""
-
-    def drain(self) -> None:
-        """Close idle connections now and busy ones after their current response.
-
-        Long polls and streams end with the messages they already have.
-        """
-
-    def abort(self) -> None:
-        """Close all connections immediately."""
-
-
 class NewListener(Protocol):
-    """The constructor of ``sprawl._hot.listener.Listener``.
+    """The constructor of ``Listener``, with the node's clock already bound.
 
     ``caps`` admits and counts connections. If ``is_hot`` is false, as on the health port,
     no request is served natively.

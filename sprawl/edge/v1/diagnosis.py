@@ -4,7 +4,6 @@ from msgspec.structs import asdict
 from starlette.responses import Response
 
 from sprawl.broker.diagnosis.workers import WorkerStatus, list_workers
-from sprawl.broker.operations.requests.base import Caller
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.schemas.diagnosis import Worker, Workers
@@ -13,7 +12,7 @@ from sprawl.limits import WORKER_MESSAGES_LISTED_MAX
 
 async def page(call: Call) -> Response:
     """Return one page of the warnings about the subscriptions that the caller may see."""
-    caller, after = Caller(call.principal, call.peer), call.query.get("page_token", "")
+    caller, after = call.caller, call.query.get("page_token", "")
     found = await call.broker.diagnoses.cluster_page(caller, after)
     listed = [{"subscription": name, **asdict(one)} for name, one in found.warnings.items()]
     return json_response(

@@ -14,7 +14,6 @@ from sprawl.broker.groups.report import (
     PartitionReport,
     report_with_assignments,
 )
-from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import GroupEntry, ListGroups
 from sprawl.delivery.groups.offsets import group_not_found, group_subscription_name
 from sprawl.edge.request.call import Call
@@ -40,7 +39,7 @@ async def page(call: Call) -> Response:
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
     listing = call.broker.group_listing
     if leader_of < 0:
-        found = await listing.cluster_page(Caller(call.principal, call.peer), prefix, token, limit)
+        found = await listing.cluster_page(call.caller, prefix, token, limit)
     else:
         found = await listing.local_page(
             call.principal, ListGroups(leader_of, prefix, token, limit)
@@ -57,7 +56,7 @@ async def diagnoses(call: Call) -> Response:
     """Return one page of the warnings about the groups that the caller may see."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     require_feature(call.view.cluster, Feature.GROUP_DIAGNOSES, "diagnosing consumer groups")
-    caller, token = Caller(call.principal, call.peer), call.query.get("page_token", "")
+    caller, token = call.caller, call.query.get("page_token", "")
     found = await call.broker.group_listing.cluster_page(caller, "", token, limit, only_stuck=True)
     listed = [
         {"group": one.name, **structs.asdict(one.diagnosis)}

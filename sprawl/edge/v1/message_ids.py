@@ -5,12 +5,14 @@ promotion cannot be undone, so it is rejected unless the caller can have meant o
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from sprawl.broker.explain.message import find_subscription
 from sprawl.broker.messages.lookup import (
     SearchScope,
     await_message,
+    find_message,
     is_valid_key,
     message_not_found,
     parse_message_id,
@@ -65,15 +67,15 @@ def subscription_not_found(name: str) -> NotFound:
 async def find_candidates(call: Call, scope: SearchScope) -> list[KeyMatch]:
     """Return the stored messages that the id matches, newest first. All are in one topic.
 
-    Raises Conflict if it matches in several topics, and otherwise as ``await_message`` does.
+    Raises Conflict if it matches in several topics, and otherwise as ``find_message`` does.
     """
     message_id, matches = call.path["id"], []
     missing = message_not_found(message_id)
     if parse_message_id(message_id) is not None:
+        engine, disk = call.engine, call.broker.disk_waits
+        find = partial(find_message, engine, disk, message_id, call.principal, _no_match, scope)
         try:
-            found = await await_message(
-                call.engine, call.broker.disk_waits, message_id, call.principal, _no_match, scope
-            )
+            found = await await_message(engine, find)
         except NotFound as error:
             missing = error
         else:

@@ -9,7 +9,6 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.effects.schedules import preview_schedule_delete
-from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.schedules import (
     DeleteSchedule,
     DescribeSchedule,
@@ -33,19 +32,19 @@ from sprawl.limits import TOPICS_PAGE_MAX
 async def put(call: Call) -> Response:
     """Create (201) or replace (200) a schedule."""
     name, config = _name(call), _read_config(call.body)
-    status, is_new = await call.broker.schedules.put(_caller(call), name, config)
+    status, is_new = await call.broker.schedules.put(call.caller, name, config)
     return json_response(_details(status), 201 if is_new else 200)
 
 
 async def get(call: Call) -> Response:
     """Return a schedule and its progress."""
-    status = await call.broker.operations.run(DescribeSchedule(_name(call)), _caller(call))
+    status = await call.broker.operations.run(DescribeSchedule(_name(call)), call.caller)
     return json_response(_details(status))
 
 
 async def delete(call: Call) -> Response:
     """Delete a schedule. The messages that it has published remain."""
-    name, caller = _name(call), _caller(call)
+    name, caller = _name(call), call.caller
     effects = await preview_schedule_delete(call.broker, name)
     if is_dry_run(call):
         await call.broker.schedules.check_delete(caller, name)
@@ -58,17 +57,13 @@ async def page(call: Call) -> Response:
     """Return one page of schedules, ordered by name."""
     limit = integer(call.query, "limit", TOPICS_PAGE_MAX, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    found, next_token = await call.broker.schedules.page(_caller(call), prefix, token, limit)
+    found, next_token = await call.broker.schedules.page(call.caller, prefix, token, limit)
     return json_response({"schedules": list(map(_summary, found)), "next_page_token": next_token})
 
 
 def _name(call: Call) -> str:
     check_name(call.path["schedule"], "schedule")
     return call.path["schedule"]
-
-
-def _caller(call: Call) -> Caller:
-    return Caller(call.principal, call.peer)
 
 
 def _read_config(body: bytes) -> ScheduleConfig:

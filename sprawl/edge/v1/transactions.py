@@ -6,7 +6,6 @@ from typing import Final
 from starlette.responses import Response
 
 from sprawl.broker.effects.messages import preview_abort
-from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.transactions import TransactionDescription
 from sprawl.broker.transactions.access import may_describe_id
 from sprawl.edge.request.call import Call
@@ -37,7 +36,7 @@ async def publish(call: Call) -> Response:
     result = await call.broker.atomic_publisher.submit(
         call.take_body(),
         _idempotency_key(call),
-        Caller(call.principal, call.peer),
+        call.caller,
         call.headers.get("prefer", ""),
     )
     status, headers = (200, {"Sprawl-Duplicate": "true"}) if result.is_duplicate else (201, None)
