@@ -65,7 +65,12 @@ def test_one_node_frees_finished_jobs_between_pending_ones(nodes):
     assert set(jobs.pending) <= set(jobs.read())
     jobs.run(2 * DISK_MIB * MIB, pending_count=10)
     jobs.finish_pending()
-    until(lambda: not message_count(node, "jobs"), "the last jobs are removed")
+
+    def is_empty():
+        # Requests for statistics reread the ranges that had delayed jobs before the crash.
+        return not ask(node, "/v1/subscriptions/jobs")["backlog"] + message_count(node, "jobs")
+
+    until(is_empty, "the last jobs are removed")
     until_small(node, jobs)
 
 
