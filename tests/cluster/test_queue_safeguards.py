@@ -208,7 +208,7 @@ def test_a_retry_beyond_the_retention_is_diagnosed(node):
     ("change", "warning"),
     [
         ({"hold_retention": False}, "retention count of 5 messages deletes 15"),
-        ({"filter": TENANT}, "backlog of 20"),
+        ({"filter": TENANT}, "filter skips up to 20 unread"),
         ({"on_full": "drop_oldest", "max_in_flight": 3, "order": "none"}, "drops up to 17"),
         ({"idle_expiry_s": 600}, "idle_expiry_s"),
     ],

@@ -1,6 +1,7 @@
 """``sprawlctl`` shows what a change destroys or stops, on one node and on four."""
 
 import json
+import subprocess
 from contextlib import closing
 
 import httpx
@@ -42,8 +43,9 @@ class Operator:
     def run(self, *command):
         return ctl_at(self.node.url, *command, "--token", self.admin.token)
 
-    def on_terminal(self, *command):
-        return sprawlctl_on_terminal(*command, "-n", self.node.url, "--token", self.admin.token)
+    def on_terminal(self, *command, stderr=None):
+        target = "-n", self.node.url, "--token", self.admin.token
+        return sprawlctl_on_terminal(*command, *target, stderr=stderr)
 
     def check(self, command, expected, is_applied, *, on_terminal):
         """Preview a command and then apply it. On a terminal, decline it first."""
@@ -168,6 +170,26 @@ def test_there_is_no_question_without_effects_or_with_yes(operator):
     assert "skips 3 unread messages" in terminal.text
 
 
+def test_a_script_that_discards_stderr_does_not_hang_at_a_question(operator):
+    operator.api("PUT", "topics/silent")
+    operator.add_jobs("silent", 3)
+    command = "subscription", "create", "silent", "silent"
+    with operator.on_terminal(*command, stderr=subprocess.DEVNULL) as terminal:
+        assert terminal.wait() == 0
+    assert operator.api("GET", "subscriptions/silent")["backlog"] == 0
+
+
+def test_a_limit_counts_the_stored_messages_of_a_topic_without_consumers(operator):
+    operator.api("PUT", "topics/archive")
+    operator.add_jobs("archive", 10)
+    operator.check(
+        ("topic", "edit", "archive", "--retention-count", "1"),
+        "count of 1 message deletes 9 stored messages of topic archive now",
+        lambda: operator.api("GET", "topics/archive")["messages"] == 1,
+        on_terminal=True,
+    )
+
+
 def test_a_deletion_needs_yes_in_a_script_and_warns(operator):
     operator.api("PUT", "subscriptions/doomed", topics=["doomed"])
     operator.add_jobs("doomed", 3)
@@ -196,4 +218,4 @@ def test_effects_on_an_unreachable_node_are_unknown_and_block_no_revocation(tmp_
         next(one for one in operator.cluster if one.name not in needed).kill()
         done = operator.run("token", "revoke", "leaked")
         assert (done.returncode, login_status(operator.node, token)) == (0, 401)
-        assert "the effect on schedules is unknown" in done.stderr
+        assert "the effect on schedules is unknown" in done.stderr, done.stderr

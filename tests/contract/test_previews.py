@@ -339,6 +339,8 @@ def test_counts_follow_acknowledgements_filters_and_holds(world):
         "size of 10 bytes deletes about 3"
         in preview("PUT", f"topics/{name}", retention={"bytes": 10})[0]
     )
+    (expiry,) = preview("PATCH", f"subscriptions/{name}", idle_expiry_s=5)
+    assert expiry.endswith("after 5s without a consumer even though it has 3 unread messages")
     world.ok("PATCH", "subscriptions/NAME", hold_retention=True)
     assert preview("PUT", f"topics/{name}", retention={"count": 1}) == []
     beyond = world.post(f"subscriptions/{name}:seek?dry_run=true", json={"from": "offset:99"})

@@ -122,6 +122,24 @@ class TopicBacklogs:
             )
         return found
 
+    @property
+    def has_consumers(self) -> bool:
+        """Whether a subscription or a group is known to read the topic."""
+        claims = (claim for one in self.claims for claim in one.claims)
+        return bool(self.subscriptions) or any(claim.kind == "group" for claim in claims)
+
+    def count_stored(self, below: Mapping[int, int]) -> int:
+        """Return the number of stored messages below an offset by partition."""
+        return sum(
+            min(max(below.get(one["partition"], 0) - one["low_offset"], 0), one["records"])
+            for one in self.topic["partitions"]
+        )
+
+    @property
+    def may_describe_topic(self) -> bool:
+        """Whether the caller may see how many messages the topic has."""
+        return rights.may_describe(self._principal, self.topic["name"])
+
     async def describe_subscriptions(self) -> Mapping[str, TopicBacklog]:
         """Ask the subscriptions' owners for their backlogs and delays. Raises Unavailable."""
         if self._described is None:

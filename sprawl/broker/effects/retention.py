@@ -45,6 +45,11 @@ async def add_retention_effects(
         below = {number: min(offset, held.get(number, offset)) for number, offset in below.items()}
         if any(offset < below.get(number, 0) for number, offset in postponed.items()):
             when = "if they are still unread when the pending delays and transactions end"
+        if not backlogs.has_consumers:
+            # Such a topic, a dead-letter topic for example, has no record of what was read.
+            if stored := Count(backlogs.count_stored(below), "about" if is_estimate else ""):
+                effects.add(_stored_effect(backlogs, limit, stored, when))
+            return bool(stored)
         found = await backlogs.count(below, is_estimate=is_estimate)
         for one in found:
             text = f"{limit} deletes {one.count.of('unread message')} {_whose(one)} {when}"
@@ -77,6 +82,13 @@ async def add_retention_effects(
         effects.add(one.subject.effect("delete", text))
     if limits.age_s or limits.count_max or limits.bytes_max:
         await _add_delay_effects(broker, backlogs, limits, effects, released_hold)
+
+
+def _stored_effect(backlogs: TopicBacklogs, limit: str, stored: Count, when: str) -> Effect:
+    subject = Subject("topic", backlogs.topic["name"])
+    count = stored if backlogs.may_describe_topic else None
+    messages = "stored messages" if count is None else count.of("stored message")
+    return subject.effect("delete", f"{limit} deletes {messages} of {subject} {when}", count)
 
 
 def _first_offsets(backlogs: TopicBacklogs, selects: Callable[[Claim], bool]) -> dict[int, int]:

@@ -208,19 +208,14 @@ def _edit_effects(
 ) -> Iterator[Effect]:
     """Yield an effect for each changed setting that discards part of the backlog."""
     if stats.backlog and set(new.headers) - set(old.headers):
-        text = (
-            f"the new filter skips the messages in the backlog of {stats.backlog} that do not match"
-        )
-        yield subject.effect("skip", text, Count(stats.backlog, "up to"))
-    if (
-        stats.states.delayed
-        and new.idle_expiry_s
-        and not 0 < old.idle_expiry_s <= new.idle_expiry_s
-    ):
-        count = Count(stats.states.delayed)
+        count = Count(stats.backlog, "up to")
+        text = f"the new filter skips {count.of('unread message')} of {subject}"
+        yield subject.effect("skip", text, count)
+    if stats.backlog and new.idle_expiry_s and not 0 < old.idle_expiry_s <= new.idle_expiry_s:
+        count = Count(stats.backlog, _backlog_qualifier(old, stats))
         text = (
             f"idle_expiry_s deletes {subject} after {format_seconds(new.idle_expiry_s)} without "
-            f"a consumer even though it has {count.of('delayed message')}"
+            f"a consumer even though it has {count.of('unread message')}"
         )
         yield subject.effect("stop", text, count)
     kept = _backlog_max(new)

@@ -61,7 +61,7 @@ async def preview_topic_delete(
             one for one, it in backlogs.subscriptions.items() if name in it.topics
         ):
             subject = backlogs.subject_of(subscription)
-            text = f"{subject} receives nothing from topic {name} until that exists again"
+            text = f"{subject} receives nothing from topic {name} until the topic exists again"
             effects.add(subject.effect("stop", text))
     await add_topic_schedule_effects(broker, principal, name, effects)
     return effects

@@ -47,12 +47,12 @@ class Terminal:
 
 
 @contextmanager
-def sprawlctl_on_terminal(*arguments: str) -> Iterator[Terminal]:
-    """Run ``sprawlctl`` with all three standard streams on a terminal of 100 columns."""
+def sprawlctl_on_terminal(*arguments: str, stderr: int | None = None) -> Iterator[Terminal]:
+    """Run ``sprawlctl`` on a terminal of 100 columns. ``stderr`` redirects that stream."""
     controller, device = pty.openpty()
     with subprocess.Popen(
         [sys.executable, "-m", "sprawl.cli.ctl", *arguments],
-        stdin=device, stdout=device, stderr=device,
+        stdin=device, stdout=device, stderr=device if stderr is None else stderr,
         env=os.environ | {"COLUMNS": "100"}, start_new_session=True,
     ) as process:  # fmt: skip
         os.close(device)

@@ -8,6 +8,7 @@ from typing import Any
 import click
 import msgspec
 
+from sprawl.cli.ctl.admin.cluster_previews import preview_loss, preview_removal
 from sprawl.cli.ctl.admin.cluster_upgrade import upgrade
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
@@ -15,7 +16,6 @@ from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_optio
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
     drop_preview_fields,
-    preview,
     print_preview,
 )
 from sprawl.cli.ctl.common.responses import Member, list_field, member_objects, members, read
@@ -101,7 +101,7 @@ def remove(
     async def work() -> int:
         async with Client(nodes) as client:
             path = f"/v1/cluster/members/{node_id}:remove{'?force=true' if is_forced else ''}"
-            find_effects = partial(preview, client, "POST", path)
+            find_effects = partial(preview_removal, client, path, node_id, is_forced=is_forced)
             if dry_run:
                 _print_request_preview({"node_id": node_id}, await find_effects(), output)
                 return exits.OK
@@ -156,7 +156,7 @@ def accept_data_loss(yes: bool, dry_run: bool, nodes: tuple[str, ...], output: s
     async def work() -> int:
         async with Client(nodes) as client:
             path = "/v1/cluster:accept-data-loss"
-            find_effects = partial(preview, client, "POST", path)
+            find_effects = partial(preview_loss, client, path)
             if dry_run:
                 _print_request_preview({}, await find_effects(), output)
                 return exits.OK

@@ -35,7 +35,7 @@ def unknown_effects(reason: str) -> list[Effect]:
     return [Effect("unknown", "cluster", f"the effects are unknown: {reason}")]
 
 
-_OLDER_NODE: Final = unknown_effects("a preview needs nodes of version 0.6.0 or later")
+OLDER_NODE_EFFECTS: Final = unknown_effects("a preview needs nodes of version 0.6.0 or later")
 
 
 async def preview(client: Client, method: str, path: str, body: object = None) -> list[Effect]:
@@ -53,12 +53,15 @@ async def effects_of(dry_run: Awaitable[object]) -> list[Effect]:
         except SprawlError as error:
             is_unknown = error.code == "invalid_parameter" and "unknown parameter" in error.detail
             if is_unknown or error.code == "method_not_allowed":
-                return _OLDER_NODE
+                return OLDER_NODE_EFFECTS
             raise
     effects = response.effects
     if not response.dry_run:
         # Version 0.5.0 has a few dry runs, which check less.
-        effects = [*(Effect("delete", "topic", one) for one in response.warnings), *_OLDER_NODE]
+        effects = [
+            *(Effect("delete", "topic", one) for one in response.warnings),
+            *OLDER_NODE_EFFECTS,
+        ]
     texts = {one.text for one in effects}
     for warning in warnings:
         if warning not in texts and not warning.endswith(" more effects"):
@@ -88,12 +91,14 @@ async def confirm_effects(
     *,
     yes: bool,
     always_asks: bool = False,
+    asks_if_redirected: bool = False,
 ) -> None:
-    """Print the effects and ask, if there are any and stdin is a terminal. Raise click.Abort on no.
+    """Print the effects and ask, if there are any and this is a terminal. Raise click.Abort on no.
 
-    With ``always_asks``, it also asks without effects, and a script needs ``--yes``.
+    With ``always_asks``, it also asks without effects, and a script needs ``--yes``. With
+    ``asks_if_redirected``, a terminal on stdin is enough.
     """
-    if yes or not (always_asks or sys.stdin.isatty()):
+    if yes or not (always_asks or is_interactive() or (asks_if_redirected and sys.stdin.isatty())):
         return
     try:
         effects = await find_effects()
@@ -104,6 +109,14 @@ async def confirm_effects(
     print_warnings(effects)
     if (effects or always_asks) and not confirm(question):
         raise click.Abort
+
+
+def is_interactive() -> bool:
+    """Return True if a user can see and answer a prompt.
+
+    A script inherits the terminal as stdin, and would hang at a prompt that it has redirected.
+    """
+    return sys.stdin.isatty() and sys.stderr.isatty()
 
 
 def print_warnings(effects: Sequence[Effect]) -> None:

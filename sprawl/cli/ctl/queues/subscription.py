@@ -67,6 +67,7 @@ def _change(
     apply: Callable[[Subscriptions], Awaitable[SubscriptionDetails]],
     yes: bool,
     dry_run: bool,
+    asks_if_redirected: bool = False,
 ) -> None:
     """Preview a change, or confirm and apply it."""
 
@@ -74,7 +75,9 @@ def _change(
         if dry_run:
             print_preview({"subscription": name}, await find_effects(client), output)
             return
-        await confirm_effects(question, partial(find_effects, client), yes=yes)
+        await confirm_effects(
+            question, partial(find_effects, client), yes=yes, asks_if_redirected=asks_if_redirected
+        )
         print_subscription(await apply(client.subscriptions()), output)
 
     run_with(nodes, work)
@@ -230,6 +233,7 @@ def edit(
         nodes,
         output,
         question=f"Change {name} anyway?",
+        asks_if_redirected=True,
         find_effects=find_effects,
         apply=apply,
         yes=yes,

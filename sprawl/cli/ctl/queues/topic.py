@@ -28,7 +28,7 @@ from sprawl.client import Client
 from sprawl.client.effects import Effect
 from sprawl.client.topics import TopicDetails, Topics
 from sprawl.client.urls import path_segment
-from sprawl.errors import NotFound
+from sprawl.errors import NotAllowed, NotFound
 
 
 @click.group()
@@ -115,10 +115,12 @@ async def _put(
 
     async def find_effects() -> list[Effect]:
         try:
-            await topics.get(name)
+            # The lookup avoids an audit record for a new topic. An ACL may allow only the change.
+            with suppress(NotAllowed):
+                await topics.get(name)
+            return await effects_of(topics.put(name, dry_run=True, **config))
         except NotFound:
             return []
-        return await effects_of(topics.put(name, dry_run=True, **config))
 
     given = {field: value for field, value in config.items() if value is not None}
     changes = {
@@ -130,7 +132,8 @@ async def _put(
         print_preview({"topic": name, **fields}, effects, output)
         return
     shown = ", ".join(f"{field} {value}" for field, value in changes.items())
-    await confirm_effects(f"Change {name} ({shown}) anyway?", find_effects, yes=yes)
+    question = f"Change {name} ({shown}) anyway?"
+    await confirm_effects(question, find_effects, yes=yes, asks_if_redirected=True)
     _print_topic(await topics.put(name, **config), output)
 
 

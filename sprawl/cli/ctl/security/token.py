@@ -1,6 +1,5 @@
 """``sprawlctl token``: manage the users of a cluster, or the tokens of an auth file."""
 
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -23,6 +22,7 @@ from sprawl.cli.ctl.common.options import (
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
     drop_preview_fields,
+    is_interactive,
     preview,
     print_preview,
     print_warnings,
@@ -214,12 +214,13 @@ def _revoke_in_file(path: Path, name: str, output: str, *, yes: bool, is_dry_run
     if is_dry_run and not any(rule.name == name for rule in read_rules(path)):
         raise NotFound(f"{path} has no token named {name!r}")
     effects = unknown_effects(
-        f"--file asks no node; the schedules that {name} wrote stop, and `doctor` names them"
+        f"--file does not contact a node. Any schedules of {name} stop; "
+        "`sprawlctl doctor` reports them"
     )
     if is_dry_run:
         print_preview({"user": name}, effects, output)
         return
-    asks = not yes and sys.stdin.isatty()
+    asks = not yes and is_interactive()
     if asks:
         print_warnings(effects)
         if not confirm(f"Revoke {name} anyway?"):
@@ -228,6 +229,9 @@ def _revoke_in_file(path: Path, name: str, output: str, *, yes: bool, is_dry_run
         revoke_token(path, name)
     if not asks:
         print_warnings(effects)
+    if output != "table":
+        out.record({"user": name, "file": str(path), "status": "removed"}, output)
+        return
     out.line(f"removed {name} from {path}")
     out.line("It still works on nodes with another copy of the file, or if it was imported.")
 
