@@ -1,6 +1,7 @@
 """``sprawlctl`` shows what a change destroys or stops, on one node and on four."""
 
 import json
+import signal
 import subprocess
 from contextlib import closing
 
@@ -215,7 +216,8 @@ def test_effects_on_an_unreachable_node_are_unknown_and_block_no_revocation(tmp_
         table = operator.api("GET", "slots")["slots"]
         members = operator.api("GET", "cluster")
         needed = {table[0]["leader"], members["leader"], operator.node.name}
-        next(one for one in operator.cluster if one.name not in needed).kill()
+        # The slots of a killed node could fail over before the preview.
+        next(one for one in operator.cluster if one.name not in needed).signal(signal.SIGSTOP)
         done = operator.run("token", "revoke", "leaked")
         assert (done.returncode, login_status(operator.node, token)) == (0, 401)
-        assert "the effect on schedules is unknown" in done.stderr, done.stderr
+        assert "the effect on schedules is unknown" in done.stderr
