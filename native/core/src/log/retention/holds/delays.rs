@@ -222,7 +222,15 @@ impl Log {
             (config.retention_bytes > 0).then(|| u64::try_from(by_size).unwrap_or(u64::MAX).max(1)),
         ];
         let kept = kept.into_iter().flatten().min().unwrap_or(u64::MAX);
-        partition.visible.saturating_sub(kept).min(self.removable_end(handle))
+        if records <= u128::from(kept) {
+            return 0;
+        }
+        let (mut offset, recovered) = (partition.visible.saturating_sub(kept), &self.storage.recovered);
+        // The offsets that recovery skipped have no records, so they do not count as kept.
+        if recovered.jumped_offsets(handle, offset, partition.visible) > 0 {
+            offset = offset.saturating_sub(recovered.jumped_offsets(handle, 0, partition.visible));
+        }
+        offset.min(self.removable_end(handle))
     }
 
     /// Returns whether this node decides what a partition's age, size or count limit removes.
