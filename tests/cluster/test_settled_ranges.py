@@ -67,8 +67,9 @@ def test_one_node_frees_finished_jobs_between_pending_ones(nodes):
     jobs.finish_pending()
 
     def is_empty():
-        # Requests for statistics reread the ranges that had delayed jobs before the crash.
-        return not ask(node, "/v1/subscriptions/jobs")["backlog"] + message_count(node, "jobs")
+        # An idle worker's pulls reread the ranges that had delayed jobs before the crash.
+        assert call(node, "POST", "subscriptions/jobs:pull", wait_s=0).json()["messages"] == []
+        return not message_count(node, "jobs")
 
     until(is_empty, "the last jobs are removed")
     until_small(node, jobs)

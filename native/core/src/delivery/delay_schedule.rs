@@ -102,6 +102,9 @@ impl Schedule {
     pub fn reload_ns(&self) -> i64 {
         if self.unloaded.is_empty() {
             i64::MAX
+        } else if self.unloaded_count == 0 {
+            // All were promoted or cancelled, but the ranges delay retention until they are read.
+            0
         } else {
             self.unloaded_due_ns - RELOAD_LEAD_NS
         }
