@@ -13,7 +13,7 @@ from sprawl.native_types import ReadRequest
 
 @disjoint_base
 class Listener:
-    """Manages all connections of one port. Implements ``sprawl.edge.transport.interfaces.Listener``."""
+    """Manages all connections of one port."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
 """Choose the start position of a subscription whose request has no ``from``.
 
-Acknowledged retention removes the messages before a start position, so a subscription to such a
-topic starts at ``earliest``. Any other starts at ``latest``.
+A topic with acknowledged retention stores jobs that still wait for a worker, so a subscription to it
+starts at ``earliest``. Any other starts at ``latest``.
 """
 
 from collections.abc import Iterable

@@ -76,6 +76,7 @@ _PARTITION_KINDS: Final = frozenset(
         "RELEASED_KEY",
         "START_OFFSET",
         "DELAY_HOLD",
+        "SETTLED_RANGES",
     )
 )
 
