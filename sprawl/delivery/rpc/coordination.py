@@ -6,7 +6,6 @@ sends a ``Directive`` with each pull from a partition leader and gets ``Withheld
 outdated reports only delay messages.
 """
 
-import secrets
 from collections.abc import Callable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
@@ -51,11 +50,6 @@ def _key_requests(withheld: Withheld) -> list[KeyReport]:
     return [report for report in withheld.reports if report[0] == _KEY_REQUESTS]
 
 
-def _new_default_directive() -> Directive:
-    """Return the directive for when nothing is withheld, with a new epoch of claims."""
-    return Directive(allows_suspects=False, claims_epoch=secrets.randbits(32))
-
-
 class Coordination:
     """Enforces, on a subscription's owner, the delivery rules that span partition leaders.
 
@@ -70,7 +64,8 @@ class Coordination:
         self._withheld_by_node: dict[str | None, Withheld] = {}
         self._node_delivering_suspects: str | None = None
         self._seeks_in_progress = 0
-        self._default_directive = _new_default_directive()
+        # The directive for when nothing is withheld. Its epoch differs from an earlier owner's.
+        self._default_directive = Directive(allows_suspects=False, claims_epoch=now_ns())
         self._was_active = False
         self._inactive_since_ns = 0
         self.generation = 0
@@ -158,7 +153,8 @@ class Coordination:
         inactive_ns = 0 if self._was_active else self._now_ns() - self._inactive_since_ns
         if self.is_active or inactive_ns < _LEADER_CHANGE_NS:
             # A new leader restores leases without their claims.
-            self._default_directive = _new_default_directive()
+            epoch = max(self._default_directive.claims_epoch + 1, self._now_ns())
+            self._default_directive = replace(self._default_directive, claims_epoch=epoch)
 
     @contextmanager
     def seek_in_progress(self) -> Iterator[None]:
