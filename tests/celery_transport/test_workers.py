@@ -49,6 +49,8 @@ def test_an_app_runs_and_leaves_no_messages(tmp_path, url, client, namespace, po
         early = deployment.send("add", 1, 2)
         expired = deployment.send("record", "expired", expires=0.01)
         worker = deployment.start_worker("w1", "-P", pool, "-Q", "celery,sums")
+        # The worker greets others before it subscribes. Only the age limit removes that message.
+        client.topics().purge(f"{namespace}.exchange.celery.pidbox")
         due_s = time.time() + 1
         delayed = deployment.send("record", "delayed", countdown=1)
         summed = chord([task("add", (n, n)) for n in range(4)], task("total")).delay()

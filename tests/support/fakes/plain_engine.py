@@ -297,7 +297,13 @@ class PlainEngine:
         return self.mark_now
 
     def message(
-        self, topic_id: str, partition: int, offset: int, page: Page | None = None
+        self,
+        topic_id: str,
+        partition: int,
+        offset: int,
+        page: Page | None = None,
+        *,
+        with_headers: bool = True,
     ) -> StoredMessage | ReadRequest | None:
         if (topic_id, offset) in self.expired:
             raise Expired(f"offset {offset} is gone by age")

@@ -139,7 +139,7 @@ class FakeCluster:
 
 
 def fake_components(
-    _settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory
+    _settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory, **_options: object
 ) -> Components:
     """Build fake components whose events are discarded."""
     return Components(FakeEngine(), FakeServer(view, []))
