@@ -39,7 +39,7 @@ _RELEASE: Final = {Environment: Environment.close, Directory: Directory.release}
 
 
 class SimulatedNodes:
-    """The simulated backend of ``Deployment``. Creating it takes over the process for good."""
+    """The simulated backend of ``Deployment``. Creating it permanently takes over the process."""
 
     is_simulated: Final = True
 

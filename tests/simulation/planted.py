@@ -14,7 +14,7 @@ def _progress_lost() -> None:
 
 
 BUGS: Final = {"progress-lost": _progress_lost, **REPLICATION_BUGS, **TRANSACTION_BUGS}
-"""Those of ``tests/sim`` that patch its own wiring have no effect here."""
+"""The bugs of ``tests/sim`` that patch its own wiring have no effect here."""
 
 
 def plant(name: str) -> None:

@@ -1,4 +1,4 @@
-"""Restore a backup or the bucket on a new node, check that node, and go on using it."""
+"""Restore a backup or the bucket on a new node, check that node, and continue with it."""
 
 from collections.abc import Callable
 from contextlib import suppress
