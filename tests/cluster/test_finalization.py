@@ -182,11 +182,11 @@ def test_a_disk_snapshot_from_before_the_finalization_takes_the_new_level(nodes,
     [*(("coordinator", step) for step in STEPS), *(("member", step) for step in STEPS[2:])],
 )
 def test_repeating_the_command_completes_an_interrupted_finalization(nodes, victim, step):
-    # The victim is the second of the three to change its level.
+    # The victim is the second of the three to join, and therefore to change its level.
     for number in range(3):
         node = nodes.make(f"n{number}", *nodes.all[:1], CRASH_STEP=step if number == 1 else "")
         node.program = "finalization-crash"
-        node.spawn()
+        node.start()
     cluster = first, killed, _ = nodes.all
     until_settled(cluster)
     store(first, "t", "before")
