@@ -2803,6 +2803,9 @@ class Subscription:
     def start_position(self, partition_id: tuple[int, int]) -> int | None:
         """Return the offset at which it started to read a partition, or None if that is remote."""
 
+    def backlog_in(self, partition_id: tuple[int, int]) -> tuple[int, bool] | None:
+        """Return a local partition's unsettled messages, and whether that count is exact."""
+
     def settled_ranges(
         self, partition_id: tuple[int, int], first: int, count_max: int
     ) -> tuple[list[tuple[int, int]], int | None]:

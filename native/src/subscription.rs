@@ -421,6 +421,11 @@ impl Subscription {
         self.lock().subscription.progress_in(partition_id).map(Progress::start_position)
     }
 
+    fn backlog_in(&self, partition_id: PartitionId) -> Option<(u64, bool)> {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.backlog_in(&inner.edge.log, partition_id)
+    }
+
     fn settled_ranges(
         &self,
         partition_id: PartitionId,

@@ -16,7 +16,7 @@ from tests.simulation.plans import load_plan, plan_of_seed, save_plan, shrink_pl
 from tests.simulation.scenarios import SCENARIOS
 
 _COMMAND: Final = ".venv/bin/python -m tests.simulation"
-_FAILURE_LINES_MAX: Final = 60
+_FAILURE_LINES_MAX: Final = 120
 
 
 def run_command(options: Namespace) -> int:

@@ -20,6 +20,7 @@ class Claim(Struct, frozen=True, array_like=True):
     - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
       None for a claim that can only delay one.
     - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
+    - ``is_bound``: whether ``count`` may include messages that a subscription has settled.
     """
 
     kind: Literal["subscription", "group", "delay", "transaction"]
@@ -28,6 +29,7 @@ class Claim(Struct, frozen=True, array_like=True):
     count: int = 0
     release_start: int | None = None
     holds_retention: bool = False
+    is_bound: bool = False
 
 
 class PartitionClaims(Struct, frozen=True, array_like=True):

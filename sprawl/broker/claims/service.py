@@ -257,15 +257,25 @@ class Claims:
         end = found.end if below is None else min(below, found.end)
         subscriptions = self._loaded_subscriptions(found.partition)
 
-        def count(claim: Claim) -> int:
+        def with_count(claim: Claim) -> Claim:
             first = max(claim.offset or 0, found.start)
             live = subscriptions.get(claim.name) if claim.kind == "subscription" else None
             if live is None or first >= end:
-                return max(end - first, 0)
+                return replace(claim, count=max(end - first, 0))
             settled, _ = live.native.settled_ranges(found.partition, first, _COUNTED_MESSAGES_MAX)
-            return end - first - sum(b - a for a, b in intersect_ranges(settled, [(first, end)]))
 
-        return replace(found, claims=[replace(one, count=count(one)) for one in found.claims])
+            def count_below(stop: int) -> int:
+                known = intersect_ranges(settled, [(first, stop)])
+                return stop - first - sum(b - a for a, b in known)
+
+            # The ranges omit some settled messages, such as cancelled ones that no pull has reached.
+            backlog, is_exact = live.native.backlog_in(found.partition) or (0, False)
+            if is_exact and end == found.end:
+                return replace(claim, count=backlog)
+            is_bound = not is_exact or backlog != count_below(found.end)
+            return replace(claim, count=count_below(end), is_bound=is_bound)
+
+        return replace(found, claims=[with_count(one) for one in found.claims])
 
     def _loaded_subscriptions(self, partition: Partition) -> dict[str, LiveSubscription | None]:
         """Return a partition's subscriptions by name, with None for one whose progress is not here."""

@@ -100,12 +100,13 @@ class TopicBacklogs:
 
         Partitions that ``below`` omits do not count. Raises Unavailable.
         """
-        counts, partitions = self._backlogs, self.topic["partitions"]
+        counts, claims, partitions = self._backlogs, self.claims, self.topic["partitions"]
         if counts and below is not None:
             if all(below.get(one["partition"], 0) <= one["low_offset"] for one in partitions):
                 return []
             limits = {one["partition"]: below.get(one["partition"], 0) for one in partitions}
-            counts = self._sum_counts(await self._find_claims(limits))
+            counts = self._sum_counts(claims := await self._find_claims(limits))
+        bounded = {claim.name for one in claims for claim in one.claims if claim.is_bound}
         # A claim counts offsets, including those of transaction markers and compacted messages.
         has_gaps = any(
             one["high_offset"] - one["low_offset"] != one["records"] for one in partitions
@@ -115,8 +116,8 @@ class TopicBacklogs:
         for (kind, name), count in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
             config = self.subscriptions[name] if kind == "subscription" else None
             subject = await self._group_subject(name) if config is None else self.subject_of(name)
-            is_filtered = config is not None and bool(config.headers)
-            qualifier = "about" if is_estimate else "up to" if is_bound or is_filtered else ""
+            may_need_fewer = config is not None and bool(config.headers or name in bounded)
+            qualifier = "about" if is_estimate else "up to" if is_bound or may_need_fewer else ""
             found.append(
                 Unread(subject, Count(count, qualifier), self._backlogs[kind, name], config)
             )

@@ -1,7 +1,5 @@
 """Create, edit, move and delete subscriptions."""
 
-from dataclasses import replace
-
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import Subscription, Violation
 from tests.accounting.operations.registry import Uses, operation
@@ -79,10 +77,6 @@ def _replace_config(
     subscription.config |= changes
     context.log(f"{subscription.name}: {changes}")
     context.model.reload(keeps_leases=True)
-    for one in subscription.leased:
-        # An edit can end the leases in a deleted topic.
-        if one.lease and one.message.topic.is_deleted and not one.is_copy:
-            one.lease, one.last_error = replace(one.lease, epoch=(-1, -1)), None
 
 
 @operation(1.5, Uses.USER | Uses.CONVERGED, in_rollback_test=False)

@@ -293,6 +293,14 @@ impl Subscription {
         self.sources.len()
     }
 
+    /// Returns the number of unsettled records in a partition and whether that is exact, or `None` if the partition
+    /// is not served here.
+    #[must_use]
+    pub fn backlog_in(&self, log: &Log, partition_id: PartitionId) -> Option<(u64, bool)> {
+        let source = &self.sources[*self.by_partition_id.get(&partition_id)? as usize];
+        Some((source.backlog(log), source.is_counted(log)))
+    }
+
     /// Returns stats for `count` partitions starting at index `first`, skipping deleted topics.
     pub fn partition_stats<'a>(
         &'a self,
