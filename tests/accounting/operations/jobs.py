@@ -18,11 +18,12 @@ def pull(context: Context) -> None:
 
 def lease_some(context: Context, subscription: Subscription | None = None) -> None:
     subscription = subscription or context.choose(context.model.subscriptions)
-    for one in context.pull(subscription, context.random.randint(1, 8)):
+    context.pull(subscription, context.random.randint(1, 8))
+    for one in subscription.leased:
         # A timeout of the last attempt would dead-letter the message at an unknown time.
         if one.lease is not None and subscription.is_last_attempt(one.lease):
-            is_expiring = one.message.removable_by == "ttl"
-            context.settle(subscription, one, "ack" if is_expiring else context.choose(VERBS))
+            may_fail = one.is_active and one.message.removable_by != "ttl"
+            context.settle(subscription, one, context.choose(VERBS) if may_fail else "ack")
 
 
 @operation(2, Uses.CONSUMER)
