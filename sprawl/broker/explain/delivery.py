@@ -94,7 +94,7 @@ class DeliveryExplainer(Struct, frozen=True):
             raise NotFound(detail, code="message_not_found")
         if state.name == "expired":
             raise Expired(f"message {message_id} has expired", code="message_expired")
-        if state.name != "settled" or not state.has_dead_letters:
+        if state.name != "settled" or not self._may_have_dead_letter(state):
             return describe_state(self.live, state)
         try:
             async with asyncio.timeout(EXPLAIN_SEARCH_S):
@@ -103,6 +103,14 @@ class DeliveryExplainer(Struct, frozen=True):
             return DeliveryStatus(
                 "unknown", "it is settled, but the dead-letter search did not finish"
             )
+
+    def _may_have_dead_letter(self, state: MessageState) -> bool:
+        # A topic that an edit has removed and added again has lost its count of dead letters.
+        positioned = self.live.positioned
+        added_ns = 0 if positioned is None or positioned.skipped_all else positioned.at_ns
+        return state.has_dead_letters or (
+            state.append_ns < added_ns and state.cause in _CAUSE_EXPLANATIONS
+        )
 
     async def _inspect_message(self, message_id: str) -> MessageState:
         if (position := parse_message_id(message_id)) is None:
