@@ -1,8 +1,9 @@
 """Read the CPU and memory limits of this process's control group, for cgroup v1 and v2.
 
 A limit may be set on any ancestor, such as a pod or a systemd slice. The tightest one applies, and
-usage is read from the group that sets it. Limits are read on every call because they can change
-at run time. Missing or unreadable files mean that there is no limit.
+usage is read from the group that sets it or, if that is hidden, the highest visible one.
+Limits are read on every call because they can change at run time. Missing or unreadable files mean
+that there is no limit.
 """
 
 import os
@@ -66,9 +67,15 @@ class Cgroups:
             else ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_")
         )
         tightest = None
-        for directory in self._memory.directories.values():
+        directories = self._memory.directories
+        top = min(directories, key=lambda group: len(group.parts), default=None)
+        for group, directory in directories.items():
             with suppress(*_NO_LIMIT):
                 limit = _read_int(directory / limit_file)
+                if group == top and not self._memory.is_v2:
+                    # A container cannot see its parent's files, and ECS sets the task's limit there.
+                    inherited = _read_stats(directory / "memory.stat")
+                    limit = min(limit, inherited.get("hierarchical_memory_limit", limit))
                 if 0 < limit < (tightest.limit_bytes if tightest else host_bytes):
                     # Reading the log fills the page cache up to any limit, active pages included.
                     stats = _read_stats(directory / "memory.stat")

@@ -101,3 +101,12 @@ def test_a_move_to_another_group_is_followed(tree):
     found = tree.mount("/")
     tree.mount("/limited")
     assert found.cpu_cores() == 0.5
+
+
+def test_a_v1_memory_limit_on_a_hidden_parent_applies(tmp_path):
+    tree = Tree(tmp_path, 1)
+    tree.limit(".")
+    with (tmp_path / "memory/memory.stat").open("a") as file:
+        file.write(f"hierarchical_memory_limit {100 * MIB}\n")
+    found = tree.mount("/ecs/task/container", "/ecs/task/container")
+    assert (found.memory_bytes(), found.memory_ratio()) == (100 * MIB, 0.6)
