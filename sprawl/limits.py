@@ -1257,6 +1257,9 @@ LOAD_GOSSIP_HEARTBEATS: Final = 3
 # Seconds between two tries to connect; doubled each time.
 LINK_RETRY_S_MIN: Final = 0.05
 LINK_RETRY_S_MAX: Final = 2.0
+# Longest backoff while a peer's port is closed, so that a node that returns without its disk is
+# contacted before it serves. Each member of a large cluster waits longer.
+LINK_CLOSED_PORT_RETRY_S: Final = 0.1
 # Longest backoff after losing an established connection, so that a dead process is detected
 # quickly.
 LINK_LOST_RETRY_S_MAX: Final = 0.4

@@ -36,6 +36,11 @@ class Decision(NamedTuple):
     fault: ClockFault | None = None
     may_jump: bool = False
 
+    @property
+    def has_majority(self) -> bool:
+        """Whether a majority of the members agrees with the corrected wall clock."""
+        return self.correction_s is not None or self.fault is ClockFault.TOO_FAR_AHEAD
+
 
 UNDECIDED: Final = Decision(None)
 

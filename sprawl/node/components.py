@@ -5,7 +5,7 @@ production components.
 """
 
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
@@ -111,6 +111,9 @@ class Components(Struct, frozen=True):
     ``new_cluster`` creates the cluster service from the cluster port's sockets; call it after the
     edge has started and ``load_cluster`` has run. If ``is_alone``, the node can serve without that
     service until a peer connects.
+
+    ``suspend_if_new(is_contacted)`` is awaited before such a node serves. If it returns True, the
+    node may have lost its disk, and serves nothing until the cluster service has started.
     """
 
     engine: StatsSource
@@ -122,6 +125,7 @@ class Components(Struct, frozen=True):
     new_cluster: NewCluster | None = None
     is_alone: bool = True
     authentication: Authentication | None = None
+    suspend_if_new: Callable[[Callable[[], Awaitable[bool]]], Awaitable[bool]] | None = None
 
 
 Build = Callable[[Settings, LiveView, Tasks, Directory], Components]

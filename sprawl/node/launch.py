@@ -16,6 +16,7 @@ from typing import Final
 
 from sprawl._native import __version__
 from sprawl.clock import Clock, SystemClock
+from sprawl.cluster.expected_member import expected_member_error, read_expectation
 from sprawl.log.store.filesystem import file_system_warning
 from sprawl.log.store.threads import current_threads
 from sprawl.model import node_id_of
@@ -134,6 +135,8 @@ async def run_node(
             await store_check.wait()
         directory = stack.enter_context(_open_directory(settings))
         require_all_processes(directory.path, directory.identity.node_id, settings.processes)
+        if not directory.seeds(settings.seeds) and (expected := read_expectation(directory.path)):
+            raise expected_member_error(directory.path, expected)
         if settings.audit_file:
             stack.enter_context(open_audit_file(settings.audit_file, clock))
         place = file_system_warning(directory.path) if settings.has_disk else ""

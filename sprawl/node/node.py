@@ -11,6 +11,7 @@ import os
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +21,7 @@ from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
 from sprawl.descriptors import connection_budget, raise_file_limit
 from sprawl.errors import SprawlError, StartError, Unavailable
-from sprawl.limits import LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
+from sprawl.limits import LINK_CLOSED_PORT_RETRY_S, LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
 from sprawl.metrics.system import LoadSampler
 from sprawl.node import logs
 from sprawl.node.banner import banner_lines, ready_line, tiers_line
@@ -55,6 +56,8 @@ _DRAIN_GRACE_S: Final = 0.5
 _SEAL_TIMEOUT_S: Final = 6.0
 # A limit on open files that admits fewer clients than this is logged as a warning.
 _FEW_CONNECTIONS: Final = 2_000
+# A cluster that misses a member reaches its port within this time. Startup usually takes longer.
+_CONTACT_WINDOW_S: Final = 2 * LINK_CLOSED_PORT_RETRY_S
 
 
 class Node:
@@ -121,6 +124,9 @@ class Node:
             lambda: len(self.tasks),
         )
         shorten_gil_interval()
+        is_alone = components.is_alone
+        if is_alone and components.suspend_if_new is not None:
+            is_alone = not await components.suspend_if_new(self._is_contacted)
         if components.authentication is not None:
             await components.authentication.start(self.tasks)
         await components.edge.start(self._ports.http, self._ports.health)
@@ -161,7 +167,7 @@ class Node:
             self.tasks.every("log.oldest", 1, components.disk.oldest_times.refresh)
             self.tasks.start("log.compact-keys", components.disk.compactor.run())
         new_cluster = components.new_cluster
-        if new_cluster is not None and not components.is_alone:
+        if new_cluster is not None and not is_alone:
             joined = await _run_until(self._stop_requested, self._join(new_cluster))
             if joined is None:
                 return
@@ -169,7 +175,7 @@ class Node:
         self._platform.freeze_startup_objects()
         view.state = "ready"
         self._announce_startup()
-        if new_cluster is not None and components.is_alone:
+        if new_cluster is not None and is_alone:
             # A standalone node leads every slot, so defer clustering until a peer connects.
             self._joining = self.tasks.start("cluster.start", self._join_on_connection(new_cluster))
 
@@ -204,6 +210,11 @@ class Node:
             self.view.load.close()
         self._ports.close()
         self._directory.release()
+
+    async def _is_contacted(self) -> bool:
+        """Return whether a connection has reached the cluster port soon after it was bound."""
+        left_s = self._ports.bound_s + _CONTACT_WINDOW_S - time.monotonic()
+        return await _wait_for_connection(self._ports.cluster, max(left_s, 0))
 
     async def _join_on_connection(self, new_cluster: NewCluster) -> None:
         """Start clustering when the first connection arrives on the cluster port."""
@@ -347,14 +358,20 @@ def _sample_load(load: LoadSampler, predictor: PredictorService | None) -> None:
         predictor.observe(load.latest)
 
 
-async def _wait_for_connection(sockets: Sequence[socket.socket]) -> None:
-    """Wait until a connection is pending on one of the TCP sockets, without accepting it."""
+async def _wait_for_connection(
+    sockets: Sequence[socket.socket], timeout_s: float | None = None
+) -> bool:
+    """Wait for a pending TCP connection without accepting it. Return False after the timeout."""
     loop, is_pending = asyncio.get_running_loop(), asyncio.Event()
     listening = [sock for sock in sockets if sock.type == socket.SOCK_STREAM]
     for sock in listening:
         loop.add_reader(sock, is_pending.set)
     try:
-        await is_pending.wait()
+        await jobs.wait_for_event(is_pending, timeout_s)
+        for _ in range(2):
+            # The timer may have fired before the event loop polled the sockets.
+            await asyncio.sleep(0)
+        return is_pending.is_set()
     finally:
         for sock in listening:
             loop.remove_reader(sock)

@@ -12,10 +12,11 @@ from typing import Final, Protocol
 from sprawl.broker.node_view import ClockState
 from sprawl.clock import SECOND_NS, Clock, go_duration, rfc3339
 from sprawl.cluster.clock_report import ClockFault, ClockReport
+from sprawl.errors import SprawlError
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 from sprawl.node.clock_steps import UNDECIDED, Decision, PeerClock, decide
 from sprawl.node.tasks import Tasks
-from sprawl.node.timekeeper import AdjustableClock, Timekeeper
+from sprawl.node.timekeeper import AdjustableClock, Timekeeper, start_time_ns
 
 _log: Final = logging.getLogger("sprawl.node")
 
@@ -52,7 +53,8 @@ class Peers(Protocol):
 class NodeClock:
     """Maintains node time, the clock for message timestamps, which never goes backwards.
 
-    Call ``begin`` when the log opens, then ``tick`` once a second.
+    Call ``begin`` when the log opens, then ``tick`` once a second. A member of a cluster does not
+    trust its wall clock alone: its node time stays in the past until ``synchronize``.
     """
 
     def __init__(self, time: RunningClock, clock: Clock, tasks: Tasks) -> None:
@@ -63,6 +65,10 @@ class NodeClock:
         """Persists the value for ``restore_lag``."""
         self.on_step: list[Callable[[], None]] = []
         """Called on each tick for a while after a step, to recompute deadlines."""
+        self.is_synchronized = True
+        """False from ``begin`` to ``synchronize`` on a node that has peers."""
+        self._has_peers = False
+        self._start_newest_ns = 0
         self._clock = clock
         self._tasks = tasks
         self._keeper = Timekeeper(time)
@@ -127,24 +133,71 @@ class NodeClock:
         """Make ``begin`` stay behind the wall clock, so that a restart does not accept a step."""
         self._saved_lag_ns = lag_ns
 
-    def begin(self, newest_ns: int) -> int:
+    def begin(self, newest_ns: int, *, has_peers: bool = False) -> int:
         """Initialize and return node time, given the log's latest timestamp (0 if none)."""
-        self._slept_ns, wall_ns = self._clock.slept_ns(), self._clock.now_ns()
-        # Otherwise the step was undone while the node was stopped.
-        if wall_ns - self._saved_lag_ns > newest_ns - CLOCK_DIFFERENCE_S_MAX * SECOND_NS:
-            wall_ns -= self._saved_lag_ns
-        return self._keeper.begin(newest_ns, self._clock.monotonic_ns(), wall_ns)
+        self._slept_ns, self._start_newest_ns = self._clock.slept_ns(), newest_ns
+        self._has_peers, self.is_synchronized = has_peers, not has_peers
+        return self._keeper.begin(
+            newest_ns, self._clock.monotonic_ns(), self._lagging_wall_ns(), is_deferred=has_peers
+        )
+
+    def reported_ns(self) -> int:
+        """Return node time or, before ``synchronize``, the time that the wall clock suggests."""
+        if self.is_synchronized:
+            return self.now_ns()
+        return max(self.now_ns(), start_time_ns(self._start_newest_ns, self._lagging_wall_ns()))
+
+    async def synchronize(self, offset_s: float = 0, *, has_data: bool = True) -> None:
+        """Advance node time to ``reported_ns`` plus the offset of the cluster's time. Idempotent.
+
+        The skipped time is downtime, unless the node has no data that could age.
+        """
+        if abs(offset_s) < 1:
+            # This may be the error of the measurement, which must not add up over restarts.
+            offset_s = 0
+        ahead_ns = max(self.reported_ns() + round(offset_s * SECOND_NS) - self.now_ns(), 0)
+        async with self._jump_lock:
+            if self.is_synchronized:
+                return
+            assert self._add_downtime is not None, "use_log must be called before synchronize"
+            self._slept_ns, to_ns = self._clock.slept_ns(), self.now_ns() + ahead_ns
+            from_ns = self.now_ns() if has_data and self._start_newest_ns else to_ns
+            try:
+                await self._add_downtime(from_ns, to_ns)
+            except SprawlError as error:
+                # A full disk must not stop the node. The next time record includes the interval.
+                _log.warning("cannot record the downtime: %s", error.detail)
+            self._recorded_downtime_end_ns = max(self._recorded_downtime_end_ns, to_ns)
+            self._skip(self.now_ns() + ahead_ns)
+            self.is_synchronized = True
+        if abs(offset_s) > CLOCK_DIFFERENCE_S_MAX:
+            _log.warning(
+                "the system clock is %.0f s %s the cluster's time, which this node uses instead",
+                abs(offset_s),
+                "ahead of" if offset_s < 0 else "behind",
+            )
+
+    def _lagging_wall_ns(self) -> int:
+        """Return the wall clock without a step that the previous run did not follow."""
+        wall_ns = self._clock.now_ns()
+        lagging_ns = wall_ns - self._saved_lag_ns
+        was_undone = lagging_ns <= self._start_newest_ns - CLOCK_DIFFERENCE_S_MAX * SECOND_NS
+        return wall_ns if was_undone else lagging_ns
 
     async def tick(self) -> None:
         """Adjust node time toward the wall clock, or report why that is not safe."""
         self._ticks += 1
         if self.has_ttls():
             self._ttls_until_tick = self._ticks + _RECENT_TTL_TICKS
+        if not self.is_synchronized:
+            return
         async with self._jump_lock:
             await self._skip_sleep()
             await self._follow_log()
-            to_ns = self._keeper.tick(self._clock.monotonic_ns(), self._clock.now_ns())
-            if to_ns is not None:
+            decision = UNDECIDED if self._has_wall_clock_stepped() else self._decision
+            reference_ns = self._clock.now_ns() + round((decision.correction_s or 0) * SECOND_NS)
+            to_ns = self._keeper.tick(self._clock.monotonic_ns(), reference_ns)
+            if to_ns is not None and (decision.has_majority or not self._has_peers):
                 await self._jump(to_ns)
             await self._follow_step()
             await self._publish()
@@ -158,6 +211,7 @@ class NodeClock:
         await asyncio.shield(self._tasks.start("node.accept-clock", self._accept_wall_clock()))
 
     async def _accept_wall_clock(self) -> None:
+        await self.synchronize()
         async with self._jump_lock:
             await self._skip_sleep()
             to_ns = self._keeper.accept(self._clock.monotonic_ns(), self._clock.now_ns())
@@ -169,7 +223,7 @@ class NodeClock:
     def state(self) -> ClockState:
         """Return node time, wall time and whether the wall clock is suspect."""
         return ClockState(
-            node_ns=self.now_ns(),
+            node_ns=self.reported_ns(),
             wall_ns=self._clock.now_ns(),
             is_suspect=self._keeper.is_suspect or bool(self._fault()),
             lead_ns=self.lead_ns(),
@@ -178,7 +232,7 @@ class NodeClock:
     def report(self) -> ClockReport:
         """Return the state of the clocks for peers and for ``doctor``."""
         return ClockReport(
-            wall_ahead_s=round((self._clock.now_ns() - self.now_ns()) / SECOND_NS, 3),
+            wall_ahead_s=round((self._clock.now_ns() - self.reported_ns()) / SECOND_NS, 3),
             fault=self._fault(),
             has_ttls=self._ticks < self._ttls_until_tick or self.has_ttls(),
             has_jumped=self._ticks < self._jumped_until_tick,

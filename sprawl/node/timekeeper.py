@@ -7,11 +7,13 @@ after an accepted backward step. It jumps only forward, and only at the caller's
 from typing import Final, Protocol
 
 from sprawl.clock import SECOND_NS
-from sprawl.limits import CLOCK_STEP_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
+from sprawl.limits import CLOCK_FOLLOWED_STEP_S_MAX, CLOCK_STEP_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 
 _STEP_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
 _DOWNTIME_NS: Final = DOWNTIME_S_MAX * SECOND_NS
 _TRUST_NS: Final = CLOCK_TRUST_S * SECOND_NS
+# A new member can still adopt its cluster's time if its wall clock is ahead by up to this much.
+_EMPTY_LOG_MARGIN_NS: Final = CLOCK_FOLLOWED_STEP_S_MAX * SECOND_NS
 # Slew divisors: correct by 1 ns in every N. Normally 500 ppm; half after an accepted backward step.
 _SLEW_DIVISOR: Final = 2_000
 _HALF_SPEED_SLEW_DIVISOR: Final = 2
@@ -28,6 +30,15 @@ class AdjustableClock(Protocol):
 
         It then gains ``behind_ns`` (or loses it, if negative) by 1 ns in every ``part`` ns.
         """
+
+
+def start_time_ns(newest_ns: int, wall_ns: int) -> int:
+    """Return node time after a start. ``newest_ns`` is the log's latest timestamp, or 0."""
+    return max(newest_ns, wall_ns) if _is_plausible(newest_ns, wall_ns) else newest_ns
+
+
+def _is_plausible(newest_ns: int, wall_ns: int) -> bool:
+    return newest_ns == 0 or -_STEP_NS < wall_ns - newest_ns <= _DOWNTIME_NS
 
 
 class Timekeeper:
@@ -50,12 +61,17 @@ class Timekeeper:
         """Whether node time runs at half speed towards an accepted wall clock."""
         return self._is_slowed
 
-    def begin(self, newest_ns: int, monotonic_ns: int, wall_ns: int) -> int:
-        """Initialize and return node time. ``newest_ns`` is the log's latest timestamp, or 0."""
-        self._has_trusted_wall_clock = (
-            newest_ns == 0 or -_STEP_NS < wall_ns - newest_ns <= _DOWNTIME_NS
-        )
-        node_ns = max(newest_ns, wall_ns) if self._has_trusted_wall_clock else newest_ns
+    def begin(
+        self, newest_ns: int, monotonic_ns: int, wall_ns: int, *, is_deferred: bool = False
+    ) -> int:
+        """Initialize and return node time. ``newest_ns`` is the log's latest timestamp, or 0.
+
+        With ``is_deferred``, it starts in the past, and the caller later skips to the present.
+        """
+        self._has_trusted_wall_clock = _is_plausible(newest_ns, wall_ns)
+        node_ns = start_time_ns(newest_ns, wall_ns)
+        if is_deferred:
+            node_ns = newest_ns or max(wall_ns - _EMPTY_LOG_MARGIN_NS, 0)
         self._time.steer(monotonic_ns, node_ns, 0, _SLEW_DIVISOR)
         return node_ns
 

@@ -139,9 +139,9 @@ class Settings:
     bootstrap_expect: int = _option(
         1,
         "integer",
-        "nodes that a new cluster waits for before it accepts writes",
+        "nodes that a new cluster waits for before it accepts writes; 0 only joins a cluster",
         "SPRAWL_BOOTSTRAP_EXPECT",
-        low=1,
+        low=0,
         high=limits.MEMBERS_COUNT_MAX,
     )
 

@@ -13,6 +13,7 @@ from typing import Final
 import httpx
 
 from tests.accounting.deployment import Deployment
+from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
@@ -148,5 +149,6 @@ SCENARIOS: Final = {
         *(kill_at_an_event, network_partition, clock_offset),
         *(bucket_errors, backup_and_kafka, join_and_decommission),
         snapshots_from_several_leaders,
+        *MEMBERSHIP_SCENARIOS,
     )
 }

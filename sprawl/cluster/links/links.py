@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
+from weakref import WeakSet
 
 from sprawl import jobs
 from sprawl._hot.link import TrafficCounter
@@ -37,6 +38,7 @@ from sprawl.errors import (
     Timeout,
 )
 from sprawl.limits import (
+    LINK_CLOSED_PORT_RETRY_S,
     LINK_HANDSHAKE_S,
     LINK_HEARTBEAT_S,
     LINK_LOST_RETRY_S_MAX,
@@ -60,6 +62,8 @@ _TLS_DIAL_S: Final = LINK_HANDSHAKE_S - 1
 _MTU_PROBE_INTERVAL_S: Final = 5.0
 # A single probe can also be lost to a crash or a partition.
 _LOST_PROBES_MIN: Final = 2
+# A closed port is dialed about as often in a larger cluster as by this many peers.
+_FAST_DIALERS_MAX: Final = 4
 
 MessageHandler = Callable[[str, bytes], None]
 RequestHandler = Callable[[str, bytes], bytes | Awaitable[bytes]]
@@ -139,6 +143,8 @@ class Links:
         self._pending_connections: dict[Connection, None] = {}
         # Incoming handshakes in progress, by node. We do not dial a node that has one.
         self._incoming_handshakes: dict[str, Connection] = {}
+        # Unlike the pending connections, these include the ones in a TLS handshake.
+        self._accepted: Final[WeakSet[Connection]] = WeakSet()
         self._throttle = LogThrottle()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._next_mtu_probe_s = 0.0
@@ -186,6 +192,11 @@ class Links:
         """Peers without a link, or with a ping that was not answered within one heartbeat."""
         return self._heartbeats.overdue
 
+    @property
+    def has_incoming_handshake(self) -> bool:
+        """Whether an accepted connection has yet to identify its peer."""
+        return any(connection.stage is Stage.HANDSHAKE for connection in self._accepted)
+
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
         """Register ``handler(node_id, body)`` to receive a channel's messages in order."""
         self._message_handlers[channel] = handler
@@ -219,7 +230,7 @@ class Links:
         known = self._certificates
         for bound in sockets:
             server = await self._loop.create_server(
-                partial(Connection, self, is_dialer=False),
+                self._new_incoming_connection,
                 sock=bound,
                 backlog=LISTEN_BACKLOG_MAX,
                 ssl=known.accepting if known else None,
@@ -533,6 +544,11 @@ class Links:
 
     # --- Internals ---
 
+    def _new_incoming_connection(self) -> Connection:
+        connection = Connection(self, is_dialer=False)
+        self._accepted.add(connection)
+        return connection
+
     def _probe_mtu(self) -> None:
         """Probe the other links when one stalls, so that a wrong MTU fails them all at once."""
         if self._loop.time() < self._next_mtu_probe_s:
@@ -595,6 +611,9 @@ class Links:
 
         async def wait() -> None:
             nonlocal backoff_s
+            if peer.is_port_closed:
+                scale = max(len(self._peers) / _FAST_DIALERS_MAX, 1)
+                backoff_s = min(backoff_s, scale * LINK_CLOSED_PORT_RETRY_S)
             timeout_s = None if peer.node_id in self._links else self._jittered_backoff_s(backoff_s)
             await jobs.wait_for_event(peer.is_down, timeout_s)
             if not peer.is_down.is_set():

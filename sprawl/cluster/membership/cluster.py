@@ -20,6 +20,7 @@ from sprawl.cluster.backup_rpc import BackupRpc
 from sprawl.cluster.balance import Balancing
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
+from sprawl.cluster.expected_member import clear_expectation
 from sprawl.cluster.forward import Forwarding
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
@@ -30,7 +31,7 @@ from sprawl.cluster.membership.admin.finalization import Finalizer
 from sprawl.cluster.membership.admin.operations import Admin
 from sprawl.cluster.membership.admin.removal import Remover
 from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
-from sprawl.cluster.membership.joining.discovery import CALLER_NAME, Discovery
+from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.cluster.membership.joining.duplicate_id import DuplicateIdGuard
 from sprawl.cluster.membership.joining.join_handler import JoinHandler
 from sprawl.cluster.membership.joining.readiness import wait_for_replicas
@@ -39,6 +40,7 @@ from sprawl.cluster.membership.joining.resync import Resync
 from sprawl.cluster.membership.joining.seed_probe import SeedProber
 from sprawl.cluster.membership.joining.split_brain import SplitBrainGuard
 from sprawl.cluster.membership.local_node import Lifecycle, LocalNode
+from sprawl.cluster.membership.peer_clocks import cluster_offset_s
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
@@ -79,6 +81,7 @@ class Cluster:
         self._sockets: Final = sockets
         self._trust = trust
         self._clock: Final = runtime.clock
+        self._node_clock: Final = runtime.node_clock
         self._spawn: Final = runtime.spawn
         self._on_view: Final = runtime.publish_view
         self._on_fatal: Final = runtime.fail
@@ -105,6 +108,8 @@ class Cluster:
         """
         node, raft = self._node, self._raft
         await self._links.start([s for s in self._sockets if s.type == socket.SOCK_STREAM])
+        if node.is_contacted:
+            await self._split_brain.check_callers()
         is_new = not node.raft_directory.exists() or bool(node.boots.replaces)
         if is_new:
             # The cluster that this node creates or joins will know it by this boot.
@@ -117,7 +122,10 @@ class Cluster:
             is_new = is_new or has_joined
         elif is_new:
             await raft.open()
-        (node.raft_directory / CALLER_NAME).unlink(missing_ok=True)
+        if node.seeds:
+            clear_expectation(node.directory)
+        if raft.is_sole_member:
+            await self._node_clock.synchronize()
         is_replica = self._log is not None and self._log.is_replica
         self._registration.begin(is_new=is_new, is_replica=is_replica)
         self._begin_serving()
@@ -275,7 +283,7 @@ class Cluster:
             self._log,
             clock=self._clock,
             rng=self._rng,
-            now_ns=runtime.now_ns,
+            now_ns=runtime.node_clock.now_ns,
             on_change=self._apply_state,
             on_fatal=self._on_fatal,
         )
@@ -303,6 +311,7 @@ class Cluster:
             raft,
             self._log,
             clock=self._clock,
+            node_clock=self._node_clock,
             spawn=spawn,
             describe_data=data.describe,
         )
@@ -313,6 +322,7 @@ class Cluster:
             self._router,
             self._log,
             formation=self._discovery.formation,
+            clock=self._node_clock,
             is_registered=self._is_registered,
         )
         self._split_brain = SplitBrainGuard(
@@ -335,6 +345,7 @@ class Cluster:
             raft,
             peers,
             spawn=spawn,
+            synchronize_clock=self._synchronize_clock,
             on_registered=self._on_registered,
             on_stale=self._on_stale_directory,
             is_stale=lambda: bool(self._resync.reason),
@@ -351,7 +362,7 @@ class Cluster:
             state=lambda: raft.state,
             gossip=lambda: self._peers.gossip,
             load=lambda: self._with_health(runtime.load()),
-            now_ns=runtime.now_ns,
+            now_ns=runtime.node_clock.reported_ns,
             rng=self._rng,
             on_update=self._on_loads,
         )
@@ -379,7 +390,7 @@ class Cluster:
             node.node_id,
             log,
             links,
-            now_ns=runtime.now_ns,
+            now_ns=runtime.node_clock.now_ns,
             routes=self._router,
             propose_command=raft.propose,
             spawn=self._spawn,
@@ -429,6 +440,7 @@ class Cluster:
             split_brain=self._split_brain,
             monitor=monitor,
             data=data,
+            clock=self._node_clock,
         )
         links.on_request(Channel.JOIN, joins.handle)
         links.on_request(Channel.TABLE, self.admin.handle)
@@ -497,6 +509,18 @@ class Cluster:
         self._reapply_raft_state()
 
     # --- Callbacks for the components ---
+
+    async def _synchronize_clock(self) -> bool:
+        """Start node time from the members' clocks. Return False if too few of them respond."""
+        if not self._node_clock.is_synchronized:
+            loads = await self._monitor.poll()
+            offsets_s = {name: load.clock_ahead_s for name, load in loads.items()}
+            offset_s = cluster_offset_s(offsets_s, self._raft.state.voters)
+            if offset_s is None:
+                return False
+            await self._node_clock.synchronize(offset_s)
+            self._reapply_raft_state()
+        return True
 
     def _with_health(self, load: Load) -> Load:
         return structs.replace(

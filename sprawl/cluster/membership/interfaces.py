@@ -56,12 +56,29 @@ class LocalData(Struct, frozen=True, kw_only=True):
     """Restarts a memory-only node with a log that can be replicated, for the given reason."""
 
 
+class NodeClock(Protocol):
+    """Node time, which stays in the past after a start until it is synchronized."""
+
+    @property
+    def now_ns(self) -> Callable[[], int]:
+        """Returns node time."""
+
+    @property
+    def is_synchronized(self) -> bool:
+        """Whether node time has reached the present."""
+
+    def reported_ns(self) -> int:
+        """Return node time or, before ``synchronize``, the time that the wall clock suggests."""
+
+    async def synchronize(self, offset_s: float = 0, *, has_data: bool = True) -> None:
+        """Advance node time to ``reported_ns`` plus ``offset_s``. Only the first call has effect."""
+
+
 class NodeRuntime(Struct, frozen=True, kw_only=True):
     """The process that the cluster components run in."""
 
     clock: Clock
-    now_ns: Callable[[], int]
-    """Returns node time."""
+    node_clock: NodeClock
     spawn: Spawn
     load: Callable[[], Load]
     """Returns this node's current load."""

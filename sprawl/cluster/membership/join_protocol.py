@@ -57,6 +57,8 @@ class JoinResponse(Struct, frozen=True, array_like=True):
         has_records: The responder has user data, and will soon serve alone if it finds no cluster.
         may_resync: The cluster can do without the member in ``JoinRequest.replaces``.
         is_forming: The cluster still waits for the nodes of ``-bootstrapExpect``.
+        node_time_ns: The responder's node time, if it has admitted the sender. 0 from version
+            0.5.0 and earlier.
     """
 
     version: _Version
@@ -67,6 +69,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     voters: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)] = ()
     may_resync: bool = False
     is_forming: bool = False
+    node_time_ns: Annotated[int, Meta(ge=0, lt=2**62)] = 0
 
     def boot_count_of(self, node_id: str) -> int | None:
         """Return a node's registered boot counter, or None if it is not a member."""

@@ -14,7 +14,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     """This node's identity, addresses and seeds.
 
     ``host`` is the advertised IP address, never a host name. ``cluster_id`` and ``broker_ids`` are
-    used only if this node bootstraps a cluster.
+    used only if this node bootstraps a cluster. ``is_contacted`` means that a connection reached
+    the cluster port of a new node without seeds, before that node began to serve.
     """
 
     directory: Path
@@ -26,6 +27,7 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     http_port: int
     boots: BootHistory
     seeds: tuple[str, ...] = ()
+    is_contacted: bool = False
     bootstrap_expect: int = 1
     zone: str = ""
     host_label: str = ""

@@ -1,6 +1,8 @@
 """Track the round-trip time and clock offset of peers, and detect a wrong local clock."""
 
 import logging
+from collections.abc import Collection, Mapping
+from statistics import median_low
 from typing import Final, NamedTuple
 
 from sprawl.clock import SECOND_NS
@@ -30,6 +32,17 @@ class Timing(NamedTuple):
     def is_far(self) -> bool:
         """Whether the clocks differ by so much that one of the two nodes must not lead."""
         return abs(self.clock_ahead_s) > CLOCK_STEP_S_MAX
+
+
+def cluster_offset_s(offsets_s: Mapping[str, float], voters: Collection[str]) -> float | None:
+    """Return how far the cluster's time is ahead of a starting node's, or None without a quorum.
+
+    ``offsets_s`` has the offset of each node that responded, including the starting one. The lower
+    median ignores a wrong minority and, of two times, picks the one that ends no TTL early.
+    """
+    if 2 * sum(name in offsets_s for name in voters) <= len(voters):
+        return None
+    return median_low(offsets_s.values())
 
 
 class PeerClocks:

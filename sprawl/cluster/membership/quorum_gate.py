@@ -9,7 +9,7 @@ from sprawl._native import Engine
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.formation import Formation
-from sprawl.cluster.membership.interfaces import Log
+from sprawl.cluster.membership.interfaces import Log, NodeClock
 from sprawl.cluster.membership.quorum import is_isolated, missing_quorum, missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.router import Router
@@ -17,6 +17,7 @@ from sprawl.model import short_id
 
 # Publishes are still accepted for this long after the Raft leader is lost.
 _ELECTION_GRACE_S: Final = 0.7
+_CLOCK_UNKNOWN: Final = "this node is starting, and has not compared its clock with its peers' yet"
 _DISK_FULL: Final = (
     "the disk of node {node} is full, so it cannot write its Raft journal or lead slots; "
     "free space on it, or use another node"
@@ -35,6 +36,7 @@ class QuorumGate:
         log: Log | None,
         *,
         formation: Formation,
+        clock: NodeClock,
         is_registered: Callable[[], bool],
     ) -> None:
         self.reason: str | None = None
@@ -45,6 +47,7 @@ class QuorumGate:
         self._router: Final = router
         self._log: Final = log
         self._formation: Final = formation
+        self._clock: Final = clock
         self._is_registered: Final = is_registered
         self._leader_id: str | None = None
         self._is_transferring = False
@@ -85,6 +88,8 @@ class QuorumGate:
         reason = missing_quorum(effective, responsive)
         if reason and not state.is_writable:
             reason = _DISK_FULL.format(node=short_id(state.node_id))
+        if not (reason or self._clock.is_synchronized):
+            reason = _CLOCK_UNKNOWN
         forming = self._formation.update(state)
         self._engine.no_quorum = self.reason = reason or forming
         self._router.set_unresponsive(silent if self.reason else frozenset())

@@ -86,7 +86,7 @@ def check_peer_authentication(settings: Settings) -> None:
 
 def check_bootstrap_expect(settings: Settings) -> None:
     """Raise SettingsError if the node expects peers but has no way to find them."""
-    if settings.bootstrap_expect > 1 and not settings.seeds:
+    if settings.bootstrap_expect != 1 and not settings.seeds:
         raise SettingsError(
             f"-bootstrapExpect={settings.bootstrap_expect} needs -seeds; list all nodes of the "
             "cluster, or pass -bootstrapExpect=1 to run standalone"

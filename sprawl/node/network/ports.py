@@ -6,6 +6,7 @@ StartError, except on the default health port, which is skipped with a warning.
 
 import errno
 import socket
+import time
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -26,7 +27,10 @@ from sprawl.settings.kafka_listeners import KafkaListener, kafka_listeners
 
 @dataclass(slots=True)
 class Ports:
-    """A node's bound sockets. ``address`` is the host advertised to peers."""
+    """A node's bound sockets. ``address`` is the host advertised to peers.
+
+    ``bound_s`` is the monotonic time at which the cluster port began to listen.
+    """
 
     http: list[socket.socket] = field(default_factory=list)
     health: list[socket.socket] = field(default_factory=list)
@@ -34,6 +38,7 @@ class Ports:
     kafka: dict[KafkaListener, list[socket.socket]] = field(default_factory=dict)
     address: str = ""
     warnings: list[str] = field(default_factory=list)
+    bound_s: float = field(default_factory=time.monotonic)
 
     @property
     def http_port(self) -> int:
@@ -77,6 +82,7 @@ def bind_ports(settings: Settings) -> Ports:
             ports.http = _listen("HTTP", settings.http_addr, 0)
         ports.http += _listen("HTTP", settings.http_addr, settings.http_port, is_shared=is_shared)
         ports.cluster = _bind_cluster(settings.bind_addr, settings.bind_port)
+        ports.bound_s = time.monotonic()
         ports.address = advertised_host(settings, ports.cluster[0])
         for listener in listeners:
             _bind_kafka(ports, settings, listener)

@@ -134,6 +134,7 @@ def _wire_components(
         context,
         engine,
         delivery,
+        clock=clock,
         caps=caps,
         authenticator=authenticator,
         server_certificate=certificate,
@@ -188,7 +189,7 @@ def _wire_components(
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
     cluster.capacity = None if predictor is None else predictor.capacity
-    cluster.clock_report, clock.peers = clock.report, ClusterClocks(view, cluster)
+    clock.peers = ClusterClocks(view, cluster)
     clock.on_step += broker.delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock
     cluster.serve_compaction = broker.compactions.serve
     edge = EdgeServer(
@@ -217,6 +218,7 @@ def _wire_components(
         cluster.create_service,
         cluster.is_alone,
         authentication,
+        cluster.suspend_if_new,
     )
 
 

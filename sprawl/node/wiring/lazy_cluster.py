@@ -2,7 +2,7 @@
 
 import logging
 import socket
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -14,7 +14,6 @@ from sprawl.broker.topics.lookup import listed_topics
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
-from sprawl.cluster.clock_report import ClockReport
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
@@ -22,6 +21,7 @@ from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
+from sprawl.model import start_of
 from sprawl.node.components import ClusterService
 from sprawl.node.network.cert_reload import watch_certificates
 from sprawl.node.network.peer_settings import (
@@ -30,6 +30,7 @@ from sprawl.node.network.peer_settings import (
     cluster_secrets,
     fallback_secrets,
 )
+from sprawl.node.node_clock import NodeClock
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.delivery import Delivery
 from sprawl.security.authenticator import RuleAuthenticator
@@ -63,6 +64,7 @@ class LazyCluster:
         engine: "Engine",
         delivery: Delivery,
         *,
+        clock: NodeClock,
         caps: "ConnectionCaps",
         authenticator: RuleAuthenticator | None,
         server_certificate: "ServerCertificate | None",
@@ -74,11 +76,11 @@ class LazyCluster:
         from sprawl.broker.storage.usage import describe_user_data
 
         settings, view, directory = context.settings, context.view, context.directory
-        self.clock_report: Callable[[], ClockReport] = ClockReport
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self.capacity: CapacityMonitor | None = None
         self.serve_compaction: Callable[[bytes], bytes] | None = None
+        self._clock = clock
         self._partitions = partitions
         self._storage = storage
         self._cloud = cloud
@@ -110,14 +112,28 @@ class LazyCluster:
         )
         is_replica = storage is not None and storage.is_replica
         self._seeds: Final = context.seeds
-        self.is_alone: Final = not self._seeds and not is_replica and is_alone(directory.path)
+        self._is_contacted = False
+        self.is_alone = not self._seeds and not is_replica and is_alone(directory.path)
         if not self.is_alone:
-            # Serve no slot until the leaders are known.
-            from sprawl._native import SlotTable
+            self._suspend()
 
-            leaderless = SlotTable([view.node_id], [(None, 1, [0], 0)] * limits.SLOTS_COUNT, 1)
-            engine.set_slots(leaderless)
-            view.set_cluster(view.alone(leads=False))
+    async def suspend_if_new(self, is_contacted: Callable[[], Awaitable[bool]]) -> bool:
+        """Stop serving alone, and return True, if a peer contacts a node that may have been wiped."""
+        is_new = start_of(self._view.boot_counter) == 1 or not self._describe_data()
+        if not (is_new and await is_contacted()):
+            return False
+        self.is_alone, self._is_contacted = False, True
+        self._suspend()
+        return True
+
+    def _suspend(self) -> None:
+        """Serve no slot until the leaders are known."""
+        from sprawl._native import SlotTable
+
+        view = self._view
+        leaderless = SlotTable([view.node_id], [(None, 1, [0], 0)] * limits.SLOTS_COUNT, 1)
+        self._engine.set_slots(leaderless)
+        view.set_cluster(view.alone(leads=False))
 
     def use(self, listener: "Listening", operations: "OperationRouter") -> None:
         """Attach what forwards requests to peers, and start the background tasks."""
@@ -153,6 +169,7 @@ class LazyCluster:
                 http_port=view.http_port,
                 boots=self._directory,
                 seeds=self._seeds,
+                is_contacted=self._is_contacted,
                 bootstrap_expect=settings.bootstrap_expect,
                 process_group=settings.process_group,
                 zone=settings.zone,
@@ -174,7 +191,7 @@ class LazyCluster:
             ),
             NodeRuntime(
                 clock=view.clock,
-                now_ns=view.now_ns,
+                node_clock=self._clock,
                 spawn=self._tasks.start,
                 load=self._current_load,
                 publish_view=self._publish_view,
@@ -191,7 +208,7 @@ class LazyCluster:
                 self._cluster.links,
                 self._listener,
                 self.confirm_leadership,
-                view.now_ns(),
+                self._clock.reported_ns(),
             )
             self._cluster.on_routes_changed(reads.routes_changed)
             self._tasks.start("cluster.reads", reads.run(lambda: self._engine.slots_changes))
@@ -319,8 +336,8 @@ class LazyCluster:
             messages_received=counter(stats, "messages_received"),
             messages_delivered=counter(stats, "messages_delivered"),
             requests_forwarded=counter(stats, "forwarded_requests"),
-            clock=self.clock_report(),
-            node_time_ns=self._view.now_ns(),
+            clock=self._clock.report(),
+            node_time_ns=self._clock.reported_ns(),
             appended_per_s=rates.appended_per_s,
             appended_bytes_per_s=rates.appended_bytes_per_s,
             delivered_per_s=rates.delivered_per_s,

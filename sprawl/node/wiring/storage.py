@@ -4,6 +4,7 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -126,6 +127,7 @@ def _open_log(
             engine.set_slots(SlotTable.single(view.node_id, view.first_epoch))
         return engine
 
+    has_peers = bool(context.seeds) or not is_alone(directory.path)
     import_logs(location, view.clock)
     disk = open_tier(
         location,
@@ -138,7 +140,7 @@ def _open_log(
         RecoveryHooks(
             new_engine=new_disk_engine,
             restore_clock_lag=clock.restore_lag,
-            begin_time=clock.begin,
+            begin_time=partial(clock.begin, has_peers=has_peers),
             replay=replay,
         ),
         clock=view.clock,

@@ -19,6 +19,7 @@ from tests.accounting.operations.faults import (
     restart,
 )
 from tests.accounting.operations.groups import consume_in_group, delete_group, reset_group
+from tests.accounting.operations.hosts import skew_clock, wipe_node
 from tests.accounting.operations.jobs import (
     abandon_prefetched,
     cancel,

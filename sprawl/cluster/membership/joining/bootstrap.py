@@ -1,9 +1,9 @@
 """Decide from the seeds' responses whether to join a cluster or bootstrap one.
 
 This state machine has no I/O, clock or randomness. While a seed might have a cluster, only one node
-may bootstrap: the first in a shared seed list, or the lowest id among nodes that list each other. A
-node does not bootstrap while an existing cluster expects it or uses it as a seed. A node with user
-data never joins another cluster.
+may bootstrap: the first in a shared seed list, or the lowest id among nodes that list each other or
+share a host name. A node does not bootstrap once it has seen a cluster, or while one expects it or
+uses it as a seed. A node with user data never joins another cluster.
 """
 
 from collections.abc import Sequence
@@ -54,18 +54,21 @@ class _Seed(Struct):
     is_caller: bool = False
     is_awaited: bool = False
     response: JoinResponse | None = None
+    # For a host name that leads to this node: the response, if any, from each other address.
+    siblings: Sequence[JoinResponse | None] | None = None
 
     @property
     def needs_query(self) -> bool:
-        return not (self.is_self or self.is_in_flight)
+        is_own_address = self.is_self and self.siblings is None
+        return not (is_own_address or self.is_in_flight)
 
 
 @dataclass(slots=True)
 class Bootstrap:
     """The state of node ``me``'s search for a cluster.
 
-    ``has_records`` means that the node stores topics, subscriptions or groups. ``was_member`` means
-    that it is rejoining after a resync and must not bootstrap. An empty node waits for
+    ``has_records`` means that the node stores topics, subscriptions or groups. ``must_join`` means
+    that it may not bootstrap, for example because it is rejoining after a resync. An empty node waits for
     ``expected_count`` seeds, or all if there are fewer, because any of them may have restored data.
     """
 
@@ -73,7 +76,7 @@ class Bootstrap:
     seeds: Sequence[str]
     has_records: bool
     now_ns: int
-    was_member: bool = False
+    must_join: bool = False
     expected_count: int = 1
     _seed_states: dict[str, _Seed] = field(init=False)
     _probers: set[str] = field(init=False, default_factory=set)
@@ -121,7 +124,7 @@ class Bootstrap:
         Empty until all seeds have responded, or if one of them is this node. The lowest id
         bootstraps once every node reports the same group.
         """
-        if self.was_member:
+        if self.must_join:
             return frozenset()
         ids = {self.me}
         for seed in self._seed_states.values():
@@ -131,9 +134,18 @@ class Bootstrap:
         return frozenset(ids)
 
     @property
+    def sibling_group(self) -> frozenset[str]:
+        """The ids of this node and of the others under its host name; empty until all respond."""
+        siblings = self._siblings()
+        ids = [one.members[0].node_id for one in siblings if one is not None and one.members]
+        is_complete = ids and len(ids) == len(siblings) and not self.must_join
+        return frozenset((self.me, *ids) if is_complete else ())
+
+    @property
     def waiting_node_ids(self) -> set[str]:
         """The nodes that are expected to join if this node bootstraps the cluster."""
-        responses = [seed.response for seed in self._other_seeds() if seed.response is not None]
+        found = (*(seed.response for seed in self._other_seeds()), *self._siblings())
+        responses = [response for response in found if response is not None]
         seeds = {member.node_id for response in responses for member in response.members}
         # A node that has data of its own never joins.
         standalone = {
@@ -153,6 +165,7 @@ class Bootstrap:
             # The caller may only be restarting, so wait for it again.
             self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
             return
+        self.must_join |= bool(response.cluster_id)
         self._seed_states[seed].response = response
         self._schedule_query(seed)
 
@@ -166,14 +179,22 @@ class Bootstrap:
 
     def on_rejected(self, seed: str) -> None:
         """Record that a seed did not admit this node, and schedule a retry."""
-        self._seed_states[seed].response = None
+        state = self._seed_states[seed]
+        state.response, state.is_self = None, False
         self._schedule_query(seed)
 
-    def mark_self(self, seed: str) -> None:
-        """Record that a seed's address leads to this node."""
-        self._seed_states[seed].is_self = True
-        # The name may only now resolve to this node, for peers as well.
-        self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
+    def mark_self(self, seed: str, siblings: Sequence[JoinResponse | None] | None = None) -> None:
+        """Record that a seed leads to this node.
+
+        For a host name, ``siblings`` has the response of each other address, or None where a query
+        failed. The name is queried again, because it may gain addresses.
+        """
+        state = self._seed_states[seed]
+        if not state.is_self or state.siblings:
+            # The name may only now resolve to this node, for peers as well.
+            self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
+        state.is_self, state.response, state.siblings = True, None, siblings
+        self._schedule_query(seed)
 
     def add_caller(self, address: str, *, is_awaited: bool = False) -> None:
         """Treat a cluster member that contacted this node as a seed for as long as it responds.
@@ -209,6 +230,10 @@ class Bootstrap:
     def _other_seeds(self) -> list[_Seed]:
         return [seed for seed in self._seed_states.values() if not (seed.is_self or seed.is_caller)]
 
+    def _siblings(self) -> list[JoinResponse | None]:
+        own = (seed for seed in self._seed_states.values() if seed.is_self)
+        return [sibling for seed in own for sibling in seed.siblings or ()]
+
     def _schedule_query(self, name: str) -> None:
         seed = self._seed_states[name]
         seed.is_in_flight = False
@@ -229,15 +254,28 @@ class Bootstrap:
             is_any_slow = any(seed.is_in_flight for seed in others)
             is_over = self.now_ns >= self._seed_deadline_ns and not is_any_slow
             return Serve() if all_responded or is_over else None
-        if self.was_member or any(seed.is_caller for seed in self._seed_states.values()):
+        if self.must_join or any(seed.is_caller for seed in self._seed_states.values()):
             # An existing cluster knows this node.
             return None
+        siblings = self._siblings()
+        if siblings and not self._is_first_sibling():
+            return None
         if not others:
-            return Serve() if self.now_ns >= self._caller_deadline_ns else None
+            # Nothing is gained by creating a cluster that would only wait for more nodes.
+            is_useful = self.expected_count <= 1 or bool(self._probers)
+            has_waited = is_useful and self.now_ns >= self._caller_deadline_ns
+            return Serve() if siblings or has_waited else None
         if any(seed.response is not None and seed.response.has_records for seed in others):
             # That seed is about to serve a cluster.
             return None
         return Serve() if self._may_bootstrap(others) else None
+
+    def _is_first_sibling(self) -> bool:
+        """Return True if this node has the lowest id under its host name, in every sibling's view."""
+        return min(self.sibling_group, default=None) == self.me and all(
+            one is not None and not one.has_records and min(one.voters, default=None) == self.me
+            for one in self._siblings()
+        )
 
     def _may_bootstrap(self, others: list[_Seed]) -> bool:
         """Return True if this node is first in a shared seed list and enough seeds wait for it.

@@ -7,10 +7,11 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl.clock import SECOND_NS, Clock
-from sprawl.cluster.addresses import parse_address
+from sprawl.cluster.addresses import Address
+from sprawl.cluster.expected_member import MARKER_NAME, read_expectation
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.formation import Formation
-from sprawl.cluster.membership.interfaces import Log, Spawn
+from sprawl.cluster.membership.interfaces import Log, NodeClock, Spawn
 from sprawl.cluster.membership.join_protocol import (
     JOIN_TIMEOUT_S,
     VERSION,
@@ -20,18 +21,14 @@ from sprawl.cluster.membership.join_protocol import (
 )
 from sprawl.cluster.membership.joining.bootstrap import Abort, Bootstrap, Serve
 from sprawl.cluster.membership.joining.join_errors import JoinErrors, data_loss_message
+from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.errors import LinkRefused, SprawlError, StartError, Unavailable
+from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
-CALLER_NAME: Final = "caller"
-"""Marker file with the address of a member that expects this node; later boots wait for it."""
-
-# A seed may first have to import its cluster modules.
-_SEED_TIMEOUT_S: Final = 5.0
 _NO_PEERS_WARNING_S: Final = 30.0
 
 
@@ -49,6 +46,7 @@ class Discovery:
         log: Log | None,
         *,
         clock: Clock,
+        node_clock: NodeClock,
         spawn: Spawn,
         describe_data: Callable[[], str],
     ) -> None:
@@ -59,9 +57,12 @@ class Discovery:
         self._raft: Final = raft
         self._log: Final = log
         self._clock: Final = clock
+        self._node_clock: Final = node_clock
         self._spawn: Final = spawn
         self._describe_data: Final = describe_data
         self._bootstrap: Bootstrap | None = None
+        # The address at which each seed last responded.
+        self._addresses: Final[dict[str, Address]] = {}
         self._progress: Final = asyncio.Event()
 
     @property
@@ -87,7 +88,7 @@ class Discovery:
         group: tuple[str, ...] = ()
         if self._bootstrap is not None:
             self._bootstrap.probed_by(node_id)
-            group = tuple(sorted(self._bootstrap.seed_group))
+            group = tuple(sorted(self._bootstrap.sibling_group or self._bootstrap.seed_group))
         has_data = bool(self._describe_data())
         return JoinResponse(VERSION, "", self._node.seeds, has_data, (self._node.member,), group)
 
@@ -105,6 +106,7 @@ class Discovery:
                 bootstrap.tick(self._clock.monotonic_ns())
                 seeds, decision = bootstrap.take()
                 if isinstance(decision, Serve):
+                    await self._node_clock.synchronize(has_data=bool(data))
                     if not self._raft.is_open:
                         if not data:
                             self._take_newest_level()
@@ -136,49 +138,60 @@ class Discovery:
 
     def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
         node, now_ns = self._node, self._clock.monotonic_ns()
+        # The sole member of an existing cluster resumes it.
+        is_new = not self._raft.is_open
         bootstrap = Bootstrap(
             node.node_id,
             node.seeds,
             has_data,
             now_ns,
-            bool(node.boots.replaces),
-            node.bootstrap_expect,
+            must_join=bool(node.boots.replaces) or (is_new and node.bootstrap_expect == 0),
+            expected_count=node.bootstrap_expect if is_new else 1,
         )
-        marker = node.raft_directory / CALLER_NAME
-        if marker.exists() and (caller := marker.read_text()):
-            bootstrap.add_caller(caller, is_awaited=True)
+        if expectation := read_expectation(node.directory):
+            bootstrap.add_caller(expectation.caller, is_awaited=True)
             _log.warning(
                 "Waiting for the cluster of %s, which expects this node; "
                 "if that cluster no longer exists, remove %s",
-                caller,
-                marker,
+                expectation.caller,
+                node.directory / MARKER_NAME,
             )
         return bootstrap
 
     async def _query(self, bootstrap: Bootstrap, seed: str) -> None:
-        request = JoinRequest(VERSION, self._node.member)
         now_s = asyncio.get_running_loop().time()
-        try:
-            response = await send_request(
-                self._links, parse_address(seed), request, _SEED_TIMEOUT_S
-            )
-        except SprawlError as error:
-            if isinstance(error, LinkRefused) and error.members.get("reason") == "self":
-                bootstrap.tick(self._clock.monotonic_ns())
-                bootstrap.mark_self(seed)
-            else:
-                self.errors.record(seed, error.detail, now_s)
-                bootstrap.on_failure(seed)
-        else:
+        result = await query_seed(self._links, seed, JoinRequest(VERSION, self._node.member))
+        bootstrap.tick(self._clock.monotonic_ns())
+        responses = result.responses
+        best = min(responses, key=lambda address: _rank(responses[address]), default=None)
+        if best is not None and (responses[best].cluster_id or not result.is_self):
+            self._addresses[seed], response = best, responses[best]
             if not response.cluster_id and not response.has_records:
                 self.errors.record(seed, self._explain_wait(bootstrap, response.seeds), now_s)
-            bootstrap.tick(self._clock.monotonic_ns())
             bootstrap.on_response(seed, response)
+        elif result.is_self:
+            siblings = [*responses.values(), *(None for _ in result.errors)]
+            bootstrap.mark_self(seed, siblings if result.is_name else None)
+            if reason := self._explain_own_seed(bootstrap, result.errors):
+                self.errors.record(seed, reason, now_s)
+        else:
+            self.errors.record(seed, result.errors[0], now_s)
+            bootstrap.on_failure(seed)
         self._progress.set()
+
+    def _explain_own_seed(self, bootstrap: Bootstrap, errors: Sequence[str]) -> str:
+        """Explain why a node waits although a seed leads to itself, or return ""."""
+        if errors:
+            return f"a new cluster needs a node at every address of this name, but {errors[0]}"
+        if bootstrap.has_other_seeds or self._node.bootstrap_expect == 1:
+            return ""
+        return f"it is this node, which waits for others (-bootstrapExpect={self._node.bootstrap_expect})"
 
     def _explain_wait(self, bootstrap: Bootstrap, seeds: Sequence[str]) -> str:
         """Explain why a peer whose seed list is ``seeds`` has no cluster either."""
         prefix = "it is also looking for a cluster"
+        if self._node.bootstrap_expect == 0:
+            return f"{prefix}, and this node only joins one (-bootstrapExpect=0)"
         if set(seeds) != set(self._node.seeds):
             return f"{prefix}, with seeds {', '.join(seeds)}: give all nodes the same list"
         if bootstrap.is_reachable(first := min(seeds)):
@@ -208,18 +221,28 @@ class Discovery:
             replaces=self._node.boots.replaces,
         )
         try:
-            response = await send_request(self._links, parse_address(seed), request, JOIN_TIMEOUT_S)
+            response = await send_request(
+                self._links, self._addresses[seed], request, JOIN_TIMEOUT_S
+            )
             if not response.cluster_id:
                 raise Unavailable("it is stopping")
         except SprawlError as error:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
+        ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
+        await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)
         await asyncio.to_thread(self.formation.record, is_pending=response.is_forming)
         await asyncio.to_thread(self._raft.save_join_response, response)
         self._node.boots.finish_resync()
         await self._raft.open()
         _log.info("Admitted to cluster %s by %s", response.cluster_id, seed)
         return True
+
+
+def _rank(response: JoinResponse) -> tuple[bool, bool, str]:
+    """Order the nodes under one name: those with a cluster, those with data, then by id."""
+    node_id = response.members[0].node_id if response.members else ""
+    return not response.cluster_id, not response.has_records, node_id
 
 
 def _warn_no_peers() -> None:

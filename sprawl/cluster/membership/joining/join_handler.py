@@ -9,7 +9,7 @@ from sprawl.cluster.alone import clear_alone
 from sprawl.cluster.control.commands import Barrier, Join, Leave, Member
 from sprawl.cluster.control.state_machine import lost_disk
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.interfaces import LocalData
+from sprawl.cluster.membership.interfaces import LocalData, NodeClock
 from sprawl.cluster.membership.join_protocol import (
     VERSION,
     JoinRequest,
@@ -47,6 +47,7 @@ class JoinHandler:
         split_brain: SplitBrainGuard,
         monitor: PeerMonitor,
         data: LocalData,
+        clock: NodeClock,
     ) -> None:
         self._node: Final = node
         self._links: Final = links
@@ -56,6 +57,7 @@ class JoinHandler:
         self._discovery: Final = discovery
         self._split_brain: Final = split_brain
         self._monitor: Final = monitor
+        self._clock: Final = clock
         self._engine: Final = data.engine
         self._log: Final = data.log
         self._describe_data: Final = data.describe
@@ -88,7 +90,9 @@ class JoinHandler:
         response = self.handle(node_id, body)
         return response if isinstance(response, bytes) else await response
 
-    def _encode_cluster_description(self, *, may_resync: bool = False) -> bytes:
+    def _encode_cluster_description(
+        self, *, may_resync: bool = False, node_time_ns: int = 0
+    ) -> bytes:
         state = self._raft.state
         members, voters = tuple(state.members.values()), tuple(sorted(state.voters))
         return encode(
@@ -99,6 +103,7 @@ class JoinHandler:
                 voters=voters,
                 may_resync=may_resync,
                 is_forming=self._discovery.formation.is_pending,
+                node_time_ns=node_time_ns,
             )
         )
 
@@ -178,6 +183,8 @@ class JoinHandler:
         if known is not None and known.feature_level < self._node.boots.feature_level:
             # Raft would still admit a node that cannot read this one's data.
             raise Unavailable("it has yet to announce its feature level", retry_after_s=1)
+        if not self._clock.is_synchronized:
+            raise Unavailable("it has yet to compare its clock with its peers'", retry_after_s=1)
         await asyncio.to_thread(clear_alone, self._node.directory)
         if self._log is None:
             self._enable_replication(member)
@@ -195,7 +202,7 @@ class JoinHandler:
         outcome = await raft.propose(Join(member))
         if not outcome.is_ok:
             raise StartError(outcome.detail, code="cannot_join")
-        return self._encode_cluster_description()
+        return self._encode_cluster_description(node_time_ns=self._clock.now_ns())
 
     def _enable_replication(self, member: Member) -> None:
         """Restart this memory-only node with a log, and raise Unavailable so ``member`` retries.

@@ -6,7 +6,7 @@ boot, it is a stale copy and lacks writes that were acknowledged since.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from sprawl import jobs
@@ -38,6 +38,7 @@ _WARNING_INTERVAL_S: Final = 30.0
 class Registration:
     """Tracks whether the cluster has accepted this process as one of its members.
 
+    ``synchronize_clock()`` returns False if too few peers respond.
     ``on_stale(boot_count, members)`` reports a boot that used another copy of the data directory.
     ``is_stale()`` returns True once the node has disconnected for that reason.
     """
@@ -50,6 +51,7 @@ class Registration:
         peers: Peers,
         *,
         spawn: Spawn,
+        synchronize_clock: Callable[[], Awaitable[bool]],
         on_registered: Callable[[], None],
         on_stale: Callable[[int, Sequence[Member]], None],
         is_stale: Callable[[], bool],
@@ -61,6 +63,7 @@ class Registration:
         self._raft: Final = raft
         self._peers: Final = peers
         self._spawn: Final = spawn
+        self._synchronize_clock: Final = synchronize_clock
         self._on_registered: Final = on_registered
         self._on_stale: Final = on_stale
         self._is_stale: Final = is_stale
@@ -208,6 +211,8 @@ class Registration:
                         # The directory is a snapshot from earlier in the run that finalized.
                         boots.record_feature_level(known.feature_level)
                 self._is_directory_verified, self._boot_check = True, None
+            if not await self._synchronize_clock():
+                return False
             outcome = await raft.propose(Boot(self._node.member))
             if outcome.is_ok:
                 # A journal persists its commit index with the next entry. One more entry makes a

@@ -7,7 +7,6 @@ at most one DNS lookup in flight.
 
 import asyncio
 import logging
-import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -17,7 +16,8 @@ from sprawl.cluster.addresses import Address, parse_address
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.join_protocol import VERSION, JoinRequest, send_request
-from sprawl.errors import SprawlError
+from sprawl.cluster.membership.joining.seed_query import resolve
+from sprawl.errors import ConnectionFailed, SprawlError
 from sprawl.log.store.filesystem import sync_folder
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -53,7 +53,12 @@ class SeedProber:
         async def probe() -> None:
             nonlocal found
             if self._is_enabled() and found.isdisjoint((self._me.node_id, *self._links.node_ids)):
-                probes = [self._probe(seed, each) for each in await _resolve(address)]
+                try:
+                    addresses = await resolve(address)
+                except ConnectionFailed:
+                    # The name of a stopped container does not resolve. Gossip logs that.
+                    addresses = []
+                probes = [self._probe(seed, each) for each in addresses]
                 found = set(filter(None, await asyncio.gather(*probes)))
 
         await jobs.every("cluster.seed-probe", _INTERVAL_S, probe, run_first=True)
@@ -83,13 +88,3 @@ class SeedProber:
         except OSError as error:
             # A full disk must not stop the node. The next boot retries.
             _log.warning("Cannot record that seed %s belongs to this cluster: %s", seed, error)
-
-
-async def _resolve(seed: Address) -> set[Address]:
-    """Resolve a seed's host name. There is no timeout: an abandoned lookup keeps its thread."""
-    try:
-        found = await asyncio.get_running_loop().getaddrinfo(*seed, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
-        # The name of a stopped container does not resolve. Gossip logs that.
-        return set()
-    return {(str(address[0]), seed[1]) for *_, address in found}

@@ -4,10 +4,13 @@ Such a node looks new and may bootstrap. It finds out only when a member of the 
 the *caller*, dials its address or probes it as a seed.
 """
 
+import asyncio
+import logging
 from collections.abc import Callable
 from typing import Final
 
 from sprawl.cluster.addresses import Address, format_address, parse_address
+from sprawl.cluster.expected_member import Expectation, expected_member_error, record_expectation
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_protocol import (
@@ -17,15 +20,22 @@ from sprawl.cluster.membership.join_protocol import (
     query_cluster,
     send_request,
 )
-from sprawl.cluster.membership.joining.discovery import CALLER_NAME, Discovery
+from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.cluster.membership.joining.join_errors import data_loss_message
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError
+from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.model import start_of
 
-# Marker file: another cluster expects a member at this address, so later boots must exit too.
-_EXPECTED_NAME: Final = "missed"
+_log: Final = logging.getLogger("sprawl.cluster")
+
+_POLL_S: Final = 0.01
+# A port scanner or a health check may connect without ever sending a handshake.
+_HANDSHAKE_WAIT_S: Final = 2.0
+# A member that has dialed this node is queried for this long, in case it is busy or restarting.
+_CALLER_WAIT_S: Final = 30.0
+_CALLER_RETRY_S: Final = 0.5
 
 
 class SplitBrainGuard:
@@ -54,7 +64,37 @@ class SplitBrainGuard:
         self._spawn: Final = spawn
         self._is_standalone: Final = is_standalone
         self._describe_data: Final = describe_data
+        self._foreign_callers: Final[set[Address]] = set()
         self._on_fatal: Final = on_fatal
+        # The members that have dialed this node, until ``check_callers`` has finished.
+        self._early_callers: list[Address] | None = [] if node.is_contacted else None
+
+    async def check_callers(self) -> None:
+        """Identify the connections that reached a node without seeds while it started.
+
+        Raises StartError if one is from a cluster that expects a member here.
+        """
+        callers, loop = self._early_callers, asyncio.get_running_loop()
+        assert callers is not None, "the node was contacted"
+        start_s, quiet_count = loop.time(), 0
+        # The first poll may come before the event loop has accepted the connections.
+        while quiet_count < 2 and loop.time() < start_s + _CALLER_WAIT_S:
+            await asyncio.sleep(_POLL_S)
+            is_waiting = (
+                self._links.has_incoming_handshake and loop.time() < start_s + _HANDSHAKE_WAIT_S
+            )
+            quiet_count = 0 if is_waiting or callers else quiet_count + 1
+            if callers:
+                response = await query_cluster(self._links, callers[0], self._node.member)
+                if response is None or not response.cluster_id:
+                    callers.append(callers.pop(0))
+                    await asyncio.sleep(_CALLER_RETRY_S)
+                elif node_id := self._expected_member(response):
+                    raise self._record_lost_disk(Expectation(format_address(*callers[0]), node_id))
+                else:
+                    # A foreign cluster keeps dialing an address at which it last saw a member.
+                    self._foreign_callers.add(callers.pop(0))
+        self._early_callers = None
 
     def on_caller(self, address: Address, *, is_seed_probe: bool = False) -> None:
         """Check in the background whether this node belongs to the cluster that contacted it.
@@ -62,7 +102,11 @@ class SplitBrainGuard:
         ``address`` is that cluster's member. ``is_seed_probe`` means that it contacted this node as
         one of its seeds, not as a known member.
         """
-        if self._discovery.is_running or self._is_standalone():
+        if (callers := self._early_callers) is not None:
+            is_known = address in callers or address in self._foreign_callers
+            if not is_known and len(callers) < GOSSIP_SEEDS_MAX:
+                callers.append(address)
+        elif self._discovery.is_running or self._is_standalone():
             self._spawn("cluster.caller", self._check(address, is_seed_probe=is_seed_probe))
 
     async def _check(self, address: Address, *, is_seed_probe: bool) -> None:
@@ -79,11 +123,13 @@ class SplitBrainGuard:
             # The member that the caller wants has moved to another address.
             return
         caller = format_address(*address)
+        expectation = Expectation(caller, expected_id or "")
         if await self._is_only_seed():
             if self._discovery.is_running:
+                self._record(expectation)
                 self._discovery.add_caller(caller, is_awaited=True)
             elif self._is_standalone():
-                (self._node.raft_directory / CALLER_NAME).write_text(caller)
+                self._record(expectation)
                 self._on_fatal(self._second_cluster_error(caller))
         elif expected_id is None:
             # This node is meant to run alone, or its other seeds lead it to its cluster.
@@ -91,9 +137,18 @@ class SplitBrainGuard:
         elif self._discovery.is_running:
             self._discovery.add_caller(caller, is_awaited=False)
         elif self._is_standalone():
-            error = self._lost_disk_error(expected_id, caller)
-            (self._node.raft_directory / _EXPECTED_NAME).touch()
-            self._on_fatal(error)
+            self._on_fatal(self._record_lost_disk(expectation))
+
+    def _record(self, expectation: Expectation) -> None:
+        try:
+            record_expectation(self._node.directory, expectation)
+        except OSError as error:
+            _log.warning("Cannot record that a cluster expects this node: %s", error)
+
+    def _record_lost_disk(self, expectation: Expectation) -> StartError:
+        """Keep later boots from serving, and return the error that stops this one."""
+        self._record(expectation)
+        return expected_member_error(self._node.directory, expectation, self._describe_data())
 
     async def _is_only_seed(self) -> bool:
         """Return True if this node has seeds and all of them currently resolve to itself."""
@@ -114,7 +169,7 @@ class SplitBrainGuard:
         node = self._node
         # Losing the disk also loses a generated node id, so a new node matches by address too,
         # unless its seeds point to another cluster.
-        is_new = start_of(node.boot_count) == 1 or (node.raft_directory / _EXPECTED_NAME).exists()
+        is_new = start_of(node.boot_count) == 1 or not self._describe_data()
         by_address = is_new and not self._discovery.has_other_seeds
         matches = (
             member.node_id
@@ -132,14 +187,3 @@ class SplitBrainGuard:
             f"{advice}",
             code="cannot_join",
         )
-
-    def _lost_disk_error(self, node_id: str, caller: str) -> StartError:
-        detail = (
-            f"the cluster of {caller} expects node {node_id} here, but this node started without "
-            "its disk. Start it with that disk or, if the disk is lost, run sprawlctl cluster "
-            f"remove {node_id}, and start it with an empty -diskStoragePath and -seeds={caller}"
-        )
-        if data := self._describe_data():
-            flag = "-nodeId" if node_id == self._node.node_id else "-bindPort"
-            detail += f". With another {flag} it runs standalone and keeps its {data}"
-        return StartError(detail, code="cannot_join")

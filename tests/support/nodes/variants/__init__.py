@@ -66,12 +66,15 @@ PROGRAMS: Final = {
         "import time; from sprawl.clock import SystemClock; "
         "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000)"
     ),
-    # As above, but does not step down because of the skew.
+    # As above, but neither adopts its peers' time nor steps down because of the skew.
     "ahead-without-step-down": _patched(
         "import time; from sprawl.clock import SystemClock; "
         "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
-        "from sprawl.cluster.membership import peer_clocks; peer_clocks.CLOCK_STEP_S_MAX = 1e9"
+        "from sprawl.cluster.membership import peer_clocks; peer_clocks.CLOCK_STEP_S_MAX = 1e9; "
+        "peer_clocks.median_low = lambda _: 0"
     ),
+    # Resolves names from a file.
+    "hosts-file": ["-m", "tests.support.nodes.variants.hosts_file"],
     # Creates schedules in the past, and fails to run some.
     "backdated-schedules": ["-m", "tests.support.nodes.variants.backdated_schedules"],
     # Drops outgoing gossip once it knows two peers.

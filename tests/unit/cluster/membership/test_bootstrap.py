@@ -280,7 +280,7 @@ def replace_seeds(*seeds: str) -> JoinResponse:
 
 
 def test_former_member_does_not_bootstrap() -> None:
-    search = Bootstrap("me", SEEDS, has_records=False, now_ns=0, was_member=True)
+    search = Bootstrap("me", SEEDS, has_records=False, now_ns=0, must_join=True)
     search.take()
     search.mark_self("a:1")
     search.on_response("b:1", NO_CLUSTER)
@@ -304,3 +304,49 @@ def test_a_majority_waits_for_the_expected_seeds(expected_count, last, outcome) 
         pass_time(search, 60)
     search.on_response("c:1", last)
     assert decision(search) == outcome
+
+
+def sibling(node_id: str, *group: str) -> JoinResponse:
+    """The response of a node under the same host name, which has seen the nodes in ``group``."""
+    member = Member(node_id, "host", 1, 1, 1)
+    return JoinResponse(VERSION, seeds=("all:1",), members=(member,), voters=group)
+
+
+@pytest.mark.parametrize(
+    ("siblings", "outcome"),
+    [
+        ([sibling("x", "me", "x", "y"), sibling("y", "me", "y")], Serve()),
+        ([sibling("x", "me", "x"), None], None),
+        ([sibling("x")], None),
+        ([sibling("a", "a", "me")], None),
+        ([sibling("x", "a", "me", "x")], None),
+    ],
+    ids=["lowest id", "one is down", "one is not ready", "lower id", "lower id in another's view"],
+)
+def test_only_the_lowest_id_under_a_shared_name_bootstraps(siblings, outcome) -> None:
+    search = new_search(seeds=("all:1",))
+    search.mark_self("all:1", siblings)
+    pass_time(search, 60)
+    assert decision(search) == outcome
+
+
+def test_own_name_is_resolved_again_and_a_cluster_under_it_is_remembered() -> None:
+    search = new_search(seeds=("all:1",))
+    search.mark_self("all:1", [])
+    pass_time(search, 1)
+    assert search.take() == (["all:1"], None)
+    search.on_response("all:1", HAS_CLUSTER)
+    assert decision(search) == JoinVia("all:1")
+    search.on_rejected("all:1")
+    search.mark_self("all:1", [])
+    pass_time(search, 60)
+    assert decision(search) is None
+
+
+def test_sole_seed_that_expects_more_nodes_waits_for_one_to_ask() -> None:
+    search = Bootstrap("me", ("a:1",), has_records=False, now_ns=0, expected_count=3)
+    search.mark_self("a:1")
+    pass_time(search, 60)
+    assert decision(search) is None
+    search.probed_by("other")
+    assert decision(search) == Serve()
