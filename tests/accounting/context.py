@@ -8,7 +8,7 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Any, TypeVar
 
-from sprawl.client.replies import REPLY_HEADER
+from sprawl.client.replies import REPLY_HEADER, ReplyAddress
 from sprawl.limits import BATCH_RECORDS_MAX
 from tests.accounting.checks import PENDING_STATES
 from tests.accounting.client import Client
@@ -222,6 +222,12 @@ class Context:
         self.log(f"{message} to {topic.name} {headers}")
         if delay_s:
             self.resend(message)
+        return message
+
+    def publish_request(self, topic: Topic) -> Message:
+        address = ReplyAddress(topic.name)
+        message = self.publish(topic, reply_to=address.header)
+        message.reply_secret = address.secret
         return message
 
     def resend(self, message: Message, invariant: str = "G6") -> None:

@@ -106,6 +106,8 @@ class Message:
     removed_by: Cause | None = None
     reply_to: str | None = None
     """The header that makes it a request."""
+    reply_secret: str | None = field(default=None, repr=False)
+    """The requester's secret, until a consumer has replied."""
     predates_job_state: bool = False
     """Whether it was published below feature level 12, so that an ack may not be told from a seek."""
     batch_gaps: int = 0
@@ -372,7 +374,13 @@ class Subscription:
     def lose(self, delivery: Delivery) -> None:
         """Count a pending message as removed."""
         message = delivery.message
-        is_certain = not (message.is_released or self.may_be_uncounted(delivery))
+        # Progress stores the count of each key's held messages, which a purge invalidates.
+        may_lack_count = message.predates_job_state or any(
+            one.removed_by == "purge" for one in message.topic.messages
+        )
+        is_certain = not (
+            message.is_released or (may_lack_count and self.may_be_uncounted(delivery))
+        )
         self.lost.add(message.removed_by, is_certain=is_certain)
         delivery.state = "removed"
 

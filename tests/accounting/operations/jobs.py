@@ -114,6 +114,7 @@ def settle(context: Context) -> None:
     fresh = context.pull(subscription, context.random.randint(1, 8))
     for one in subscription.leased:
         if one in fresh or context.random.random() < 0.5:
+            _reply(context, one.message)
             # The dead letter of a deleted topic's message would be stored only after an undelete.
             context.settle(subscription, one, context.choose(VERBS) if one.is_active else "ack")
 
@@ -203,19 +204,32 @@ def request(context: Context) -> None:
     model, client = context.model, context.client
     topic = context.choose(model.live_topics)
     subscription = context.choose([one for one in model.subscriptions if one.reads(topic)])
-    address, path = ReplyAddress(topic.name), f"{topic.path}/replies"
-    message = context.publish(topic, reply_to=address.header)
+    path = f"{topic.path}/replies"
+    message = context.publish_request(topic)
     context.drain(subscription)
-    context.deployment.await_kills()
-    faults = client.epoch(), model.crashes, model.handovers
-    model.replies.append(Reply(message, f"{path}:receive", address.secret, time.time(), *faults))
-    for result in (message.payload, "second"):
-        client.call("PUT", f"{path}/{address.header.rpartition('/')[2]}", {"json": result})
+    _reply(context, message)
+    client.call("PUT", _reply_path(message), {"json": "second"})
     other = client.call("POST", f"{path}:receive", {"secret": ReplyAddress(topic.name).secret})
     if other["reply"] is not None:
         raise Violation(f"another client got the reply to {message}: {other}", "isolation")
     if not context.deployment.is_simulated or context.random.random() < 0.3:
         receive_replies(context)
+
+
+def _reply(context: Context, message: Message) -> None:
+    """Reply to a message if it is an unanswered request. Renaming its topic voids the address."""
+    model, topic, secret = context.model, message.topic, message.reply_secret
+    if secret is None or topic.is_deleted or not message.reply_to.startswith(f"{topic.name}/"):
+        return
+    context.deployment.await_kills()
+    faults = context.client.epoch(), model.crashes, model.handovers
+    path, message.reply_secret = f"{topic.path}/replies:receive", None
+    model.replies.append(Reply(message, path, secret, time.time(), *faults))
+    context.client.call("PUT", _reply_path(message), {"json": message.payload})
+
+
+def _reply_path(message: Message) -> str:
+    return f"{message.topic.path}/replies/{message.reply_to.rpartition('/')[2]}"
 
 
 def receive_replies(context: Context) -> None:

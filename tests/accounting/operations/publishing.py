@@ -10,9 +10,13 @@ _BATCH_TYPE = "application/vnd.sprawl.messages+json"
 
 @operation(6, Uses.PRODUCER)
 def publish(context: Context) -> None:
+    """Publish a few messages. Some are requests, to which the consumer replies."""
     topic = context.choose(context.model.live_topics)
     for _ in range(context.random.randint(2, 6)):
-        context.publish(topic)
+        if context.random.random() < 0.4:
+            context.publish_request(topic)
+        else:
+            context.publish(topic)
 
 
 @operation(2, Uses.PRODUCER)

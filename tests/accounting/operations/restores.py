@@ -68,9 +68,12 @@ def _check_user(context: Context, before: VisibleState) -> None:
     client, model, checker = context.client, context.model, Checker()
     checker.check(context)
     converge(lambda: differences(before, read_visible_state(client, model), "state"))
-    if any(one.has_unknown_leases for one in model.subscriptions):
-        return
-    for follow_up in context.random.sample([publish, resend, settle, seek, lower_retention], 3):
+    for subscription in [one for one in model.subscriptions if one.has_unknown_leases]:
+        # A seek ends the leases that the model cannot settle, except those of redriven copies.
+        if any(one.is_copy for one in subscription.active) or model.live_topics != model.topics:
+            return
+        seek(context, subscription)
+    for follow_up in context.random.sample([publish, resend, settle, seek, lower_retention], 4):
         context.log(follow_up.__name__)
         with suppress(NotApplicable):
             follow_up(context)

@@ -3,11 +3,13 @@
 import os
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 
 from tests.accounting.context import Context, NotApplicable
-from tests.accounting.model import Message, Model, Subscription, Violation
+from tests.accounting.model import Message, Model, Subscription, Topic, Violation
 from tests.accounting.operations.jobs import lease_some
 from tests.accounting.operations.registry import Uses, operation
 from tests.accounting.operations.subscriptions import edit
@@ -47,7 +49,8 @@ def lower_retention(context: Context) -> None:
     """Limit a topic's age or count, and lift the limit again once it has taken effect."""
     topics = [one for one in context.model.live_topics if one.readable and not one.is_compacted]
     topic = context.choose(topics)
-    name = context.choose(["age_s", "count"])
+    name = context.choose(["age_s", "count", "count"])
+    _use_subscriptions(context, topic, lease_some, edit)
     # Both limits are 1, so a count keeps the newest message of each partition.
     excess = [
         one
@@ -72,6 +75,16 @@ def lower_retention(context: Context) -> None:
             [one for one in excess if not any(one is it or one.follows(it) for it in delayed)],
         )
     context.configure_topic(topic, retention={name: None})
+    _use_subscriptions(context, topic, edit)
+
+
+def _use_subscriptions(
+    context: Context, topic: Topic, *actions: Callable[[Context, Subscription], None]
+) -> None:
+    """Apply some actions to a topic's subscriptions, before a check lets them see a removal."""
+    for subscription, action in product(context.model.subscriptions, actions):
+        if subscription.reads(topic) and context.random.random() < 0.6:
+            action(context, subscription)
 
 
 @operation(2, Uses.USER | Uses.CONVERGED)

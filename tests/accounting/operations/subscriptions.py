@@ -9,8 +9,8 @@ _SUBSCRIPTIONS_MAX = 4
 
 
 @operation(1.5, Uses.CONSUMER)
-def seek(context: Context) -> None:
-    subscription = context.choose(context.model.subscriptions)
+def seek(context: Context, subscription: Subscription | None = None) -> None:
+    subscription = subscription or context.choose(context.model.subscriptions)
     start = context.choose(["earliest", "earliest", "latest"])
     context.manager_of(subscription).call("POST", f"{subscription.path}:seek", {"from": start})
     context.log(f"{subscription.name} to {start}")
@@ -42,8 +42,8 @@ def seek_partition(context: Context) -> None:
 
 
 @operation(2, Uses.CONSUMER)
-def edit(context: Context) -> None:
-    subscription = context.choose(context.model.subscriptions)
+def edit(context: Context, subscription: Subscription | None = None) -> None:
+    subscription = subscription or context.choose(context.model.subscriptions)
     name, values = context.choose(
         [
             ("order", ["key", "none"]),
