@@ -173,7 +173,8 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
                     "counts",
                 )
         parts = {field: stats[field] for field in ("in_flight", "waiting", "held", "delayed")}
-        if is_exact and sum(parts.values()) > stats["backlog"]:
+        # Until a pull reads it, a key's stored backlog still counts its removed messages as held.
+        if is_exact and not lost.awaits_scan and sum(parts.values()) > stats["backlog"]:
             yield Violation(
                 f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}",
                 "counts",

@@ -190,9 +190,9 @@ class Deployment:
             self.stop(victim, is_graceful=False)
 
     def set_bucket_error_rate(self, rate: float) -> None:
-        """Fail this fraction of the requests to a simulated bucket, before or after their effect."""
+        """Fail this fraction of the requests to a simulated bucket, and truncate as many uploads."""
         if self.is_simulated:
-            self._factory.buckets.error_rate = rate
+            self._factory.buckets.error_rate = self._factory.buckets.truncation_rate = rate
 
     # --- Faults that need the simulation ---
 
@@ -282,6 +282,15 @@ class Deployment:
             if time.monotonic() > deadline_s:
                 raise Violation(f"{method} {path} kept failing for {DEADLINE_S} s: {problem}")
             time.sleep(0.2)
+
+    def try_once(
+        self, method: str, path: str, node: NodeProcess, timeout_s: float, **options: Any
+    ) -> httpx.Response | None:
+        """Send a request without retries. Return None if no response arrives in time."""
+        try:
+            return self._http.request(method, node.url + path, timeout=timeout_s, **options)
+        except httpx.TransportError:
+            return None
 
     def read_all(self, path: str, **options: Any) -> list[dict[str, Any]]:
         """Return the messages of a topic or a dead-letter listing. No gap is expected."""

@@ -18,12 +18,18 @@ INVARIANTS = {
     "G1": "a message is delivered until it is settled or removed",
     "G2": "an unpublished or rejected message is never delivered",
     "G3": "an acknowledged write survives faults",
+    "G4": "a response follows the fsync, and a failed fsync stops the node",
     "G5": "a key's messages are delivered in order",
     "G6": "a retry is stored once",
     "G7": "a committed offset is durable",
     "G8": "a message expires neither early nor late",
     "G9": "moves change no message",
-    "G15": "schedules follow the clock",
+    "G10": "corrupt data is never served, and readers get a gap",
+    "G11": "a leader without a quorum acknowledges nothing, and rejects requests within 2 s",
+    "G12": "publishing resumes within 5 s of a single fault",
+    "G13": "a stalled reader uses at most its write budget",
+    "G14": "a publish is never acknowledged below the requested level",
+    "G15": "delivery times and schedules follow a clock step, which deletes nothing",
     "Q1": "only a job that may have started uses an attempt",
     "Q2": "two jobs with one key never run at once",
     "Q3": "a fault keeps a job's state",
@@ -230,11 +236,27 @@ class LostCount:
     """Bounds of a subscription's ``lost``.
 
     ``deferred`` messages expired, and need not be counted while ``backlog`` is an estimate.
+    ``unscanned`` ones were removed from a key's stored backlog, and count once a pull has read it.
     """
 
     least: int = 0
     deferred: int = 0
+    unscanned: int = 0
     most: int = 0
+    awaits_scan: bool = False
+
+    def add_unscanned(self, *, is_certain: bool) -> None:
+        self.most += 1
+        self.unscanned += is_certain
+        self.awaits_scan = True
+
+    def complete_scan(self) -> None:
+        self.least += self.unscanned
+        self.unscanned, self.awaits_scan = 0, False
+
+    def excuse_uncounted(self) -> None:
+        """Stop expecting the removed messages that are not counted yet."""
+        self.deferred = self.unscanned = 0
 
     def add(self, cause: Cause | None, *, is_certain: bool = True) -> None:
         if cause == "purge":
@@ -249,8 +271,9 @@ class LostCount:
     def observe(self, count: int, *, is_final: bool) -> None:
         """Narrow the bounds to an accepted ``count``, which can no longer grow if ``is_final``."""
         self.deferred = max(0, self.deferred - (count - self.least))
+        self.unscanned = max(0, self.unscanned - (count - self.least))
         self.least = count
-        if is_final:
+        if is_final and not self.awaits_scan:
             self.most = count
 
 
@@ -303,7 +326,8 @@ class Subscription:
 
     def forget(self, topic: Topic) -> None:
         """Stop reading a topic. Its progress goes, with its part of the counters."""
-        self.lost.least = self.lost.deferred = 0
+        self.lost.least = 0
+        self.lost.excuse_uncounted()
         for letter in self.dead_letters:
             if letter.counted_in is topic:
                 letter.counted_in = None
@@ -374,14 +398,18 @@ class Subscription:
     def lose(self, delivery: Delivery) -> None:
         """Count a pending message as removed."""
         message = delivery.message
-        # Progress stores the count of each key's held messages, which a purge invalidates.
-        may_lack_count = message.predates_job_state or any(
-            one.removed_by == "purge" for one in message.topic.messages
+        may_be_in_backlog = message.key is not None and (
+            self.was_reloaded or self.config.get("fair")
         )
-        is_certain = not (
-            message.is_released or (may_lack_count and self.may_be_uncounted(delivery))
+        # A purge invalidates the count of a backlog.
+        is_counted = not message.predates_job_state and all(
+            one.removed_by != "purge" for one in message.topic.messages
         )
-        self.lost.add(message.removed_by, is_certain=is_certain)
+        if may_be_in_backlog and message.removed_by == "retention" and not message.is_released:
+            self.lost.add_unscanned(is_certain=is_counted)
+        else:
+            is_certain = not (message.is_released or self.may_be_uncounted(delivery))
+            self.lost.add(message.removed_by, is_certain=is_certain)
         delivery.state = "removed"
 
     def seek(self, delivery: Delivery, *, is_skipped: bool, has_job_state: bool = True) -> None:
@@ -390,7 +418,7 @@ class Subscription:
         delivery.precedes_start &= is_skipped
         delivery.may_be_rewound = False
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
-        self.lost.deferred = 0
+        self.lost.excuse_uncounted()
         delivery.has_cause &= has_job_state
         may_be_in_range = self.config.get("fair", False) or self.was_reloaded
         delivery.may_lack_cause = is_skipped and (delivery.may_lack_cause or may_be_in_range)
@@ -498,7 +526,7 @@ class Model:
         message.removed_by = cause
         for subscription, delivery in self.deliveries_of(message):
             if cause == "purge":
-                subscription.lost.deferred = 0
+                subscription.lost.excuse_uncounted()
             if cause == "retention":
                 subscription.lost.least -= message.batch_gaps
                 subscription.lost.most += message.batch_gaps

@@ -21,6 +21,10 @@ class Buckets:
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler: Final = scheduler
         self.error_rate = 0.0
+        self.truncation_rate = 0.0
+        """The probability that an upload that its caller reads back stores only half of its bytes."""
+        self.on_request: Callable[[str, str], None] = lambda _method, _key: None
+        """Called with the method and the key of each request, as an event of its node."""
 
     def open_store(self, place: StoreLocation, _upload_bytes_per_s: int = 0) -> FolderStore:
         assert place.folder, f"{place.url} is not a directory"
@@ -37,6 +41,7 @@ def _unreliable(request: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(request)
     def send(store: "_Store", key: str, *arguments: Any, **options: Any) -> Any:
         store.buckets.scheduler.trace(f"bucket {request.__name__}", key.encode())
+        store.buckets.on_request(request.__name__, key)
         store.buckets.maybe_fail()
         result = request(store, key, *arguments, **options)
         store.buckets.maybe_fail()
@@ -56,6 +61,11 @@ class _Store(FolderStore):
         super().put(key, data, deadline, create_only=create_only)
         self._touch(key)
         return _without_inode(super().head(key, deadline))
+
+    def put_unverified(self, key: str, data: Any, deadline: Any, **_: Any) -> None:
+        rate = self.buckets.truncation_rate
+        is_truncated = rate and self.buckets.scheduler.random.random() < rate
+        self.put(key, bytes(data)[: len(data) // 2] if is_truncated else data, deadline)
 
     @_unreliable
     def clone(self, key: str, target: str, deadline: Any) -> None:

@@ -22,12 +22,12 @@ _FAILURE_LINES_MAX: Final = 120
 def run_command(options: Namespace) -> int:
     """Return the exit status."""
     import_server()
-    if options.scenario:
-        return _run_scenario(options.scenario, options.output)
     if options.bug:
         from tests.simulation.planted import plant
 
         plant(options.bug)
+    if options.scenario:
+        return _run_scenario(options.scenario, options.output)
     deadline_s, results = time.monotonic() + options.seconds, list[Result]()
     is_chosen = options.seed is not None or bool(options.plan)
     for name, arguments, plan in _select_plans(options):

@@ -1,7 +1,7 @@
 """TCP and UDP between the simulated processes, which all have the address 127.0.0.1.
 
-A connection is ordered and has unlimited buffers. A network partition drops datagrams, and delays
-segments until it heals, as TCP's retransmissions would.
+A connection is ordered, and writes never block unless a test's socket has stopped reading. A network
+partition drops datagrams, and delays segments until it heals, as TCP's retransmissions would.
 """
 
 import asyncio
@@ -147,6 +147,8 @@ class Transport(asyncio.Transport):
         self._protocol: Any = None
         self._is_closing = self._is_paused = False
         self._last_arrival_ns = 0
+        self._unsent: bytearray | None = None
+        self._high_water_bytes, self._is_writing_paused = 64 << 10, False
         network.transports[self] = None
 
     def start(self, protocol: asyncio.BaseProtocol) -> None:
@@ -161,7 +163,12 @@ class Transport(asyncio.Transport):
         return (HOST, ports[name]) if name in ports else default
 
     def write(self, data: Any) -> None:
-        if not self._is_closing and (data := bytes(data)):
+        if self._unsent is not None and not self._is_closing:
+            self._unsent += data
+            if len(self._unsent) > self._high_water_bytes and not self._is_writing_paused:
+                self._is_writing_paused = True
+                self._protocol.pause_writing()
+        elif not self._is_closing and (data := bytes(data)):
             # Peer frames are encrypted, and some list the entries of a hash table in its order.
             is_peer_link = self.process.is_node and self.peer.process.is_node
             traced = b"%d bytes" % len(data) if is_peer_link else data
@@ -198,10 +205,21 @@ class Transport(asyncio.Transport):
         return not self._is_paused and not self._is_closing
 
     def get_write_buffer_size(self) -> int:
-        return 0
+        return len(self._unsent or b"")
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Ignore the limits, because writes never block."""
+        self._high_water_bytes = high or self._high_water_bytes
+
+    def close_window(self) -> None:
+        """Buffer all writes, as if the peer's receive window were full."""
+        self._unsent = bytearray()
+
+    def open_window(self) -> None:
+        unsent, self._unsent = self._unsent, None
+        self.write(unsent)
+        if self._is_writing_paused and not self._is_closing:
+            self._is_writing_paused = False
+            self._protocol.resume_writing()
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self._protocol = protocol
@@ -276,6 +294,15 @@ class BlockingSocket:
 
     def sendall(self, data: bytes) -> None:
         self._transport.write(data)
+
+    def stop_reading(self) -> None:
+        self._transport.peer.close_window()
+
+    def resume_reading(self) -> int:
+        """Return the number of bytes that the server has buffered since ``stop_reading``."""
+        server = self._transport.peer
+        self._scheduler.after(0, server.process, server.open_window)
+        return server.get_write_buffer_size()
 
     def recv(self, size: int) -> bytes:
         received = self._transport.received

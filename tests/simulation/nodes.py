@@ -203,6 +203,25 @@ class SimulatedNode:
         for process in self._processes:
             process.clock_offset_ns = self._clock_offset_ns
 
+    def step_clock(self, seconds: float) -> None:
+        self.set_clock_offset(self._clock_offset_ns / SECOND_NS + seconds)
+
+    def stall_syncs(self, seconds: float) -> None:
+        """Complete no new commit of the log for that long."""
+        self._processes[-1].syncs_resume_ns = self._scheduler.now_ns + int(seconds * SECOND_NS)
+
+    def stall_worker(self, seconds: float) -> None:
+        """Run no worker request, and so no bucket request, for that long."""
+        self._processes[-1].worker_resumes_ns = self._scheduler.now_ns + int(seconds * SECOND_NS)
+
+    def fail_next_sync(self) -> None:
+        """Fail the fsync of the log's next commit with EIO."""
+        self._processes[-1].fails_next_sync = True
+
+    @property
+    def awaits_failing_sync(self) -> bool:
+        return self._processes[-1].fails_next_sync
+
     def write_log(self, level: str, text: str) -> None:
         with self.log.open("a") as file:
             file.write(f"{self._scheduler.elapsed_s:.3f} {level} {text}\n")

@@ -123,6 +123,10 @@ class _Worker:
     def _execute(self, name: str, call: Call, response: "asyncio.Future[Response]") -> None:
         if self.is_stopped:
             return
+        if (stalled_ns := self._process.worker_resumes_ns - self._scheduler.now_ns) > 0:
+            arguments = self._scheduler.run_off_loop, self._execute, name, call, response
+            self._scheduler.after(stalled_ns, self._process, *arguments)
+            return
         self._on_request(name)
         result: Response | SprawlError
         try:

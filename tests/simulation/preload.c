@@ -1,5 +1,6 @@
 // Replaces the C library's clocks, entropy and syncs, for Python, Cython and Rust alike.
 #define _GNU_SOURCE
+#include <errno.h>
 #include <stdint.h>
 #include <sys/syscall.h>
 #include <sys/types.h>
@@ -13,6 +14,8 @@ int64_t simulated_monotonic_ns = 0;
 // The wall clock of the running node minus the monotonic clock.
 int64_t simulated_wall_offset_ns = 0;
 uint64_t simulated_entropy = 0;
+// If this is not 0, the next sync fails and resets it.
+int64_t simulated_sync_fails = 0;
 
 int clock_gettime(clockid_t clock, struct timespec *result) {
     int64_t ns = simulated_monotonic_ns;
@@ -51,10 +54,14 @@ ssize_t getrandom(void *buffer, size_t size, unsigned flags) {
 // A killed process loses no written data, so syncs have no effect. The fault matrix tests power loss.
 int fsync(int descriptor) {
     (void)descriptor;
+    if (simulated_sync_fails) {
+        simulated_sync_fails = 0;
+        errno = EIO;
+        return -1;
+    }
     return 0;
 }
 
 int fdatasync(int descriptor) {
-    (void)descriptor;
-    return 0;
+    return fsync(descriptor);
 }

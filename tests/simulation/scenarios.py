@@ -13,8 +13,12 @@ from typing import Final
 import httpx
 
 from tests.accounting.deployment import Deployment
+from tests.simulation.cloud_scenarios import CLOUD_SCENARIOS
+from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
+from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
+from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
 from tests.support.polling import until
@@ -152,3 +156,4 @@ SCENARIOS: Final = {
         *MEMBERSHIP_SCENARIOS,
     )
 }
+SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)

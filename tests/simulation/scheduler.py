@@ -48,6 +48,9 @@ class Process:
         self.context: Final = Context()
         self.loop: asyncio.AbstractEventLoop | None = None
         self.clock_offset_ns = 0
+        self.syncs_resume_ns = self.worker_resumes_ns = 0
+        """The times before which no commit is synced, and no worker request runs."""
+        self.fails_next_sync = False
         self.has_ended = False
         self.events_until_kill = 0
         """If positive, ``kill`` is called instead of the event that brings this to zero."""

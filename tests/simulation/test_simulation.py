@@ -1,15 +1,18 @@
 """The whole-node simulation replays, injects its faults, and reports and shrinks failures."""
 
+import multiprocessing
 import re
 import shlex
 import subprocess
 import sys
+from concurrent.futures import ProcessPoolExecutor
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from tests.accounting.plan import draw_plan
+from tests.simulation.planted import BUGS, plant
 from tests.simulation.preload import ROOT
 from tests.simulation.scenarios import SCENARIOS
 from tests.simulation.shrink import shrink
@@ -52,6 +55,24 @@ def test_a_seed_has_the_same_trace_alone_and_after_another_seed(tmp_path, is_clu
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario(tmp_path, name):
     assert f"{name}: passed" in simulate(tmp_path, "--scenario", name)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", [name for name, bug in BUGS.items() if bug.scenario])
+def test_a_scenario_detects_the_planted_bug(tmp_path, name):
+    printed = simulate(tmp_path, "--bug", name, "--scenario", BUGS[name].scenario, status=1)
+    assert re.search(BUGS[name].failure, printed.strip().splitlines()[-1]), printed
+
+
+def _plant_all():
+    for name in BUGS:
+        plant(name)
+
+
+@pytest.mark.medium
+def test_every_planted_bug_patches_existing_code():
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        pool.submit(_plant_all).result()
 
 
 @pytest.mark.long

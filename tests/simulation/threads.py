@@ -10,6 +10,7 @@ from greenlet import getcurrent, greenlet
 
 from sprawl.clock import SECOND_NS
 from sprawl.log.store.threads import Threads
+from tests.simulation import preload
 from tests.simulation.scheduler import Event, Process, Scheduler
 
 _WAKEUP_NS: Final = 200_000
@@ -44,11 +45,20 @@ class SimulatedThreads(Threads):
         while not signal.take_interrupt():
             signal.wakeup.clear()
             if (commit := source.take_commit(bytes_max)) is not None:
-                getcurrent().sleep(self._scheduler.draw_delay_ns(self._sync_ns) / SECOND_NS)
+                self._wait_for_sync(commit)
                 return commit
             if not signal.wakeup.wait(timeout_s):
                 break
         return None
+
+    def _wait_for_sync(self, commit: Any) -> None:
+        scheduler, process = self._scheduler, self._process
+        stalled_ns = max(0, process.syncs_resume_ns - scheduler.now_ns)
+        getcurrent().sleep((stalled_ns + scheduler.draw_delay_ns(self._sync_ns)) / SECOND_NS)
+        if process.fails_next_sync and commit.end_lsn > commit.first_lsn:
+            process.fails_next_sync = False
+            # The thread writes the commit before any other code runs.
+            preload.variable("simulated_sync_fails").value = 1
 
     def wait_until_file_is_needed(self, writer: Any, timeout_s: float) -> None:
         """Sleep, because the writer's native wakeup cannot be observed. It never waits for a file."""

@@ -8,7 +8,11 @@ Overlapping operations run before each of its requests, and while it sleeps.
 
 # ruff: noqa: F401
 
+from tests.accounting.operations.availability import fail_leader, stall_reader
+from tests.accounting.operations.clocks import step_clocks, step_restored_clock
+from tests.accounting.operations.corruption import corrupt_replica, corrupt_restored_node
 from tests.accounting.operations.dead_letters import purge_dead_letters, redrive
+from tests.accounting.operations.durability import fail_sync, publish_at_level, stall_syncs
 from tests.accounting.operations.faults import (
     crash,
     fail_bucket_requests,

@@ -50,7 +50,7 @@ def rejoin(context: Context) -> None:
 @operation(3, Uses.CLUSTER, in_rollback_test=False)
 def crash(context: Context) -> None:
     """Kill a node at one of its next events, so during a request or a background job."""
-    deployment = _require_simulation(context)
+    deployment = require_simulation(context)
     require_all_nodes(context)
     node, events = context.choose(deployment.running), context.random.randint(1, 300)
     context.log(f"SIGKILL {node.name} after {events} events")
@@ -66,7 +66,7 @@ def crash(context: Context) -> None:
 @operation(1.5, Uses.CLUSTER, Needs.CLUSTER, in_rollback_test=False)
 def partition_network(context: Context) -> None:
     """Disconnect a node from its peers for a few seconds."""
-    deployment = _require_simulation(context)
+    deployment = require_simulation(context)
     require_all_nodes(context)
     node = context.choose(deployment.running if deployment.is_cluster else [])
     context.log(node.name)
@@ -80,7 +80,7 @@ def partition_network(context: Context) -> None:
 @operation(1.5, Uses.NODES, Needs.BUCKET, in_rollback_test=False)
 def fail_bucket_requests(context: Context) -> None:
     """Start an upload while many requests to the bucket fail, before or after their effect."""
-    deployment = _require_simulation(context)
+    deployment = require_simulation(context)
     if not deployment.has_bucket:
         raise NotApplicable
     deployment.set_bucket_error_rate(context.random.choice([0.05, 0.3]))
@@ -89,7 +89,7 @@ def fail_bucket_requests(context: Context) -> None:
     deployment.set_bucket_error_rate(0)
 
 
-def _require_simulation(context: Context) -> Deployment:
+def require_simulation(context: Context) -> Deployment:
     if not context.deployment.is_simulated:
         raise NotApplicable
     return context.deployment

@@ -3,7 +3,7 @@
 import os
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import product
 from pathlib import Path
@@ -169,20 +169,20 @@ def _check_erased(context: Context, messages: list[Message]) -> None:
     deployment = context.deployment
     for node in deployment.running:
         for path in sorted(node.directory.rglob("*")):
-            if path.is_file() and (found := payloads.search(_read_data(path))):
+            data = b"".join(part for _, part in read_extents(path)) if path.is_file() else b""
+            if found := payloads.search(data):
                 raise Violation(f"{path} still has {found[0].decode()} after an erasure", "removal")
 
 
-def _read_data(path: Path) -> bytes:
-    """Read a file without its holes."""
-    parts, start = [], 0
+def read_extents(path: Path) -> Iterator[tuple[int, bytes]]:
+    """Yield the position and the bytes of each part of a file that is not a hole."""
+    start = 0
     with path.open("rb", buffering=0) as file, suppress(OSError):
         while True:
             start = file.seek(start, os.SEEK_DATA)
             end = file.seek(start, os.SEEK_HOLE)
-            parts.append(os.pread(file.fileno(), end - start, start))
+            yield start, os.pread(file.fileno(), end - start, start)
             start = end
-    return b"".join(parts)
 
 
 def _is_released(context: Context, message: Message) -> bool:

@@ -26,7 +26,7 @@ def delete_and_record(context: Context, topic: Topic) -> None:
     topic.group_offsets.clear()
     context.model.replies = [one for one in context.model.replies if one.request.topic is not topic]
     for subscription in context.model.subscriptions:
-        subscription.lost.deferred = 0
+        subscription.lost.excuse_uncounted()
 
 
 @operation(4, Uses.USER)

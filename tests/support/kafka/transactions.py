@@ -174,8 +174,9 @@ class Transactor:
         return self._adopt(response) if self.version == 2 else response.error_code
 
     def _adopt(self, response):
-        if not response.error_code:
-            self.producer = response.producer_id, response.producer_epoch
+        producer = response.producer_id, response.producer_epoch
+        if not response.error_code and producer != self.producer:
+            self.producer = producer
             self.sequences.clear()
         return response.error_code
 

@@ -8,6 +8,7 @@ from sprawl.cloud.tools import restore
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.replication.barrier import Barrier
 from sprawl.errors import Conflict
+from tests.simulation.planted_bugs.bug import PlantedBug
 
 
 def _redrive_blocked() -> None:
@@ -47,10 +48,10 @@ def _erasure_skips_followers() -> None:
     Barrier.start = lambda self, done, **_: start(self, done)
 
 
-REVERTED_FIXES: Final = {
-    "redrive-blocked": _redrive_blocked,
-    "replies-not-forwarded": _replies_not_forwarded,
-    "mirror-gaps-not-restored": _mirror_gaps_not_restored,
-    "successor-elects-itself": _successor_elects_itself,
-    "erasure-skips-followers": _erasure_skips_followers,
+BUGS: Final = {
+    "redrive-blocked": PlantedBug(_redrive_blocked),
+    "replies-not-forwarded": PlantedBug(_replies_not_forwarded),
+    "mirror-gaps-not-restored": PlantedBug(_mirror_gaps_not_restored),
+    "successor-elects-itself": PlantedBug(_successor_elects_itself),
+    "erasure-skips-followers": PlantedBug(_erasure_skips_followers),
 }

@@ -1,0 +1,143 @@
+"""Scripted runs of subscriptions whose partitions have several leaders."""
+
+import json
+import time
+from contextlib import closing, suppress
+from functools import partial
+from http.client import HTTPConnection
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final
+
+from tests.accounting.deployment import Deployment
+from tests.simulation.nodes import SimulatedNodes
+from tests.support.polling import until
+
+_TOPIC: Final = "/v1/topics/orders"
+_SUBSCRIPTION: Final = "/v1/subscriptions/work"
+_PARTITIONS: Final = range(6)
+
+
+class _Queue:
+    """A subscription to a topic that has four messages of one key in each partition."""
+
+    def __init__(self, nodes: SimulatedNodes, node_count: int, **options: object) -> None:
+        self.deployment: Final = Deployment(nodes, node_count, None, 0)
+        self.call: Final = self.deployment.call
+        self.call("PUT", _TOPIC, {"partitions": len(_PARTITIONS)})
+        leaders = {row["leader"] for row in self.call("GET", _TOPIC)["partitions"]}
+        assert len(leaders) == node_count
+        config = {"topics": ["orders"], "from": "earliest", "lease_s": 600, "retry": [0]}
+        self.call("PUT", _SUBSCRIPTION, config | options)
+        for number in range(4):
+            for partition, payload in enumerate(_round(number)):
+                path, headers = f"{_TOPIC}/messages?partition={partition}", {"Sprawl-Key": "k"}
+                self.call("POST", path, content=payload, headers=headers)
+
+    def pull(self, count: int, wait_s: float = 2) -> list[dict[str, Any]]:
+        """Pull until ``count`` messages have arrived, or none has for ``wait_s``."""
+        leased: list[dict[str, Any]] = []
+        body = {"max": 100, "wait_s": wait_s}
+        while len(leased) < count and (
+            found := self.call("POST", f"{_SUBSCRIPTION}:pull", body)["messages"]
+        ):
+            leased += found
+        return leased
+
+    def expect(self, payloads: list[str], when: str) -> list[dict[str, Any]]:
+        leased = self.pull(max(1, len(payloads)))
+        found = sorted(one["payload"] for one in leased)
+        assert found == payloads, f"{when}, the consumer gets {found} instead of {payloads}"
+        return leased
+
+    def ack(self, leased: list[dict[str, Any]]) -> None:
+        body = {"ack_ids": [one["ack_id"] for one in leased]}
+        results = self.call("POST", f"{_SUBSCRIPTION}:ack", body)["results"]
+        assert set(results) == {"ok"}, f"the acks of valid leases are {results}"
+
+
+def _round(number: int) -> list[str]:
+    return [f"{partition}.{number}" for partition in _PARTITIONS]
+
+
+def restarts_keep_progress(nodes: SimulatedNodes, _: Path, node_count: int = 3) -> None:
+    """Acks, leases and key order survive the graceful restart of each node."""
+    queue = _Queue(nodes, node_count, order="key")
+    deployment = queue.deployment
+    queue.ack(queue.expect(_round(0), "at first"))
+    for number, node in enumerate(deployment.nodes, 1):
+        leased = queue.expect(_round(number), "after an ack")
+        deployment.stop(node, is_graceful=True)
+        if deployment.running:
+            queue.expect([], f"after {node.name} has stopped")
+        deployment.start_stopped()
+        queue.expect([], f"after {node.name} has restarted")
+        queue.ack(leased)
+
+
+def transfer_keeps_new_leases(nodes: SimulatedNodes, _: Path) -> None:
+    """A leadership transfer keeps leases, although a pull responds before they are written."""
+    queue = _Queue(nodes, 3, order="none")
+    queue.expect(sorted(chain(*map(_round, range(4)))), "at first")
+    queue.deployment.stop(queue.deployment.nodes[2], is_graceful=True)
+    queue.expect([], "after a transfer")
+
+
+def lease_expiry_wakes_a_pull(nodes: SimulatedNodes, _: Path) -> None:
+    """A waiting pull gets the messages whose leases expire, whichever node leads them."""
+    queue = _Queue(nodes, 3, order="key", lease_s=3)
+    leased = queue.expect(_round(0), "at first")
+    for attempt in range(2, 4):
+        started_s = time.monotonic()
+        again = {one["payload"] for one in queue.pull(len(leased), wait_s=20)}
+        assert sorted(again) == _round(0), f"attempt {attempt} reaches only {again}"
+        assert time.monotonic() < started_s + 5, f"attempt {attempt} is late"
+
+
+def stream_credit_spans_leaders(nodes: SimulatedNodes, _: Path) -> None:
+    """A stream that acknowledges nothing gets as many messages as it has credit for."""
+    node = _Queue(nodes, 3, order="none").deployment.nodes[0]
+    received = []
+    with closing(HTTPConnection(node.address, node.port, timeout=3)) as connection:
+        headers = {"Accept": "application/x-ndjson"}
+        connection.request("GET", f"{_SUBSCRIPTION}:pull?max=3", headers=headers)
+        with suppress(TimeoutError):
+            for line in connection.getresponse():
+                received += [json.loads(line)] if b"ack_id" in line else []
+    assert len(received) == 3, f"a stream with credit for 3 messages gets {len(received)}"
+
+
+def readded_topic_starts_again(nodes: SimulatedNodes, _: Path) -> None:
+    """The start position of a topic that is added again replaces its earlier progress."""
+    queue = _Queue(nodes, 3, order="key")
+    queue.ack(queue.expect(_round(0), "at first"))
+    queue.call("PATCH", _SUBSCRIPTION, {"topics": ["other"]})
+    queue.call("PATCH", _SUBSCRIPTION, {"topics": ["orders"], "from": "latest"})
+    queue.expect([], "after a start at the latest offset")
+
+
+def retention_hold_follows_acks(nodes: SimulatedNodes, _: Path) -> None:
+    """Every replica keeps exactly the messages that a holding subscription has not settled."""
+    queue = _Queue(nodes, 3, order="key", hold_retention=True)
+    queue.call("PUT", f"{_TOPIC}?mode=update", {"retention": {"count": 1}})
+    queue.ack(queue.expect(_round(0), "at first"))
+    expected = sorted(_round(1) + _round(2) + _round(3))
+
+    def stored_on(node: Any) -> list[str]:
+        path = f"{_TOPIC}/messages?read=follower&from=earliest"
+        return sorted(one["payload"] for one in queue.call("GET", path, node=node)["messages"])
+
+    for node in queue.deployment.nodes:
+        what = f"{node.name} removes only the settled messages"
+        until(lambda node=node: stored_on(node) == expected, what, timeout_s=15, interval_s=1)
+
+
+DELIVERY_SCENARIOS: Final = {
+    "restart_keeps_progress": partial(restarts_keep_progress, node_count=1),
+} | {
+    scenario.__name__: scenario
+    for scenario in (
+        *(restarts_keep_progress, lease_expiry_wakes_a_pull, stream_credit_spans_leaders),
+        *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
+    )
+}

@@ -1,0 +1,47 @@
+"""Scripted runs of the operations that each check one numbered guarantee."""
+
+from functools import partial
+from itertools import product
+from pathlib import Path
+from typing import Final
+
+from tests.accounting import operations as op
+from tests.accounting.context import Context
+from tests.accounting.operations.durability import WRITES, check_write_waits
+from tests.accounting.runner import run
+from tests.simulation.nodes import SimulatedNodes
+
+
+def _stall_each_write(context: Context) -> None:
+    """Send every kind of write, with each node in turn as the only one that syncs."""
+    for spared, prepare, _ in product(context.deployment.nodes, WRITES, range(3)):
+        check_write_waits(context, prepare, spared)
+
+
+def _step_both_ways(context: Context) -> None:
+    op.step_clocks(context, is_forward=True)
+    op.step_clocks(context, is_forward=False)
+
+
+def _isolate_then_kill_a_leader(context: Context) -> None:
+    op.fail_leader(context, is_isolated=True)
+    op.fail_leader(context, is_isolated=False)
+
+
+def _scenario(node_count: int, steps: list[op.Operation], nodes: SimulatedNodes, _: Path) -> None:
+    run(nodes, node_count, None, 0, steps)
+
+
+GUARANTEE_SCENARIOS: Final = {
+    name: partial(_scenario, node_count, steps)
+    for name, (node_count, steps) in {
+        "stalled_syncs": (3, [_stall_each_write]),
+        "durability_levels": (3, [op.publish_at_level]),
+        "failed_sync": (1, [op.fail_sync, op.publish_at_level]),
+        "corrupt_replica": (3, [op.corrupt_replica]),
+        "corrupt_only_copy": (1, [op.corrupt_restored_node]),
+        "failed_leader": (3, [_isolate_then_kill_a_leader]),
+        "stalled_reader": (1, [op.stall_reader]),
+        "clock_steps": (1, [_step_both_ways, op.step_restored_clock]),
+    }.items()
+}
