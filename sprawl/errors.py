@@ -135,6 +135,7 @@ _RECORDS: Final = (
     Record("object_exists", 0, False, "Object exists"),
     Record("object_damaged", 0, True, "Object damaged"),
     Record("bucket_too_new", 0, False, "Bucket written by a later version"),
+    Record("object_archived", 0, False, "Object archived"),
     Record("store_refused", 0, False, "Object store refused"),
     Record("store_unreachable", 0, True, "Object store unreachable", "unknown"),
     Record("worker_lost", 0, True, "Worker process lost", "unknown"),
@@ -348,6 +349,12 @@ class StoreRefused(SprawlError):
     default_code = "store_refused"
 
 
+class ObjectArchived(StoreRefused):
+    """An object is in an archive storage class, and cannot be read until it is restored."""
+
+    default_code = "object_archived"
+
+
 class StoreUnreachable(SprawlError):
     """The object store sent no valid response in time; a write may have succeeded."""
 
@@ -493,6 +500,7 @@ _BY_CODE: Final[Mapping[str, type[SprawlError]]] = {
     "object_damaged": ObjectDamaged,
     "bucket_too_new": BucketTooNew,
     "store_refused": StoreRefused,
+    "object_archived": ObjectArchived,
     "store_unreachable": StoreUnreachable,
     "worker_lost": WorkerLost,
     "model_damaged": ModelDamaged,

@@ -86,6 +86,8 @@ class Feature(IntEnum):
     REPLY_FORWARDING = 11  # The operation `PutReply`.
 
     # Version 0.6.0. From here on, a node announces a level only once the upgrade is finalized.
+    FLUSH_PROGRESS = 12  # A leader reports whether it has finished a requested upload.
+    LIVE_TOPICS_OBJECT = 12  # The bucket has the list of readable topics for other SQL engines.
     JOB_IDS = 12  # Idempotency keys outlive their window, and are found after partitions are added.
     JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.
     CLAIMS = 12  # Partition leaders ask who needs a message, including consumer groups.

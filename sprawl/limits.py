@@ -1141,6 +1141,10 @@ CLOUD_LOCAL_OUTAGE_S: Final = 60
 CLOUD_OUTAGE_POLL_S: Final = 5
 # Interval at which a node checks that it can still reach the bucket.
 CLOUD_PROBE_INTERVAL_S: Final = 15
+# Interval at which a node checks one day of segments, and the coordinator the bucket's rules.
+CLOUD_AUDIT_INTERVAL_S: Final = 60
+# Age at which control objects are written again. A lifecycle rule expires nothing within a day.
+CLOUD_RENEWAL_AGE_S: Final = 43_200
 # Times in a row that an object may read back different before the step counts as failed.
 CLOUD_MISMATCHES_MAX: Final = 3
 # Interval between scans for orphaned objects, and the grace period before deletion.

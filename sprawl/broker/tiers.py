@@ -6,7 +6,7 @@ from typing import Final, NamedTuple, Protocol
 from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.cleanup.progress import PassProgress
-from sprawl.cloud.stats import CloudStats, TransactionWrites
+from sprawl.cloud.stats import CloudStats, FlushProgress, TransactionWrites
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.page_reader import PageReader
 from sprawl.log.stats import DiskStats
@@ -49,6 +49,9 @@ class LogCompaction(Protocol):
     async def apply_retention(self) -> None:
         """Commit the log start offsets of the led partitions. Raises Unavailable to be repeated."""
 
+    def require_replicated(self) -> None:
+        """Raise Unavailable while a follower lacks an entry from before ``apply_retention`` ended."""
+
     async def erase(self) -> None:
         """Erase the removed messages from the disk. Raises Unavailable to be repeated."""
 
@@ -83,6 +86,9 @@ class Cloud(Protocol):
 
     async def flush_cluster(self) -> None:
         """Schedule the upload of all current messages on every leader, regardless of their age."""
+
+    async def poll_flush(self, flush_id: str) -> FlushProgress:
+        """Start uploading all current messages for a new ``flush_id``, and return the progress."""
 
 
 class Tiers(NamedTuple):

@@ -6,6 +6,7 @@ Start with ``tier.py``, whose components ``wiring`` constructs.
 - ``read`` serves reads, and ``pressure`` responds to a filling disk.
 - ``merge`` combines small segments, and ``cleanup`` rewrites and deletes them.
 - ``store`` accesses S3, and ``connection`` and ``fencing`` check the bucket's owner.
+- ``audit`` detects lost and archived objects, and the bucket rules that cause them.
 - ``tools`` works without a node.
 
 Terms:

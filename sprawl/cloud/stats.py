@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from itertools import islice
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -38,6 +38,13 @@ class TransactionWrites(Struct, frozen=True):
     """Claims and commit decisions."""
     offsets: int = 0
     """Records of the offset history."""
+
+
+class FlushProgress(Struct, frozen=True):
+    """The progress of a requested upload. ``detail`` says why it waits, or what is unconfirmed."""
+
+    state: Literal["running", "completed", "unconfirmed"]
+    detail: str = ""
 
 
 class CloudStats(Struct, frozen=True, kw_only=True):

@@ -16,9 +16,11 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
+from itertools import chain
 from typing import Final
 
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.audit.unreadable_segments import UnreadableSegments
 from sprawl.cloud.cleanup.preparation import Preparation
 from sprawl.cloud.commit.slot_leaders import RETRY_INTERVAL_S
 from sprawl.cloud.plan import planner as plan
@@ -28,9 +30,16 @@ from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.cloud.read.hidden_rows import load_hidden_ranges
 from sprawl.cloud.read.missing_segments import MissingSegments
 from sprawl.cloud.read.reader import CloudReader
-from sprawl.cloud.stats import CloudStats, TransactionWrites, describe_blocked_uploads
+from sprawl.cloud.stats import (
+    CloudStats,
+    FlushProgress,
+    TransactionWrites,
+    describe_blocked_uploads,
+)
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.location import StoreLocation
+from sprawl.cloud.upload.flushes import Flushes
+from sprawl.cloud.wiring.audit import Audit
 from sprawl.cloud.wiring.connection import Connection
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.cloud.wiring.uploads import Uploads
@@ -77,6 +86,7 @@ class CloudTier:
             builds_max=builds_max,
         )
         connection = Connection(log, remote, membership, planner, cluster_id)
+        self._unreadable: Final = UnreadableSegments(log, connection.prefix)
         preparation = Preparation(
             log,
             planner,
@@ -84,6 +94,7 @@ class CloudTier:
             expedite=self.expedite_uploads,
             compact_keys=compact_keys,
             is_writable=connection.owns_bucket,
+            archived_partitions=self._unreadable.archived_partitions,
         )
         self._connection: Final = connection
         self._maintenance: Final = Maintenance(connection, preparation, run, age_s)
@@ -100,6 +111,16 @@ class CloudTier:
             skip_expired=missing.skip_expired,
             require_current=missing.require_current,
             cache_bytes=cache_bytes,
+            on_unreadable=self._unreadable.add,
+        )
+        self._audit: Final = Audit(connection, self.reads, self._unreadable)
+        self._flushes: Final = Flushes(
+            log,
+            membership,
+            request_upload=self._uploads.early_uploader.request,
+            covered_lsn=self._covered_lsn,
+            fault=lambda: self.fault()[1],
+            flush_metadata=self.flush_metadata,
         )
         self.throttle: Final = PublishThrottle(log.engine)
 
@@ -217,6 +238,14 @@ class CloudTier:
         # The other leaders have checkpointed their subscriptions now.
         self._connection.metadata_writer.request()
 
+    async def poll_flush(self, flush_id: str) -> FlushProgress:
+        """Start uploading all current messages for a new ``flush_id``, and return the progress."""
+        return await self._flushes.poll_cluster(flush_id)
+
+    async def poll_local_flush(self, flush_id: str) -> str:
+        """Serve a peer's ``poll_flush``. Return why this node's log is not uploaded yet, or ""."""
+        return await self._flushes.poll_local(flush_id)
+
     def track_transactions(self, writes: Callable[[], TransactionWrites]) -> None:
         """Set the function that counts what transactions have appended on this node."""
         self._connection.transaction_scanner.writes = writes
@@ -265,9 +294,7 @@ class CloudTier:
 
     def stats(self) -> CloudStats:
         """Return the status and statistics of the tier."""
-        covered_lsn = max(
-            self._connection.planner.covered_lsn, self._uploads.window_tracker.covered_lsn
-        )
+        covered_lsn = self._covered_lsn()
         waiting = [w for w in self._local_log.windows.all if w.records and w.end_lsn > covered_lsn]
         now_ns = self._local_log.now_ns()
         stats = self.reads.stats
@@ -314,6 +341,8 @@ class CloudTier:
         """
         if reason := self.recorder.ownership.fence_reason:
             return "fenced", reason
+        if self.session.is_connected and (reason := self._connection.write_probe.error):
+            return "failing", reason
         if self._connection.health.error is None:
             # Each leader reports its own partitions.
             blocking = self._uploads.deferred_slots.blocking_transactions
@@ -329,9 +358,16 @@ class CloudTier:
             self._connection.health.error,
         )
 
+    def problems(self) -> dict[str, str]:
+        """Return the unreadable data and the harmful rules in the bucket, by problem code."""
+        return dict(chain(self._unreadable.problems(), self._audit.rules.problems()))
+
+    def _covered_lsn(self) -> int:
+        return max(self._connection.planner.covered_lsn, self._uploads.window_tracker.covered_lsn)
+
     async def _run_after_bucket_agreed(self) -> None:
         await self._connection.wait_until_bound()
-        await asyncio.gather(self._uploads.run(), self._connection.run())
+        await asyncio.gather(self._uploads.run(), self._connection.run(), self._audit.run())
 
     async def _release_log(self) -> None:
         """Schedule the local log for upload and deletion, even if a replica that is down lacks it."""

@@ -58,8 +58,16 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "data_lost": (
         "critical",
         (
-            "Readers get a gap. Publish the messages again or restore a backup, and check the disks. "
-            "This clears once retention or a purge has removed those offsets."
+            "Readers get a gap, and subscriptions skip the messages. Put a named object back, "
+            "publish the messages again or restore a backup. Check the disks, or the bucket's "
+            "lifecycle rules. This clears once retention or a purge has removed those offsets."
+        ),
+    ),
+    "data_archived": (
+        "critical",
+        (
+            "Reads of those offsets fail. Restore the objects, copy them to a storage class with "
+            "instant access, and remove the lifecycle rule. Or purge the messages."
         ),
     ),
     "disk_full": ("critical", _FREE_SPACE),
@@ -109,6 +117,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "Continue the rolling restart. Uploads start once every node has the cloud tier.",
     ),
     "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
+    "bucket_rule_harmful": (
+        "warning",
+        "Exclude the prefix from the rule, and limit the stored data with topic retention instead.",
+    ),
     "job_failing": ("warning", "The node retries the job. Search the node's log for its name."),
     "auth_files_differ": ("warning", "Give every node the same auth file and JWT settings."),
     "settings_differ": (
@@ -340,8 +352,12 @@ def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
             "and no other replica is known to have all acknowledged messages"
         )
         yield _problem("log_corrupt", detail, node_id)
+    details = dict(load.bucket_problems)
     if load.lost_ranges:
-        yield _problem("data_lost", _describe_loss(load.lost_ranges), node_id)
+        losses = _describe_loss(load.lost_ranges), details.get("data_lost")
+        details["data_lost"] = "; ".join(filter(None, losses))
+    # A newer node may report codes that this one does not know.
+    yield from (_problem(code, text, node_id) for code, text in details.items() if code in PROBLEMS)
     if load.disk_state in _DISK_STATES and not (load.lost_ranges and load.disk_state == "damaged"):
         yield _problem(*_DISK_STATES[load.disk_state], node_id)
     if load.disk_state in ("ok", "damaged") and load.disk_percent >= VOLUME_WARN_PERCENT:

@@ -119,6 +119,9 @@ class Cloud(Protocol):
     async def flush(self) -> None:
         """Schedule everything in the local log for immediate upload."""
 
+    async def poll_local_flush(self, flush_id: str) -> str:
+        """Start uploading the local log for a new id. Return why it is not uploaded yet, or ""."""
+
     async def flush_metadata(self) -> None:
         """On the coordinator, bring the metadata object up to date."""
 
@@ -204,6 +207,10 @@ class _RepairSegment(msgspec.Struct, array_like=True, tag=14):
     body: bytes
 
 
+class _PollFlush(msgspec.Struct, array_like=True, tag=15):
+    flush_id: Annotated[str, Meta(max_length=64)]
+
+
 _Request = (
     _CallLeader
     | _GetWatermarks
@@ -219,6 +226,7 @@ _Request = (
     | _FlushMetadata
     | _Reclaim
     | _RepairSegment
+    | _PollFlush
 )
 _decoder: Final = msgspec.msgpack.Decoder(_Request)
 
@@ -382,6 +390,10 @@ class TieringRpc:
         """Ask a peer to upload everything that it has now."""
         await self._call(node_id, _Flush())
 
+    async def poll_flush(self, node_id: str, flush_id: str) -> str:
+        """Start or poll the upload of a peer's log. Return why it is not uploaded yet, or ""."""
+        return _decode_response(await self._call(node_id, _PollFlush(flush_id)), str)
+
     async def flush_metadata(self) -> None:
         """Wait until the coordinator has brought the metadata object up to date."""
         await self._call_coordinator(_FlushMetadata())
@@ -491,6 +503,8 @@ def _dispatch(cloud: Cloud, node_id: str, request: _Request) -> Awaitable[object
             result = _handler_of(cloud, request).handle(request.body)
         case _Flush():
             result = cloud.flush()
+        case _PollFlush(flush_id):
+            result = cloud.poll_local_flush(flush_id)
         case _FlushMetadata():
             result = cloud.flush_metadata()
         case _GetWatermarks():

@@ -58,6 +58,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.topic-quotas": Job(RETRY, "measures the usage of storage quotas"),
     "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
+    "cloud.audit": Job(RETRY, "looks for missing and archived segments"),
     "cloud.inventory": Job(RETRY_EXPECTED, "compares the bucket with the log", backoff_s_max=0),
     "cloud.merge": Job(RETRY, "merges small segments"),
     "cloud.metadata": Job(
@@ -73,7 +74,9 @@ JOBS: Final[Mapping[str, Job]] = {
     "cloud.receipts": Job(RETRY, "uploads the receipts of transactions"),
     "cloud.reclaim": Job(RETRY_EXPECTED, "rewrites segments without removed messages"),
     "cloud.recovery-point": Job(RETRY, "advances the bucket's transaction recovery point"),
+    "cloud.renewal": Job(RETRY, "rewrites control objects before a lifecycle rule expires them"),
     "cloud.replacements": Job(RETRY_EXPECTED, "finishes interrupted segment replacements"),
+    "cloud.rules": Job(RETRY, "checks the bucket's lifecycle rules and Object Lock"),
     "cloud.trash": Job(RETRY, "empties the bucket's trash"),
     "cloud.upload": Job(FATAL, "uploads and drops windows"),
     "cloud.upload-requests": Job(RETRY, "asks other leaders to upload", backoff_s_max=0),

@@ -22,6 +22,8 @@ from sprawl.log.tier import DiskTier
 _log: Final = logging.getLogger("sprawl.log")
 # A follower that still lacks an entry after this time needs a snapshot if the entry is removed.
 _FOLLOWER_WAIT_S: Final = 5.0
+# A follower that lags for this long leaves the compaction incomplete.
+_REPLICATION_WAIT_S: Final = 60.0
 
 ReleaseWindows = Callable[[int], str]
 """Starts to upload and delete the windows below an LSN. Returns why uploads fail, or ""."""
@@ -43,6 +45,9 @@ class FullCompaction:
         self._release_lsn: int | None = None
         self._are_keys_compacted = False
         self._followers_deadline_s: float | None = None
+        # What ``apply_retention`` has appended is below this LSN.
+        self._retention_end_lsn = 0
+        self._replication_deadline_s = 0.0
 
     @property
     def remaining_bytes(self) -> int:
@@ -60,7 +65,18 @@ class FullCompaction:
             has_more = disk.engine.sweep(disk.now_ns())
             await asyncio.sleep(0)
         await self._update_start_offsets()
-        await disk.sealer.seal_until_now()
+        self._retention_end_lsn = await disk.sealer.seal_until_now()
+        self._replication_deadline_s = asyncio.get_running_loop().time() + _REPLICATION_WAIT_S
+
+    def require_replicated(self) -> None:
+        """Raise Unavailable while a follower lacks an entry from before ``apply_retention`` ended."""
+        if self._disk.engine.shared_lsn() >= self._retention_end_lsn:
+            return
+        if asyncio.get_running_loop().time() < self._replication_deadline_s:
+            raise _waiting_for("the followers to catch up")
+        self.errors.append(
+            "a follower of this node lags, and may keep removed messages; see sprawlctl doctor"
+        )
 
     async def erase(self) -> None:
         """Erase the log. All leaders should have completed ``apply_retention``."""

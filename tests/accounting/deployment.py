@@ -196,6 +196,11 @@ class Deployment:
 
     # --- Faults that need the simulation ---
 
+    @property
+    def buckets(self) -> Any:
+        """The simulation's ``Buckets``, which archive objects and deny writes."""
+        return self._factory.buckets
+
     def isolate(self, node: NodeProcess) -> None:
         """Partition a node from its peers. It is not in ``running`` until ``heal``."""
         self._factory.network.isolated.add(node.name)

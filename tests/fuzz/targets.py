@@ -317,6 +317,10 @@ class _Log:
     async def flush(self) -> None:
         pass
 
+    async def poll_local_flush(self, flush_id: str) -> str:
+        assert len(flush_id) <= 64
+        return ""
+
     async def watermarks(self) -> Mapping[int, int]:
         return {7: 1}
 

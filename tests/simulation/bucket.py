@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.errors import StoreUnreachable
+from sprawl.errors import ObjectArchived, StoreRefused, StoreUnreachable
 from tests.simulation.scheduler import Scheduler
 
 
@@ -25,10 +25,23 @@ class Buckets:
         """The probability that an upload that its caller reads back stores only half of its bytes."""
         self.on_request: Callable[[str, str], None] = lambda _method, _key: None
         """Called with the method and the key of each request, as an event of its node."""
+        self.archived: Final[set[str]] = set()
+        """The keys of the objects that cannot be read or copied until they are overwritten."""
+        self.read_only_nodes: Final[set[str]] = set()
 
     def open_store(self, place: StoreLocation, _upload_bytes_per_s: int = 0) -> FolderStore:
         assert place.folder, f"{place.url} is not a directory"
         return _Store(self, place)
+
+    def check_access(self, request: str, key: str) -> None:
+        """Reject the writes of a read-only node, and the reads of an archived object."""
+        node = self.scheduler.current
+        if request in {"put", "clone", "delete"} and node and node.name in self.read_only_nodes:
+            raise StoreRefused(f"the simulated object store does not allow {request} of {key}")
+        if request in {"put", "delete"}:
+            self.archived.discard(key)
+        elif request in {"get", "has_content", "clone"} and key in self.archived:
+            raise ObjectArchived(f"the simulated object {key} is archived")
 
     def maybe_fail(self) -> None:
         if self.error_rate and self.scheduler.random.random() < self.error_rate / 2:
@@ -43,6 +56,7 @@ def _unreliable(request: Callable[..., Any]) -> Callable[..., Any]:
         store.buckets.scheduler.trace(f"bucket {request.__name__}", key.encode())
         store.buckets.on_request(request.__name__, key)
         store.buckets.maybe_fail()
+        store.buckets.check_access(request.__name__, key)
         result = request(store, key, *arguments, **options)
         store.buckets.maybe_fail()
         return result
@@ -78,7 +92,8 @@ class _Store(FolderStore):
 
     @_unreliable
     def page(self, prefix: str, deadline: Any, **options: Any) -> list[ObjectInfo]:
-        return list(map(_without_inode, super().page(prefix, deadline, **options)))
+        listed = map(_without_inode, super().page(prefix, deadline, **options))
+        return [replace(info, is_archived=info.key in self.buckets.archived) for info in listed]
 
     get = _unreliable(FolderStore.get)
     has_content = _unreliable(FolderStore.has_content)

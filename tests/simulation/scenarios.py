@@ -13,6 +13,7 @@ from typing import Final
 import httpx
 
 from tests.accounting.deployment import Deployment
+from tests.simulation.bucket_scenarios import BUCKET_SCENARIOS
 from tests.simulation.cloud_scenarios import CLOUD_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
@@ -150,6 +151,7 @@ def snapshots_from_several_leaders(nodes: SimulatedNodes, folder: Path) -> None:
 SCENARIOS: Final = {
     check.__name__: check
     for check in (
+        *BUCKET_SCENARIOS,
         *(kill_at_an_event, network_partition, clock_offset),
         *(bucket_errors, backup_and_kafka, join_and_decommission),
         snapshots_from_several_leaders,

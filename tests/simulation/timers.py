@@ -6,6 +6,8 @@ from tests.support.nodes.variants.timers import set_constant
 
 # Constants of ``sprawl.limits``.
 _LIMITS: Final = {
+    "CLOUD_AUDIT_INTERVAL_S": 10,
+    "CLOUD_LOCAL_OUTAGE_S": 15,
     # Every day counts as over, so its segments are merged at the next pass.
     "CLOUD_MERGE_DELAY_S": -30 * 86_400,
     "CLOUD_MERGE_INTERVAL_S": 3,

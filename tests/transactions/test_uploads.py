@@ -58,7 +58,7 @@ def test_other_topics_are_uploaded_and_the_transaction_is_named(nodes, tmp_path,
     assert (uploaded(objects, "orders"), uploaded(objects, "payments")) == ([], ["a", "b"])
 
     moved = run_ctl("tier", "move", "--to", "cloud", "-o", "json", "-n", cluster[-1].url)
-    assert (moved.returncode, json.loads(moved.stdout)["status"]) == (0, "partial")
+    assert (moved.returncode, json.loads(moved.stdout)["status"]) == (1, "partial")
     assert first.name in moved.stderr and second.name in moved.stderr
     blocked = until(lambda: [one for one in cluster if tiers(one)["cloud"]["state"] == "blocked"])
     assert first.name in run_ctl("tier", "status", "-o", "table", "-n", blocked[0].url).stdout

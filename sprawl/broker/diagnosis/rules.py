@@ -291,9 +291,10 @@ def _messages_lost(seen: Observation) -> Diagnosis | None:
         return None
     return finding(
         "messages_lost",
-        f"Retention or a TTL has removed {format_messages(seen.stats.lost)} before an ack, "
+        f"The subscription lost {format_messages(seen.stats.lost)} before an ack, "
         f"most recently {format_duration(seen.seconds_since(at_ns))} ago.",
-        "Add workers, raise the topic's retention or TTL, or set hold_retention.",
+        "If sprawlctl doctor reports data_lost, the stored data is unreadable. Otherwise add "
+        "workers, raise the topic's retention or TTL, or set hold_retention.",
         warns=True,
     )
 

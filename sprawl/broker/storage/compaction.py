@@ -170,7 +170,8 @@ class Compactions:
         # These members keep their first error.
         failed = {node_id for node_id, node in nodes.items() if node.state == "incomplete"}
         while True:
-            results = await self._poll_all(PhaseRequest(job_id, Phase.RETENTION), unreachable)
+            request = PhaseRequest(job_id, Phase.RETENTION, self._awaits_followers(compaction))
+            results = await self._poll_all(request, unreachable)
             changed = {
                 node.node_id: node
                 for node, is_done in results
@@ -183,9 +184,15 @@ class Compactions:
 
     async def _poll_members(self, compaction: Compaction, phase: Phase) -> bool:
         """Return True once every reachable member has completed ``phase``."""
-        results = await self._poll_all(PhaseRequest(compaction.id, phase))
+        request = PhaseRequest(compaction.id, phase, self._awaits_followers(compaction))
+        results = await self._poll_all(request)
         compaction.nodes = [node for node, _ in results]
         return all(is_done for _, is_done in results)
+
+    def _awaits_followers(self, compaction: Compaction) -> bool:
+        """Return False once the compaction cannot complete, so that a lost node delays no other."""
+        states = {node.state for node in compaction.nodes}
+        return self._peers is not None and states.isdisjoint({"unreachable", "incomplete"})
 
     async def _poll_all(
         self, request: PhaseRequest, skipped: Container[str] = ()

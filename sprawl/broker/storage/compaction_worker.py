@@ -32,6 +32,8 @@ class PhaseRequest(msgspec.Struct, tag=1, array_like=True, frozen=True):
 
     compaction_id: str
     phase: Phase
+    awaits_followers: bool = False
+    """Whether the first phase waits for all followers. Releases before 0.6.0 ignore this."""
 
 
 class PhaseProgress(msgspec.Struct, array_like=True, frozen=True):
@@ -48,6 +50,7 @@ class PhaseProgress(msgspec.Struct, array_like=True, frozen=True):
 class _Job:
     log: LogCompaction
     completed_phase: int = 0
+    is_retention_applied: bool = False
     detail: str = ""
     retry_at_s: float = 0.0
 
@@ -88,22 +91,26 @@ class CompactionWorker:
         is_done = job.completed_phase >= request.phase
         is_due = not is_done and time.monotonic() >= job.retry_at_s
         if is_due and key not in self._attempts and len(self._attempts) < _JOBS_MAX:
-            attempt = self._attempt(job, request.phase)
+            attempt = self._attempt(job, request)
             self._attempts[key] = asyncio.create_task(attempt, name="broker.compact-log")
             self._attempts[key].add_done_callback(lambda _: self._attempts.pop(key))
         errors, warnings = job.log.errors[:_MESSAGES_MAX], job.log.warnings[:_MESSAGES_MAX]
         return PhaseProgress(is_done, job.log.remaining_bytes, job.detail, errors, warnings)
 
-    async def _attempt(self, job: _Job, phase: Phase) -> None:
+    async def _attempt(self, job: _Job, request: PhaseRequest) -> None:
         async with self._lock:
             started_s, job.detail = time.monotonic(), ""
             try:
-                if job.completed_phase < Phase.RETENTION:
+                if not job.is_retention_applied:
                     await job.log.apply_retention()
                     if self._peers is not None:
                         await self._peers.propagate_metadata(includes_followers=True)
+                    job.is_retention_applied = True
+                if job.completed_phase < Phase.RETENTION:
+                    if request.awaits_followers:
+                        job.log.require_replicated()
                     job.completed_phase = Phase.RETENTION
-                if phase == Phase.ERASURE:
+                if request.phase == Phase.ERASURE:
                     await job.log.erase()
                     job.completed_phase = Phase.ERASURE
             except Unavailable as error:

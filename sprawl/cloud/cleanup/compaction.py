@@ -1,7 +1,7 @@
 """Remove obsolete rows from the bucket's segments, and keep each node's cloud totals in step."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import partial
 from typing import Final
 
@@ -10,7 +10,7 @@ import msgspec
 from sprawl._native import Engine
 from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
 from sprawl.cloud.plan.interfaces import Peers
-from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
 from sprawl.limits import MIB
 from sprawl.log.catalogue.engine_totals import CloudRecounter
 from sprawl.log.catalogue.manifest_records import original_key
@@ -37,7 +37,9 @@ class SegmentRewriter:
         *,
         peers: Callable[[], Peers | None],
         is_writable: Callable[[], bool],
+        skipped_partitions: Container[tuple[int, int]],
     ) -> None:
+        self._skipped_partitions: Final = skipped_partitions
         self._engine: Final = engine
         self._catalogue: Final = catalogue
         self._revisions: Final = revisions
@@ -61,7 +63,7 @@ class SegmentRewriter:
         return [
             one._replace(end=min(one.end, one.cloud_end))
             for one in partitions
-            if one.cloud_end and one.slots[0] in led
+            if one.cloud_end and one.slots[0] in led and one.id not in self._skipped_partitions
         ]
 
     async def rewrite(self, plan: Plan) -> None:
@@ -71,7 +73,7 @@ class SegmentRewriter:
         ).items():
             try:
                 await self._rewrite_segment(ranges, plan)
-            except (LogDamaged, ObjectNotFound) as error:
+            except (LogDamaged, ObjectArchived, ObjectNotFound) as error:
                 _log.warning("cannot compact segment %s: %s", key, error.detail)
         await self._recount_cloud_totals(plan.list_partitions())
 

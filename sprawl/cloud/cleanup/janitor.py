@@ -34,7 +34,7 @@ from sprawl.cloud.store.layout import (
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Days
 from sprawl.concurrency import map_concurrently
-from sprawl.errors import LogDamaged, ObjectNotFound
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
 from sprawl.features import Feature
 from sprawl.limits import JANITOR_DELETES_MAX, JANITOR_INTERVAL_S
 from sprawl.log.catalogue.manifest_records import SequenceRange, original_key
@@ -206,7 +206,7 @@ class Janitor:
         emptied: set[str] = set()
 
         async def read_covers(key: str) -> None:
-            with suppress(LogDamaged, ObjectNotFound):
+            with suppress(LogDamaged, ObjectArchived, ObjectNotFound):
                 manifest = await self._prefix.manifest(key)
                 emptied.add(build_name(key))
                 if manifest.part[1] > 1:

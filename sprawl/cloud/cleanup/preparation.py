@@ -2,9 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from collections.abc import Set as AbstractSet
 from typing import Final
 
 from sprawl import jobs
+from sprawl._native import topic_id_text
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import UploadPlanner
@@ -25,7 +27,10 @@ class Preparation:
         expedite: Callable[[], None],
         compact_keys: Callable[[], Awaitable[None]] | None,
         is_writable: Callable[[], bool],
+        archived_partitions: AbstractSet[tuple[int, int]],
     ) -> None:
+        self.archived_partitions: Final = archived_partitions
+        """The partitions that key compaction skips, because it cannot read all of their keys."""
         self._local_log: Final = log
         self._planner: Final = planner
         self._flush: Final = flush
@@ -53,7 +58,16 @@ class Preparation:
         except SprawlError as error:
             self._error = error.detail
             raise
-        self._prepared_id, self._error = pass_id, ""
+        self._prepared_id, self._error = pass_id, self._describe_skipped_topics()
+
+    def _describe_skipped_topics(self) -> str:
+        compacted = self._local_log.engine.compacted_partitions(self._local_log.now_ns())
+        if not (skipped := {one.id[0] for one in compacted if one.id in self.archived_partitions}):
+            return ""
+        return (
+            f"cannot compact the keys of topic id {topic_id_text(min(skipped))}"
+            f"{' and others' * (len(skipped) > 1)}: a segment is archived; restore it first"
+        )
 
     async def _prepare(self) -> None:
         engine, windows, planner = self._local_log.engine, self._local_log.windows, self._planner

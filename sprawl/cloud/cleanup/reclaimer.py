@@ -148,23 +148,26 @@ class Reclaimer:
 
     async def _run_full_pass(self, current: _Pass) -> None:
         """Retry a pass until it is done, or until this node is no longer the coordinator."""
-        is_prepared = False
+        is_prepared, omission = False, ""
         await asyncio.sleep(_EXPIRY_RESOLUTION_S)
         while (epoch := self._recorder.epoch) is not None:
             try:
                 if not is_prepared:
-                    await self._prepare_leaders(epoch)
+                    omission = await self._prepare_leaders(epoch)
                     is_prepared = True
                 await self._rewrite_segments(current, epoch)
             except SprawlError as error:
                 self._report_error(error)
                 await asyncio.sleep(_RETRY_S)
             else:
-                current.progress = replace(current.progress, is_done=True)
+                current.progress = replace(
+                    current.progress, is_done=True, error=current.progress.error or omission
+                )
                 return
         self._pass_by_request.clear()
 
-    async def _prepare_leaders(self, epoch: int) -> None:
+    async def _prepare_leaders(self, epoch: int) -> str:
+        """Wait until all leaders are prepared. Return what one of them had to skip, or ""."""
         request = _Request(secrets.token_hex(16), is_preparation=True)
         assignments = self._slots_by_peer()
         await self._recorder.require_all_leaders(epoch)
@@ -180,6 +183,7 @@ class Reclaimer:
         # The scan must find every committed build in all of its slots.
         async with self._recorder.exclusive(epoch):
             self._last_error = ""
+        return next((one.error for one in results if one.error), "")
 
     def _slots_by_peer(self) -> dict[str, Epochs]:
         peers = self._peers()

@@ -24,7 +24,7 @@ from sprawl.cloud.commit.slot_requests import (
 )
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import days_by_name, manifest_key, object_day, object_name
-from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, Unavailable
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, SprawlError, Unavailable
 from sprawl.limits import (
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_OBJECT_BYTES_PER_S,
@@ -147,7 +147,7 @@ class Revisions:
                     _raise_failure(
                         await self._write_revisions([_Change(key, orphans=orphans)], epoch)
                     )
-            except (LogDamaged, ObjectNotFound) as error:
+            except (LogDamaged, ObjectArchived, ObjectNotFound) as error:
                 _log.warning("ignoring segment revision %s: %s", key, error.detail)
         self._recovered_epoch = epoch
         self.stray_days.clear()
@@ -210,7 +210,7 @@ class Revisions:
             key = change.key
             try:
                 encoded = await self._upload_segment(change, new_keys[key], epoch)
-            except (LogDamaged, ObjectNotFound, _Postponed) as error:
+            except (LogDamaged, ObjectArchived, ObjectNotFound, _Postponed) as error:
                 results[key] = error
                 return
             manifest = await self._upload_manifest(encoded, epoch)

@@ -7,6 +7,7 @@ counts downtime, so a clock jump deletes nothing.
 
 import asyncio
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from typing import Final
 
 from sprawl.clock import SECOND_NS
@@ -14,6 +15,7 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import TRASH_PREFIX, receipts_expiry_ns, trash_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.errors import ObjectArchived
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.store.state_store import decode_counter, encode_counter
 
@@ -53,9 +55,15 @@ async def segments_due_for_deletion(log: LocalLog, released: Collection[str]) ->
 
 
 async def move_to_trash(prefix: Prefix, key: str) -> None:
-    """Move an object out of sight of queries and restores, if it exists."""
-    if await prefix.remote.copy(prefix.path + key, prefix.path + trash_key(key), may_clone=True):
-        await prefix.delete(key)
+    """Move an object out of sight of queries and restores, if it exists.
+
+    An archived object cannot be copied, so it is deleted at once.
+    """
+    with suppress(ObjectArchived):
+        source, target = prefix.path + key, prefix.path + trash_key(key)
+        if not await prefix.remote.copy(source, target, may_clone=True):
+            return
+    await prefix.delete(key)
 
 
 def has_expired(log: LocalLog, aborted_ns: int) -> bool:

@@ -90,7 +90,9 @@ class Inventory:
         key, data = f"{INVENTORY_PREFIX}day={day}", await asyncio.to_thread(_encode_list, keys)
         known, checksum = self._checksums.pop(day, None), data.partition(b"\n")[0]
         # A known checksum that differs makes it unnecessary to read the stored list first.
-        if known != checksum and (known or await self._prefix.get(key) != (data if keys else None)):
+        if known != checksum and (
+            known or await self._prefix.get_or_empty(key) != (data if keys else None)
+        ):
             await (self._prefix.put_verified(key, data) if keys else self._prefix.delete(key))
         self._checksums[day] = checksum
         self.stale_days.discard(day)

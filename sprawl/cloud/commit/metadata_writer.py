@@ -11,7 +11,7 @@ import msgspec
 
 from sprawl import jobs
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
+from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import GetCovers, GetState, Seal
 from sprawl.cloud.commit.slot_scans import iter_topics
@@ -49,7 +49,7 @@ class MetadataWriter:
         *,
         recorder: Recorder,
         epoch: Callable[[], int | None],
-        upload: Callable[[bytes, int], Awaitable[None]],
+        upload: Callable[[BucketMetadata, int], Awaitable[None]],
         broker_ids: Callable[[], dict[str, int]],
     ) -> None:
         self._engine = log.engine
@@ -78,6 +78,11 @@ class MetadataWriter:
     def request(self) -> None:
         """Upload any pending change without waiting for the next interval."""
         self._upload_requested.set()
+
+    def request_rewrite(self) -> None:
+        """Upload the object again, even if nothing has changed."""
+        self._uploaded_digest = None
+        self.request()
 
     async def run(self) -> None:
         """Upload changes until cancelled."""
@@ -209,7 +214,7 @@ class MetadataWriter:
                 broker_ids=broker_ids,
                 mirror_gaps=state.mirror_gaps,
             )
-            await self._upload(await asyncio.to_thread(encode_metadata, metadata), epoch)
+            await self._upload(metadata, epoch)
             self._uploaded_digest, self._has_uploaded = digest, True
 
     def _log_upload_failure(self, reason: str) -> None:

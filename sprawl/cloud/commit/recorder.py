@@ -381,7 +381,7 @@ class Recorder:
             if (build := parse_manifest_key(key)) is None or build[0] not in unknown:
                 continue
             try:
-                manifest = SegmentManifest(await self.prefix.get(key) or b"")
+                manifest = SegmentManifest(await self.prefix.get_or_empty(key) or b"")
             except LogDamaged:
                 continue
             lasts = {slot: last for slot, _, _, last in manifest.covers}

@@ -31,7 +31,7 @@ class SubscriptionsObject:
         report = await self._leaders.collect(GetState(), epoch, waits=False)
         records = report.subscriptions
         if len(current := set(report.slots)) < SLOTS_COUNT:
-            previous = await self._prefix.get(SUBSCRIPTIONS_KEY) or b""
+            previous = await self._prefix.get_or_empty(SUBSCRIPTIONS_KEY) or b""
             records |= await asyncio.to_thread(_records_except, previous, current)
         await self.upload(records, epoch)
 
@@ -55,7 +55,7 @@ class SubscriptionsObject:
         for version in (self._uploaded_version, self._downloaded_version):
             if version is not None and version[:2] == source:
                 return version[2]
-        digest = hashlib.sha256(await self._prefix.get(SUBSCRIPTIONS_KEY) or b"").digest()
+        digest = hashlib.sha256(await self._prefix.get_or_empty(SUBSCRIPTIONS_KEY) or b"").digest()
         self._downloaded_version = *source, digest
         return digest
 

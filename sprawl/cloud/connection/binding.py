@@ -6,7 +6,7 @@ only the node that wrote it may request the first bindings.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl.cloud.connection.binding_plan import (
@@ -46,7 +46,8 @@ MARKER_GRACE_ROUNDS: Final = 15
 class BucketBinding:
     """This node's durable commitment to one bucket, and its part in agreeing on that bucket.
 
-    ``peers`` raises Unavailable while the node has no cluster.
+    ``peers`` raises Unavailable while the node has no cluster. ``probe_writes`` returns why
+    this node cannot write to the bucket, or "".
     """
 
     def __init__(
@@ -56,7 +57,9 @@ class BucketBinding:
         disk: Disk,
         peers: Callable[[], Peers | None],
         node_level: Callable[[], int],
+        probe_writes: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
+        self._probe_writes: Final = probe_writes
         self._node_level: Final = node_level
         self._object_store: Final = remote
         self._catalogue: Final = catalogue
@@ -126,6 +129,7 @@ class BucketBinding:
             if found and found == claim and not bound:
                 await self.bind(claim)
                 bound = self.claim
+            reason = await self._probe_writes() if is_active and self._probe_writes else ""
         except SprawlError as error:
             return BucketStatus(f"its object store cannot be used: {error.detail}")
         if not found and self._catalogue.segments_count:
@@ -135,7 +139,7 @@ class BucketBinding:
         if not self._disk.is_replica and found == claim:
             # Nothing is stored: the request to become a replica will repeat the claim.
             bound = claim
-        return BucketStatus("", self._bucket_description, found, bound, is_active)
+        return BucketStatus(reason, self._bucket_description, found, bound, is_active)
 
     def _bound_claim(self) -> tuple[str, bool]:
         """Return the replica's committed bucket identity (or "") and whether it is in use.

@@ -1,4 +1,4 @@
-"""Find peers that should take over leadership while this node cannot reach the bucket.
+"""Find peers that should take over leadership while this node cannot read or write the bucket.
 
 No peer qualifies while the store is down for all nodes, or just after it has recovered for some.
 """
@@ -11,6 +11,7 @@ from sprawl import jobs
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.connection.binding_plan import BucketStatus
 from sprawl.cloud.connection.session import BucketSession
+from sprawl.cloud.connection.write_probe import WriteProbe
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Permits
@@ -42,7 +43,7 @@ class HealthyPeers:
 
 
 class OutageMonitor:
-    """Polls the bucket status of peers while this node is disconnected from the bucket."""
+    """Polls the bucket status of peers while this node cannot use the bucket."""
 
     def __init__(
         self,
@@ -50,12 +51,14 @@ class OutageMonitor:
         *,
         session: BucketSession,
         health: Health,
+        write_probe: WriteProbe,
         permits: Permits,
         claim: Callable[[], str],
         peers: Callable[[], Peers | None],
     ) -> None:
         self._session: Final = session
         self._health: Final = health
+        self._write_probe: Final = write_probe
         self._permits: Final = permits
         self._disk: Final = log.disk
         self._bucket_identity: Final = claim
@@ -65,8 +68,12 @@ class OutageMonitor:
 
     @property
     def preferred_leaders(self) -> frozenset[str]:
-        """The peers that should lead this node's slots. Empty while the bucket is reachable."""
-        return frozenset() if self._session.is_connected else self._healthy_peers.nodes
+        """The peers that should lead this node's slots. Empty while the bucket is usable."""
+        return frozenset() if self._is_bucket_usable else self._healthy_peers.nodes
+
+    @property
+    def _is_bucket_usable(self) -> bool:
+        return self._session.is_connected and not self._write_probe.error
 
     async def run(self) -> None:
         """Poll every ``CLOUD_OUTAGE_POLL_S`` until cancelled."""
@@ -76,6 +83,8 @@ class OutageMonitor:
         if self._disk.is_replica and (self._health.error or self._permits.is_busy):
             # Some steps, and commits for other nodes, fail without checking the connection.
             await self._session.check_writable()
+        if self._disk.is_replica:
+            await self._write_probe.run_after_failure()
         before = self.preferred_leaders
         try:
             healthy = await self._poll_peers()
@@ -87,16 +96,12 @@ class OutageMonitor:
             _log.warning("transferring leadership to nodes that can reach the bucket")
 
     async def _poll_peers(self) -> list[str]:
-        """While disconnected, return the peers that reach the bucket and upload without errors.
+        """While the bucket is unusable, return the peers that can write to it and upload without errors.
 
-        A disconnected coordinator makes all uploads fail, until shortly after it has transferred
+        Such a coordinator makes all uploads fail, until shortly after it has transferred
         leadership. Those failures do not disqualify a peer.
         """
-        if (
-            self._session.is_connected
-            or not self._disk.is_replica
-            or (peers := self._peers()) is None
-        ):
+        if self._is_bucket_usable or not self._disk.is_replica or (peers := self._peers()) is None:
             return []
         statuses = {
             node_id: BucketStatus(*one)

@@ -14,6 +14,7 @@ from sprawl._native import SegmentManifest
 from sprawl.clock import rfc3339
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.binding import BucketBinding
+from sprawl.cloud.connection.marker_recovery import recover_marker
 from sprawl.cloud.fencing.history import (
     missing_history_error,
     put_history,
@@ -40,6 +41,7 @@ from sprawl.cloud.store.merge_record import decode_merge_record
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import (
     LogDamaged,
+    ObjectArchived,
     ObjectNotFound,
     SprawlError,
     StartError,
@@ -291,7 +293,7 @@ class BucketSession:
                 or not await put_history(self._object_store, cluster_id, history, level=level)
                 or predecessor
             ):
-                await self._verify_history(history, predecessor)
+                await self._verify_or_recover_marker(history, predecessor)
         except ObjectNotFound:
             error = missing_history_error(self._object_store.place, self._prefix.path)
             if is_used:
@@ -302,6 +304,23 @@ class BucketSession:
             raise
         self.is_connected, self.has_claimed = True, claims
         self.refresh_health()
+
+    async def _verify_or_recover_marker(self, history: str, predecessor: str) -> None:
+        try:
+            await self._verify_history(history, predecessor)
+        except (ObjectNotFound, ObjectArchived):
+            may_write = not self._ownership.fence_reason
+            is_ours = await recover_marker(
+                self._prefix,
+                self._catalogue,
+                history=history,
+                predecessor=predecessor,
+                level=self.recorder.bucket_level.node_level(),
+                may_write=may_write,
+            )
+            # Another node may have written the marker meanwhile.
+            if may_write or not is_ours:
+                await self._verify_history(history, predecessor)
 
     async def _verify_history(self, history: str, predecessor: str) -> None:
         """Check that the bucket's marker has this log's id, ``history``.

@@ -40,6 +40,8 @@ class Generation(msgspec.Struct, frozen=True):
     """Names of uncommitted uploads and released segments, with the time they were added."""
     days: dict[str, str] = {}
     """The day in the keys of each of those names. Releases before 0.5.0 omit it."""
+    feature_level: int = 0
+    """A copy of the history marker's level. Releases before 0.6.0 omit it."""
 
 
 def locate(directory: Path) -> Location:
@@ -95,7 +97,7 @@ async def _list_generation_numbers(prefix: Prefix) -> list[int]:
 
 
 async def _read(prefix: Prefix, number: int) -> Generation | None:
-    if (data := await prefix.get(_key(number))) is None:
+    if (data := await prefix.get_or_empty(_key(number))) is None:
         return None
     try:
         return msgspec.json.decode(strip_checksum(data) or b"", type=prepared(Generation))

@@ -13,7 +13,14 @@ from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_id_of, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.errors import BucketTooNew, ObjectExists, ObjectNotFound, StartError, Unavailable
+from sprawl.errors import (
+    BucketTooNew,
+    ObjectArchived,
+    ObjectExists,
+    ObjectNotFound,
+    StartError,
+    Unavailable,
+)
 from sprawl.log.catalogue.bucket_identity import BucketIdentity
 
 CLAIM: Final = re.compile(r"[0-9a-f]{64}")
@@ -31,13 +38,19 @@ async def check_before_start(remote: RemoteStore, cluster_id: str, claim: Bucket
     StartError or a store error.
     """
     prefix = cluster_prefix(claim.cluster_id or cluster_id)
+    has_bucket = False
     try:
         await remote.prepare(may_create=False)
+        has_bucket = True
         # A replica that is not bound yet learns its prefix from the cluster.
         if cluster_id and not claim.is_waiting:
             await require_history(remote, prefix, claim.history, claim.takeover_from)
+    except ObjectArchived:
+        return  # The session replaces the marker if the prefix is this log's.
     except ObjectNotFound:
         if claim.has_segments and not claim.is_waiting:
+            if has_bucket and await remote.page(prefix, limit=1):
+                return  # The same holds for a marker that has expired.
             raise missing_history_error(remote.place, prefix) from None
         # The credentials may lack the permission to create the bucket.
         await remote.check_creatable()

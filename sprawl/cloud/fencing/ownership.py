@@ -229,6 +229,13 @@ class Ownership:
             if names != self.disposable:
                 await self._create_next_generation(names, epoch, new_days=mark)
 
+    async def renew(self) -> None:
+        """As the owner, create a generation, so that a lifecycle rule does not expire the last one."""
+        async with self._lock:
+            epoch = await self._check_ownership()
+            if self.is_owner:
+                await self._create_next_generation(dict(self.disposable), epoch)
+
     async def is_vacant(self) -> bool:
         """Return True once a restored log may take over the prefix. Call it until then.
 
@@ -370,7 +377,10 @@ class Ownership:
             )
         days = {**(new_days or {}), **self.disposable_days}
         days = {name: day for name, day in days.items() if name in disposable}
-        generation = Generation(number, self._history_id(), writer, self.location, disposable, days)
+        level = self._bucket_level.node_level()
+        generation = Generation(
+            number, self._history_id(), writer, self.location, disposable, days, level
+        )
         await generations.create(self._prefix, generation)
         self._latest_generation, self._valid_check_number = generation, check_number
 

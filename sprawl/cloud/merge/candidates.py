@@ -24,7 +24,7 @@ from sprawl.cloud.store.layout import (
     object_day,
 )
 from sprawl.concurrency import map_concurrently
-from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectDamaged, ObjectNotFound
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.checkpoint.records import last_deleted_sequence
 
@@ -71,7 +71,8 @@ class Candidates:
     async def list_day(self, day: str, epoch: int, *, is_final: bool) -> list[ListedBuild]:
         """Return the builds with a segment in ``day``, oldest first. Large outputs may be omitted."""
         try:
-            keys = decode_inventory(await self._prefix.get(f"{INVENTORY_PREFIX}day={day}") or b"")
+            data = await self._prefix.get_or_empty(f"{INVENTORY_PREFIX}day={day}")
+            keys = decode_inventory(data or b"")
         except ObjectDamaged:
             keys = await self._recorder.inventory.referenced([day], epoch)
         keys = await asyncio.to_thread(_without_large_outputs, keys)
@@ -150,7 +151,7 @@ class Candidates:
         async def download(key: str) -> SegmentManifest | None:
             try:
                 return await self._prefix.manifest(key)
-            except (LogDamaged, ObjectNotFound) as error:
+            except (LogDamaged, ObjectArchived, ObjectNotFound) as error:
                 _log.warning("cannot merge segment %s: %s", key, error.detail)
                 return None
 

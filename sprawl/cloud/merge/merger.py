@@ -26,7 +26,7 @@ from sprawl.cloud.merge.staging import MergePostponed, stage_merge
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import MERGE_PROGRESS_KEY, METADATA_KEY
 from sprawl.decoding import prepared
-from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, Unavailable
 from sprawl.limits import CLOUD_MERGE_DELAY_S, CLOUD_MERGE_INTERVAL_S
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -105,7 +105,7 @@ class Merger:
         return next_ns
 
     async def _load_progress(self) -> dict[str, _Visit]:
-        data = await self._prefix.get(MERGE_PROGRESS_KEY)
+        data = await self._prefix.get_or_empty(MERGE_PROGRESS_KEY)
         with suppress(msgspec.MsgspecError, UnicodeDecodeError):
             return msgspec.json.decode(data or b"{}", type=prepared(dict[str, _Visit]))
         return {}
@@ -191,7 +191,7 @@ class Merger:
         except MergePostponed as error:
             _log.info("postponed the merge of %d builds: %s", len(builds), error.detail)
             delay_ns = _FAILURE_RETRY_NS
-        except (LogDamaged, ObjectNotFound) as error:
+        except (LogDamaged, ObjectArchived, ObjectNotFound) as error:
             # A revision may have replaced an input while it was read.
             if await self._committer.are_current([one.key for one in inputs], epoch):
                 _log.warning("cannot merge %d builds: %s", len(builds), error.detail)

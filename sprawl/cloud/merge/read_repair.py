@@ -99,7 +99,7 @@ class ReadRepair:
             if build in checked or first_part(build) <= first_part(build_name(part.key)):
                 continue
             with suppress(LogDamaged):
-                covers = SegmentManifest(await self._prefix.get(info.key) or b"").covers
+                covers = SegmentManifest(await self._prefix.get_or_empty(info.key) or b"").covers
                 if any(one == slot and first <= sequence <= last for one, _, first, last in covers):
                     return True
                 checked.add(build)

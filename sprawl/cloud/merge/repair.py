@@ -33,7 +33,7 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.concurrency import map_concurrently
-from sprawl.errors import LogDamaged, ObjectNotFound, Unavailable
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, Unavailable
 from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -68,7 +68,7 @@ class MergeRepair:
         missed, checked = set[str](), set[str]()
         for key in segments:
             if first_part(build := build_name(key)) and build not in checked:
-                with suppress(LogDamaged, ObjectNotFound):
+                with suppress(LogDamaged, ObjectArchived, ObjectNotFound):
                     if await self._missing_inputs(await self._prefix.manifest(key), epoch):
                         missed.add(build)
                         self._pending_days.add(object_day(key))
@@ -109,7 +109,7 @@ class MergeRepair:
             try:
                 if inputs and not await self._repair(inputs, outputs, epoch):
                     days = days.difference(object_day(one.key) for one in outputs)
-            except (LogDamaged, ObjectNotFound) as error:
+            except (LogDamaged, ObjectArchived, ObjectNotFound) as error:
                 _log.warning("cannot repeat the merge into %s: %s", outputs[0].key, error.detail)
         self._pending_days.difference_update(days)
 
@@ -218,7 +218,7 @@ class MergeRepair:
                 continue
             try:
                 outputs = await map_concurrently(self._prefix.manifest, keys)
-            except (LogDamaged, ObjectNotFound) as error:
+            except (LogDamaged, ObjectArchived, ObjectNotFound) as error:
                 _log.warning("cannot check the merged build %s: %s", build, error.detail)
                 continue
             yield outputs

@@ -164,6 +164,9 @@ class Peers(Protocol):
     async def flush(self, node_id: str) -> None:
         """Ask a peer to upload everything that it has now."""
 
+    async def poll_flush(self, node_id: str, flush_id: str) -> str:
+        """Call ``Flushes.poll_local`` on a peer."""
+
     async def flush_metadata(self) -> None:
         """Call ``CloudTier.flush_metadata`` on the coordinator."""
 

@@ -28,7 +28,14 @@ from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.decoding import prepared
-from sprawl.errors import LogDamaged, ObjectNotFound, SprawlError, StoreRefused, Unavailable
+from sprawl.errors import (
+    LogDamaged,
+    ObjectArchived,
+    ObjectNotFound,
+    SprawlError,
+    StoreRefused,
+    Unavailable,
+)
 from sprawl.limits import (
     COLD_CACHE_BYTES,
     COLD_FETCHES_MAX,
@@ -67,7 +74,8 @@ class CloudReader:
     ``locate`` finds the data that follows an offset, in the bucket or on disk. ``check_store``
     returns why the store is unusable, or "". ``skip_expired`` skips a missing range and returns
     True if that range had expired. ``require_current`` raises if its segment has been replaced.
-    ``load_hidden`` returns the offsets that a restore has hidden.
+    ``load_hidden`` returns the offsets that a restore has hidden. ``on_unreadable`` gets each read
+    whose segment is missing, corrupt or archived.
     """
 
     def __init__(
@@ -83,7 +91,9 @@ class CloudReader:
         skip_expired: Callable[[CloudReadRequest], bool],
         cache_bytes: int,
         require_current: Callable[[CloudReadRequest], Awaitable[None]] | None = None,
+        on_unreadable: Callable[[CloudReadRequest, SprawlError], None] = lambda *_: None,
     ) -> None:
+        self._on_unreadable = on_unreadable
         self.stats: Final = ReadStats()
         self.corrupt_count = 0
         self._corrupt_ranges: dict[tuple[int, int, int], CorruptRange] = {}
@@ -180,6 +190,15 @@ class CloudReader:
         while True:
             try:
                 return await self._read_chunk(cold, found, bypass_cache)
+            except ObjectArchived as error:
+                if replacement := await self._find_replacement(cold):
+                    cold = replacement
+                    continue
+                # The messages still exist, so they do not become a gap.
+                self._on_unreadable(cold, error)
+                if found.parts:
+                    return False
+                raise
             except StoreRefused:
                 # Make the failure visible in the tier's status too.
                 await self._check_store()
@@ -219,6 +238,7 @@ class CloudReader:
         gap = _report_corrupt_range(cold, error)
         found.add_gap(gap.first, gap.end)
         self._record_corruption(cold, gap)
+        self._on_unreadable(cold, error)
         return None
 
     async def _find_replacement(self, cold: CloudReadRequest) -> CloudReadRequest | None:

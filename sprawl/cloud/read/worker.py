@@ -25,7 +25,7 @@ from sprawl.cloud.read.range_cache import Fetch, RangeCache
 from sprawl.cloud.store.layout import trash_key
 from sprawl.cloud.store.objects import Deadline, Store
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
-from sprawl.errors import LogDamaged, ObjectNotFound, StoreUnreachable
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, StoreUnreachable
 from sprawl.limits import COLD_CACHE_BYTES
 from sprawl.native_types import ReadRequest
 from sprawl.worker.work import Call, Handler, Response
@@ -106,7 +106,7 @@ class SegmentReadHandlers:
                 found = SegmentManifest(group.manifest_part).page(
                     group.byte_range.start, download.result(), wanted, request.bytes_max - size
                 )
-            except (LogDamaged, ObjectNotFound):
+            except (LogDamaged, ObjectArchived, ObjectNotFound):
                 if not parts:
                     raise
                 page.is_next_unreadable = True

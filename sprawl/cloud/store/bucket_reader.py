@@ -6,6 +6,7 @@ lists the exceptions.
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
@@ -25,12 +26,15 @@ from sprawl.cloud.store.layout import (
     INTERNAL_NAMES,
     INTERNAL_PREFIX,
     MANIFESTS_PREFIX,
+    METADATA_KEY,
+    OWNER_PREFIX,
     ROOT_PREFIX,
     cluster_prefix,
+    strip_checksum,
 )
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
 from sprawl.decoding import prepared
-from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
+from sprawl.errors import ObjectArchived, ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
 
 _MANIFEST_KEY: Final = re.compile(
@@ -43,6 +47,8 @@ _AFTER_SLASH: Final = "0"
 # Other programs leave names such as ".DS_Store" or "topics_$folder$", which this does not match.
 _INTERNAL_NAME: Final = re.compile(INTERNAL_PREFIX + r"[a-z0-9-]+(?:/|$)")
 _NAMES_PAGE_MAX: Final = 100
+UNKNOWN_HISTORY: Final = "0" * 32
+"""Stands for the history id of a prefix that has lost its marker and all fencing generations."""
 
 
 class History(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -53,6 +59,13 @@ class History(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     history: str
     required_feature_level: int = UNMARKED_LEVEL
     """The level that a reader needs. The tools of 0.5.0 reject a marker that has this field."""
+
+
+class _Owner(msgspec.Struct):
+    """The fields of a fencing generation that repeat the history marker."""
+
+    history: str
+    feature_level: int = 0
 
 
 def marker_level(data: bytes) -> int:
@@ -124,12 +137,7 @@ class Bucket:
                 self._prefix + prefix, _deadline(self._clock), after=after
             )
             for info in page:
-                yield ObjectInfo(
-                    info.key.removeprefix(self._prefix),
-                    info.size_bytes,
-                    info.etag,
-                    info.modified_ns,
-                )
+                yield msgspec.structs.replace(info, key=info.key.removeprefix(self._prefix))
             if len(page) < OBJECTS_PAGE_MAX:
                 return
             after = page[-1].key
@@ -167,9 +175,10 @@ class Bucket:
     def history(self) -> History:
         """Read the marker object that identifies the log owning this prefix.
 
-        Raises BucketTooNew, ObjectNotFound if it is missing, and ObjectDamaged if it is invalid.
+        Raises BucketTooNew, ObjectDamaged if it is invalid, and ObjectNotFound if it is missing and
+        the prefix has no other trace of a log.
         """
-        marker_level(data := self.read(HISTORY_KEY))
+        marker_level(data := self._read_marker())
         try:
             found = msgspec.json.decode(data, type=prepared(History))
         except msgspec.MsgspecError as error:
@@ -193,12 +202,34 @@ class Bucket:
         Raises BucketTooNew if that is not supported, or if the bucket has an unknown kind of object.
         """
         try:
-            level = marker_level(self.read(HISTORY_KEY))
+            level = marker_level(self._read_marker())
         except (ObjectNotFound, ObjectDamaged):
             level = UNMARKED_LEVEL  # ``history`` reports it.
         if unknown := self._list_internal_names() - INTERNAL_NAMES:
             raise unknown_object_error(min(unknown))
         return level
+
+    def _read_marker(self) -> bytes:
+        """Return the history marker, or an equivalent if a lifecycle rule has removed it."""
+        try:
+            return self.read(HISTORY_KEY)
+        except (ObjectNotFound, ObjectArchived):
+            if (owner := self._read_last_owner()) is None and not self.has(METADATA_KEY):
+                raise
+        owner = owner or _Owner(UNKNOWN_HISTORY)
+        level = max(owner.feature_level, UNMARKED_LEVEL)
+        return msgspec.json.encode(History(1, self.cluster_id, owner.history, level))
+
+    def _read_last_owner(self) -> "_Owner | None":
+        """Return the writer of the newest fencing generation, unless that is unreadable."""
+        keys = (info.key for info in self.objects(OWNER_PREFIX))
+        if key := max(
+            (key for key in keys if key.removeprefix(OWNER_PREFIX).isdecimal()), default=""
+        ):
+            with suppress(ObjectNotFound, ObjectArchived, msgspec.MsgspecError):
+                body = strip_checksum(self.read(key)) or b""
+                return msgspec.json.decode(body, type=prepared(_Owner))
+        return None
 
     def _list_internal_names(self) -> set[str]:
         """List the objects and folders directly under ``_sprawl/``, skipping the folders' contents."""

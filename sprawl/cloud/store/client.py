@@ -12,8 +12,9 @@ import msgspec
 
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import ObjectInfo, Upload
+from sprawl.cloud.store.rules import BucketRule
 from sprawl.decoding import prepared
-from sprawl.errors import Closed, ObjectNotFound
+from sprawl.errors import Closed, ObjectNotFound, StorageFull, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_OBJECT_BYTES_PER_S, WORKER_START_TIMEOUT_S
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
@@ -21,6 +22,10 @@ from sprawl.worker.work import Response
 
 WORK_MODULE: Final = "sprawl.cloud.upload.worker"
 """The module from which the worker loads its handlers."""
+
+_WRITE_REQUESTS: Final = frozenset(
+    {"objects.put", "objects.conditional", "objects.delete", "segments.put"}
+)
 
 
 class RemoteStore:
@@ -38,6 +43,7 @@ class RemoteStore:
         self.worker = worker
         self._timeout_s = timeout_s
         self._upload_bytes_per_s = upload_bytes_per_s
+        self.failed_writes_count = 0
 
     async def load(self) -> None:
         """Start the worker and create its store client, without contacting the store."""
@@ -68,6 +74,11 @@ class RemoteStore:
         """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
         response = await self._call("versions", {"key": key})
         return response.members["is_versioned"] is True
+
+    async def read_rules(self, key: str) -> Sequence[BucketRule]:
+        """Return the rules that the credentials may read. ``key`` is an existing object."""
+        response = await self._call("rules", {"key": key})
+        return msgspec.convert(response.members["rules"], prepared(list[BucketRule]))
 
     async def supports_conditional_put(self, key: str) -> bool:
         """Return whether ``create_only`` is atomic. May leave an empty object at ``key``."""
@@ -146,7 +157,13 @@ class RemoteStore:
         wait_s = self._timeout_s if timeout_s is None else timeout_s
 
         async def call() -> Response:
-            return await self.worker.call(name, members, *body, timeout_s=wait_s, urgency=urgency)
+            try:
+                return await self.worker.call(
+                    name, members, *body, timeout_s=wait_s, urgency=urgency
+                )
+            except (StoreRefused, StoreUnreachable, StorageFull):
+                self.failed_writes_count += name in _WRITE_REQUESTS
+                raise
 
         try:
             return await call()

@@ -28,6 +28,7 @@ from sprawl.cloud.store.objects import (
     require_key,
     require_size,
 )
+from sprawl.cloud.store.rules import BucketRule
 from sprawl.errors import (
     ObjectExists,
     ObjectNotFound,
@@ -134,6 +135,11 @@ class FolderStore:
         """Return False: a directory has no object versions."""
         del key, deadline
         return False
+
+    def read_rules(self, key: str, deadline: Deadline) -> list[BucketRule]:
+        """Return no rules: a directory has none."""
+        del key, deadline
+        return []
 
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return True: ``put`` creates a file with a hard link, which is atomic."""

@@ -29,6 +29,9 @@ SUBSCRIPTIONS_KEY: Final = "_sprawl/subscriptions"
 MERGE_PROGRESS_KEY: Final = "_sprawl/merge-progress"
 """The days that have nothing left to merge."""
 
+LIVE_TOPICS_KEY: Final = "_sprawl/live-topics"
+"""The readable topics and their log start offsets, for other SQL engines. Sprawl never reads it."""
+
 DATA_PREFIX: Final = "data/"
 MANIFESTS_PREFIX: Final = "_sprawl/manifest/"
 TOPICS_PREFIX: Final = "_sprawl/topics/"
@@ -47,6 +50,7 @@ INTERNAL_NAMES: Final = frozenset(
         METADATA_KEY,
         SUBSCRIPTIONS_KEY,
         MERGE_PROGRESS_KEY,
+        LIVE_TOPICS_KEY,
         MANIFESTS_PREFIX,
         TOPICS_PREFIX,
         RECEIPTS_PREFIX,

@@ -6,6 +6,7 @@ deleting its source. Calls block; a node makes them on threads of the worker pro
 Besides ObjectNotFound, ObjectExists, TooLarge and StorageFull, calls raise:
 
 - ObjectDamaged if a transfer was still corrupt after retrying until the deadline.
+- ObjectArchived, a StoreRefused, for a read or a copy of an object in an archive storage class.
 - StoreRefused for invalid credentials, permissions or names, and for clock skew.
 - StoreUnreachable if no valid response arrived before the deadline.
 """
@@ -18,6 +19,7 @@ from msgspec import Struct
 
 from sprawl._native import are_buffers_equal
 from sprawl.clock import SECOND_NS, Clock
+from sprawl.cloud.store.rules import BucketRule
 from sprawl.errors import StoreRefused, TooLarge
 from sprawl.limits import OBJECT_BYTES_MAX, OBJECT_KEY_BYTES_MAX
 from sprawl.worker.pacing import yield_point
@@ -36,6 +38,8 @@ class ObjectInfo(Struct, frozen=True):
     size_bytes: int
     etag: str
     modified_ns: int
+    is_archived: bool = False
+    """Whether a listing shows an archive storage class. A restored copy may be readable."""
 
 
 class Upload(Struct, frozen=True):
@@ -142,6 +146,9 @@ class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
 
     def keeps_versions(self, key: str, deadline: Deadline) -> bool:
         """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
+
+    def read_rules(self, key: str, deadline: Deadline) -> Sequence[BucketRule]:
+        """Return the rules that the credentials may read. ``key`` is an existing object."""
 
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return whether ``create_only`` is atomic. May leave an empty object at ``key``."""

@@ -4,12 +4,14 @@ from collections.abc import Collection
 from itertools import chain
 from typing import Final
 
+from msgspec.structs import replace
+
 from sprawl._native import SegmentManifest
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, TOPICS_PREFIX, manifest_key
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.concurrency import map_concurrently
-from sprawl.errors import ObjectDamaged, ObjectNotFound
+from sprawl.errors import ObjectArchived, ObjectDamaged, ObjectNotFound
 from sprawl.limits import OBJECTS_PAGE_MAX
 
 Days = Collection[str] | None
@@ -35,6 +37,13 @@ class Prefix:
             return bytes(await self.remote.get(self.path + key))
         except ObjectNotFound:
             return None
+
+    async def get_or_empty(self, key: str) -> bytes | None:
+        """Like ``get``, but return b"" for an archived object, so that it counts as corrupt."""
+        try:
+            return await self.get(key)
+        except ObjectArchived:
+            return b""
 
     async def has(self, key: str) -> bool:
         """Return whether an object exists. Unlike a listing, the result is not stale."""
@@ -69,7 +78,7 @@ class Prefix:
         """List the first objects whose relative keys start with ``under`` and follow ``after``."""
         path = self.path
         return [
-            ObjectInfo(info.key[len(path) :], info.size_bytes, info.etag, info.modified_ns)
+            replace(info, key=info.key[len(path) :])
             for info in await self.remote.page(
                 path + under, after=after and path + after, limit=limit
             )

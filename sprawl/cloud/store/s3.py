@@ -19,6 +19,7 @@ import http.client
 import io
 import logging
 import random
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -26,7 +27,7 @@ from functools import partial
 from http import HTTPStatus
 from itertools import islice
 from typing import Any, Final, TypeVar, cast
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 from xml.etree.ElementTree import ParseError
 
 import urllib3
@@ -49,9 +50,11 @@ from sprawl.cloud.store.objects import (
     require_size,
 )
 from sprawl.cloud.store.proxy import Proxy
+from sprawl.cloud.store.rules import ARCHIVE_CLASSES, BucketRule, parse_lifecycle, parse_object_lock
 from sprawl.cloud.store.s3_credentials import RoleProvider
 from sprawl.cloud.store.s3_transport import VerifiedPool, is_transient
 from sprawl.errors import (
+    ObjectArchived,
     ObjectDamaged,
     ObjectExists,
     ObjectNotFound,
@@ -84,6 +87,8 @@ _REGION_CODES: Final = frozenset(
     {"PermanentRedirect", "AuthorizationHeaderMalformed", "IllegalLocationConstraintException"}
 )
 _ABSENT_CODES: Final = frozenset({"NoSuchKey", "NoSuchObject", "NotFound"})
+_ARCHIVED_CODES: Final = frozenset({"InvalidObjectState", "ObjectNotInActiveTierError"})
+_EXPIRATION_HEADER: Final = re.compile(r'expiry-date="[^"]*", *rule-id="([^"]*)"')
 _FULL_CODES: Final = frozenset({"XMinioStorageFull", "InsufficientStorage", "QuotaExceeded"})
 # OpenSSL's messages for a non-TLS response (before and since 3.2) and a rejected certificate.
 _PERMANENT_TLS_ERRORS: Final = (
@@ -131,6 +136,8 @@ class _Attempt(threading.local):
 
     deadline: Deadline
     create_only = False
+    had_md5 = False
+    """Whether the last request had a Content-MD5 header."""
     status = 0
     """HTTP status of the last response, or 0 if the attempt has had none."""
 
@@ -162,6 +169,7 @@ class _Pool(VerifiedPool):
             raise _DeadlineExceeded
         if method == "PUT" and self._attempt.create_only:
             headers["If-None-Match"] = "*"
+        self._attempt.had_md5 = "Content-MD5" in (headers or {})
         response = super().urlopen(
             method,
             url,
@@ -210,6 +218,13 @@ class _Client(Minio):
     It also omits the empty ``delimiter=`` parameter, which some servers misread.
     """
 
+    requires_md5 = False
+    """Whether the server has rejected a put without Content-MD5, as Object Lock makes S3 do."""
+
+    def read_setting(self, bucket: str, name: str) -> bytes:
+        """Return the XML document of a bucket's subresource."""
+        return self._execute("GET", bucket, query_params={name: ""}).data
+
     def put_buffer(self, bucket: str, key: str, data: Bytes, sha256: bytes | None) -> None:
         """Upload an object in one request. ``sha256`` is the digest of ``data``, if known."""
         headers: Any = {"Content-Type": "application/octet-stream"}
@@ -231,6 +246,8 @@ class _Client(Minio):
     ) -> Any:
         # Over HTTP, minio signs the body's SHA-256. Over HTTPS it sends Content-MD5 instead, which
         # buckets with Object Lock require.
+        if self.requires_md5 and body is not None and "Content-MD5" not in (headers or {}):
+            headers = {**(headers or {}), "Content-MD5": _content_md5(body)}
         if not (body and creds and headers and (sha256 := headers.get(_SHA256_HEADER))):
             return super()._build_headers(host, headers, body, creds)
         headers, date = super()._build_headers(host, headers, None, creds)
@@ -399,6 +416,31 @@ class S3Store:
             found = self._call(f"head {key}", deadline, partial(self._stat, key))
             return found.version_id not in (None, "null")
 
+    def read_rules(self, key: str, deadline: Deadline) -> list[BucketRule]:
+        """Return the bucket's lifecycle rules and default retention.
+
+        Without access to the lifecycle rules, return the one that will expire the object ``key``.
+        """
+
+        def read(name: str, parse: Callable[[bytes], Iterator[BucketRule]]) -> list[BucketRule]:
+            return self._call(
+                f"get its {name} configuration",
+                deadline,
+                lambda: list(parse(self._client.read_setting(self._bucket, name))),
+            )
+
+        rules: list[BucketRule] = []
+        # A bucket without such a configuration also responds with an error.
+        with contextlib.suppress(StoreRefused, ObjectNotFound):
+            rules += read("object-lock", parse_object_lock)
+        try:
+            rules += read("lifecycle", parse_lifecycle)
+        except (StoreRefused, ObjectNotFound):
+            headers = self._call(f"head {key}", deadline, partial(self._stat, key)).metadata or {}
+            if found := _EXPIRATION_HEADER.search(headers.get("x-amz-expiration", "")):
+                rules.append(BucketRule("expire", "by age", unquote(found[1])))
+        return rules
+
     def supports_conditional_put(self, key: str, deadline: Deadline) -> bool:
         """Return whether the server rejects a conditional put of an existing object."""
         require_key(key)
@@ -472,6 +514,7 @@ class S3Store:
                     entry.size or 0,
                     (entry.etag or "").strip('"'),
                     int(entry.last_modified.timestamp() * SECOND_NS) if entry.last_modified else 0,
+                    is_archived=entry.storage_class in ARCHIVE_CLASSES,
                 )
                 for entry in islice(found, limit)
             ]
@@ -667,6 +710,9 @@ class S3Store:
             return StoreRefused(f"{here} is gone: it has no bucket {self._bucket}"), False
         if code in ("AccessDenied", "AllAccessDisabled"):
             return StoreRefused(f"{here} does not allow these keys to {what}"), False
+        if code in _ARCHIVED_CODES:
+            detail = f"{here} cannot {what}: the object is archived ({code}); restore it first"
+            return ObjectArchived(detail), False
         if code == "RequestTimeTooSkewed":
             return StoreRefused(
                 f"{here} reports clock skew: {self._describe_clock_skew(error)}"
@@ -677,6 +723,9 @@ class S3Store:
             return StorageFull(detail), False
         if is_transient(status, code):
             return StoreUnreachable(detail), True
+        if status == 400 and "content-md5" in reason.lower() and not self._attempt.had_md5:
+            self._client.requires_md5 = True
+            return StoreRefused(detail), True
         return StoreRefused(detail), False
 
     def _describe_clock_skew(self, error: S3Error) -> str:

@@ -53,6 +53,7 @@ class ObjectHandlers:
             "objects.put": self.put,
             "objects.conditional": self.supports_conditional_put,
             "objects.versions": self.keeps_versions,
+            "objects.rules": self.read_rules,
             "objects.get": self.get,
             "objects.copy": self.copy,
             "objects.head": self.head,
@@ -107,6 +108,11 @@ class ObjectHandlers:
         return Response(
             {"is_versioned": self.store.keeps_versions(_key(call), self._deadline(call))}
         )
+
+    def read_rules(self, call: Call) -> Response:
+        """Respond with the rules of the bucket of the object ``key``."""
+        rules = self.store.read_rules(_key(call), self._deadline(call))
+        return Response({"rules": msgspec.to_builtins(rules)})
 
     def supports_conditional_put(self, call: Call) -> Response:
         """Test conditional puts on the object ``key``."""

@@ -10,7 +10,9 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from sprawl.clock import SECOND_NS
+from sprawl.cloud.commit.live_topics import find_live_topics
 from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
+from sprawl.cloud.commit.topic_records import latest_topics
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.compatibility import parse_manifest
 from sprawl.cloud.store.layout import (
@@ -32,11 +34,9 @@ from sprawl.cloud.tools.listing import (
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore import read_state_objects
-from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.errors import ObjectDamaged, ObjectNotFound
 
 _log: Final = logging.getLogger("sprawl.cloud")
-_PRIVATE_PREFIX: Final = b"~redrive."
 # An upload that finished this long before the object was stored is assumed to be covered by it.
 _COMMIT_DELAY_NS: Final = 3600 * SECOND_NS
 # Nodes upload independently, so the last upload need not have the newest message.
@@ -76,21 +76,13 @@ def find_readable(
         lambda names: read_state_objects(bucket, (builds[name] for name in names), _raise_fault),
         max(1, metadata.taken_ns),
     )
-    topics = {
-        int.from_bytes(key, "big"): topic
-        for key, topic in latest.items()
-        if not topic.is_deleted and not topic.name.startswith(_PRIVATE_PREFIX)
-    }
-    starts = {(topic_id, number): start for topic_id, number, start, _ in metadata.offsets}
-    for topic_id, topic in topics.items():
-        for number, offset in enumerate(topic.purged_below):
-            starts[topic_id, number] = max(offset, starts.get((topic_id, number), 0))
+    live = find_live_topics(latest, metadata)
     # The level can rise while the bucket is listed.
     bucket.check_format()
     return ReadableRows(
         segments,
-        {topic_id: topic.name.decode() for topic_id, topic in topics.items()},
-        {partition: start for partition, start in starts.items() if start},
+        live.names,
+        live.starts,
         newest_ns or _newest_append_ns(bucket, segments[-1:]),
     )
 

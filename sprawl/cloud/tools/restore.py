@@ -16,6 +16,7 @@ from typing import Final
 
 from sprawl._native import SegmentManifest, state_entries
 from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
+from sprawl.cloud.commit.topic_records import latest_topics
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import (
     METADATA_KEY,
@@ -36,7 +37,6 @@ from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offse
 from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
 from sprawl.cloud.tools.restore_segments import read_segments
 from sprawl.cloud.tools.restore_time_index import TimeIndexBuilder
-from sprawl.cloud.tools.restore_topics import latest_topics
 from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
 from sprawl.cloud.tools.state_objects import decode_records
 from sprawl.errors import LogDamaged, ObjectDamaged, Unavailable

@@ -22,6 +22,12 @@ from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.readable_rows import ReadableRows, find_readable
 from sprawl.cloud.tools.sql_blobs import rewrite_blob_operands
+from sprawl.cloud.tools.sql_create_time import (
+    CLAMPED_CREATE_TIME,
+    TRAILER_BYTES,
+    declare_microseconds,
+    footer_start,
+)
 from sprawl.cloud.tools.sql_days import find_days
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
@@ -33,10 +39,6 @@ UPLOAD_ADVICE: Final = (
 _THREADS_COUNT_MIN: Final = 16
 _URL_SCHEME: Final = "sprawl"
 _RESTORED_INFIX: Final = "~restored-"
-_TIMESTAMP_ADVICE: Final = (
-    "a producer sent a timestamp that is not in milliseconds, so omit that column: "
-    "select * exclude (create_time)"
-)
 _MISSING_PACKAGES_MESSAGE: Final = (
     "tier query needs the sql extra: run pip install 'duckdb>=2,<3' 'fsspec>=2025.3' 'pytz>=2025.1'"
 )
@@ -98,10 +100,7 @@ def query(
         except duckdb.Error as error:
             if files.failure is not None:
                 raise files.failure from error
-            detail = " ".join(str(error).split())
-            if "Timestamp(MS)" in detail:
-                detail += f"; {_TIMESTAMP_ADVICE}"
-            raise InvalidRequest(detail) from error
+            raise InvalidRequest(" ".join(str(error).split())) from error
 
 
 def _unique_names(names: Sequence[str]) -> list[str]:
@@ -142,8 +141,9 @@ def _create_view(connection: Any, prefix: str, readable: ReadableRows, now_ns: i
     )
     # An undelete can rename a topic. Otherwise the stored column lets DuckDB skip row groups.
     is_renamed = any(_RESTORED_INFIX in name for name in readable.topics.values())
+    replaced = f"{CLAMPED_CREATE_TIME} as create_time{', name as topic' if is_renamed else ''}"
     connection.execute(
-        f"create view messages as select _rows.* {'replace (name as topic)' if is_renamed else ''}"  # noqa: S608
+        f"create view messages as select _rows.* replace ({replaced})"  # noqa: S608
         " from _rows join _topics on _topics.id = topic_id"
         ' anti join _starts on _starts.id = topic_id and number = partition and "offset" < start'
         f" where expiry_time is null or epoch_us(expiry_time) > {now_ns // 1000}"
@@ -167,6 +167,7 @@ class _Files:
         self._object_store = store
         self._clock = clock
         self._object_infos: dict[str, ObjectInfo] = {}
+        self._footer_starts: dict[str, int] = {}
 
     @property
     def keys(self) -> Iterable[str]:
@@ -184,9 +185,14 @@ class _Files:
         return self._object_infos[key]
 
     def read(self, key: str, start: int, end: int) -> bytes:
-        """Read the bytes ``[start, end)`` of an object."""
+        """Read the bytes ``[start, end)`` of a segment, with ``create_time`` in microseconds."""
         found: bytes = self._call(self._get, key, start=start, length=end - start)
         self._progress.advance(len(found))
+        # DuckDB reads the end of a file first, and then the whole footer if that was too little.
+        if end == self.info(key).size_bytes and len(found) >= TRAILER_BYTES:
+            self._footer_starts[key] = footer_start(found, end)
+        if start <= (footer_at := self._footer_starts.get(key, -1)) < end:
+            return declare_microseconds(found, footer_at - start)
         return found
 
     def _get(self, key: str, deadline: Deadline, *, start: int, length: int) -> bytes:

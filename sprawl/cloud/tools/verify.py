@@ -20,6 +20,7 @@ import xxhash
 from sprawl._native import SegmentManifest, topic_id_text
 from sprawl.cloud.commit.inventory import decode_inventory
 from sprawl.cloud.commit.metadata import decode_metadata
+from sprawl.cloud.commit.topic_records import parse_topic_record
 from sprawl.cloud.store.bucket_reader import (
     Bucket,
     parse_manifest_key,
@@ -47,7 +48,6 @@ from sprawl.cloud.tools.listing import (
     list_segments,
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
-from sprawl.cloud.tools.restore_topics import parse_topic_record
 from sprawl.cloud.tools.state_objects import decode_records
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import BUCKET_CHUNK_BYTES, MANIFEST_BYTES_MAX

@@ -1,5 +1,5 @@
-"""Construct the cloud tier's components in three groups, and run their background jobs.
+"""Construct the cloud tier's components in four groups, and run their background jobs.
 
-``connection`` has what the others share. ``uploads`` moves windows to the bucket, and
-``maintenance`` rewrites and deletes committed segments.
+``connection`` has what the others share. ``uploads`` moves windows to the bucket,
+``maintenance`` rewrites and deletes committed segments, and ``audit`` watches for outside changes.
 """

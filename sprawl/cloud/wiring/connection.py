@@ -7,7 +7,9 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl import jobs
+from sprawl.cloud.commit.live_topics import LiveTopicsObject
 from sprawl.cloud.commit.manifest_log import ManifestLog
+from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
 from sprawl.cloud.commit.receipt_uploader import ReceiptUploader
 from sprawl.cloud.commit.recorder import Recorder
@@ -19,6 +21,7 @@ from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.fencing_driver import Fencing
 from sprawl.cloud.connection.outage import OutageMonitor
 from sprawl.cloud.connection.session import BucketSession
+from sprawl.cloud.connection.write_probe import WriteProbe
 from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
@@ -30,6 +33,7 @@ from sprawl.cloud.store.layout import METADATA_KEY, cluster_prefix
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import SprawlError
+from sprawl.features import Feature
 from sprawl.limits import CLOUD_PROBE_INTERVAL_S
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -58,6 +62,7 @@ class Connection:
         self._bucket_level: Final = BucketLevel(
             self.prefix, lambda: self.session.history, membership.feature_level
         )
+        self._live_topics: Final = LiveTopicsObject(self.prefix)
         self._create_slot_leader()
         self._create_coordinator()
         self._create_session(cluster_id)
@@ -108,8 +113,14 @@ class Connection:
 
     def _create_session(self, cluster_id: str) -> None:
         log, remote, peers = self.log, self.prefix.remote, self.membership.peers
+        self.write_probe = WriteProbe(self.prefix, self._may_probe_writes)
         self.binding = BucketBinding(
-            remote, log.catalogue, log.disk, peers, self.membership.feature_level
+            remote,
+            log.catalogue,
+            log.disk,
+            peers,
+            self.membership.feature_level,
+            self.write_probe.run,
         )
         self.health = Health(lambda: remote.worker.is_stopped or bool(self._ownership.fence_reason))
         self.session: BucketSession = BucketSession(
@@ -142,6 +153,7 @@ class Connection:
             log,
             session=self.session,
             health=self.health,
+            write_probe=self.write_probe,
             permits=self.recorder.permits,
             claim=lambda: self.admission.claim,
             peers=peers,
@@ -179,6 +191,10 @@ class Connection:
         # A topic that is not known yet would be treated as purged.
         return self.recorder.epoch if is_ready and self.membership.has_metadata() else None
 
+    def _may_probe_writes(self) -> bool:
+        # A coordinator that cannot write may be unable to confirm its ownership.
+        return self.session.is_bound() and not self._ownership.fence_reason
+
     async def _probe_bucket(self) -> None:
         """Detect an outage even while there is nothing to upload or read."""
         if not self._ownership.fence_reason:
@@ -210,7 +226,12 @@ class Connection:
                 await self.fencing.sync()
         return self.session.history if self.owns_bucket() else ""
 
-    async def _upload_metadata(self, data: bytes, epoch: int) -> None:
+    async def _upload_metadata(self, metadata: BucketMetadata, epoch: int) -> None:
+        data = await asyncio.to_thread(encode_metadata, metadata)
         await self._ownership.acquire()
         self.recorder.require_leading(epoch)
         await self.prefix.put(METADATA_KEY, data)
+        # After a rollback, an earlier release would leave the object outdated.
+        if self._bucket_level.node_level() >= Feature.LIVE_TOPICS_OBJECT:
+            await self._bucket_level.record()
+            await self._live_topics.update(metadata, epoch)

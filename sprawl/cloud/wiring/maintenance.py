@@ -38,6 +38,7 @@ class Maintenance:
             run,
             peers=membership.peers,
             is_writable=connection.owns_bucket,
+            skipped_partitions=preparation.archived_partitions,
         )
         self.reclaimer: Final = Reclaimer(
             recorder,

@@ -15,6 +15,7 @@ from sprawl.edge.schemas.activity import Activity
 from sprawl.edge.schemas.capacity import Capacity
 from sprawl.edge.schemas.credentials import Caller, IssuedTicket, TicketRequest
 from sprawl.edge.schemas.fields import JsonObject
+from sprawl.edge.schemas.tiers import Flush, FlushRequest
 from sprawl.edge.v1 import activity, capacity, cluster, credentials
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
@@ -292,6 +293,18 @@ def endpoints() -> Iterator[Endpoint]:
         errors=("invalid_parameter", "not_available", "unavailable"),
         guard="local",
         since="0.2.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/tiers/cloud:flush",
+        name="flush_cloud_tier",
+        summary="Start or poll the upload of all current messages to the bucket.",
+        permission="admin",
+        handler=v1_tiers.flush,
+        request=FlushRequest,
+        responses={200: Flush},
+        errors=("bad_json", "invalid_member", "not_available"),
+        since="0.6.0",
     )
     yield Endpoint(
         method="POST",

@@ -1,5 +1,7 @@
 """Handlers for ``/v1/tiers`` and ``/v1/compactions``."""
 
+import secrets
+
 from msgspec import to_builtins
 from starlette.responses import Response
 
@@ -8,6 +10,8 @@ from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.cloud.stats import NON_ATOMIC_FENCING, CloudStats, describe_blocked_uploads
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.json_body import decode
+from sprawl.edge.schemas.tiers import FlushRequest
 from sprawl.errors import NotAvailable
 from sprawl.log.stats import DiskStats
 from sprawl.metrics.registry import gauge
@@ -77,6 +81,15 @@ async def fork(call: Call) -> Response:
         raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
     await cloud.fork()
     return json_response({"state": cloud.stats().state})
+
+
+async def flush(call: Call) -> Response:
+    """Start or poll the upload of all messages that were published before the first request."""
+    if (cloud := call.broker.cloud) is None:
+        raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
+    flush_id = decode(call.body or b"{}", FlushRequest).id or secrets.token_hex(8)
+    progress = await cloud.poll_flush(flush_id)
+    return json_response({"id": flush_id, "state": progress.state, "detail": progress.detail})
 
 
 def start_compaction(call: Call) -> Response:

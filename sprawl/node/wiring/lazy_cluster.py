@@ -350,6 +350,7 @@ class LazyCluster:
             disk_state="" if self._storage is None else self._storage.disk_state,
             bucket_state=bucket_state,
             bucket_error=bucket_error,
+            bucket_problems={} if self._cloud is None else self._cloud.problems(),
             lagging_followers=() if self._cluster is None else self._cluster.lagging_followers(),
             snapshot_bytes=copied,
             snapshot_total_bytes=total,

@@ -9,6 +9,11 @@ Overlapping operations run before each of its requests, and while it sleeps.
 # ruff: noqa: F401
 
 from tests.accounting.operations.availability import fail_leader, stall_reader
+from tests.accounting.operations.bucket_rules import (
+    archive_segments,
+    deny_bucket_writes,
+    expire_control_objects,
+)
 from tests.accounting.operations.clocks import step_clocks, step_restored_clock
 from tests.accounting.operations.corruption import corrupt_replica, corrupt_restored_node
 from tests.accounting.operations.dead_letters import purge_dead_letters, redrive
@@ -80,6 +85,7 @@ from tests.accounting.operations.subscriptions import (
     seek_partition,
 )
 from tests.accounting.operations.tiers import (
+    flush_to_cloud,
     interrupt_merge,
     merge,
     move_to_cloud,

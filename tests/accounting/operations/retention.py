@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import product
 from pathlib import Path
 
+from tests.accounting.bucket_contents import cluster_objects, find_payloads
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import Message, Model, Subscription, Topic, Violation
 from tests.accounting.operations.jobs import lease_some
@@ -172,6 +173,10 @@ def _check_erased(context: Context, messages: list[Message]) -> None:
             data = b"".join(part for _, part in read_extents(path)) if path.is_file() else b""
             if found := payloads.search(data):
                 raise Violation(f"{path} still has {found[0].decode()} after an erasure", "removal")
+    if deployment.bucket is not None:
+        objects = cluster_objects(deployment.bucket)
+        for payload, path in find_payloads(objects, (one.payload for one in messages)).items():
+            raise Violation(f"{path} still has {payload} after an erasure", "removal")
 
 
 def read_extents(path: Path) -> Iterator[tuple[int, bytes]]:

@@ -25,6 +25,10 @@ class Log:
             raise self._member.log_error
         self._member.has_applied = self._member.has_received
 
+    def require_replicated(self):
+        if self._member.has_lagging_follower:
+            raise Unavailable("waiting for the followers to catch up")
+
     async def erase(self):
         self.warnings = ["topic t may keep older values"]
         self.errors += self._member.erasure_errors
@@ -39,7 +43,7 @@ class Cluster:
 
     def _new_member(self, node_id):
         member = SimpleNamespace(log_error=None, link_error=None, has_received=False)
-        member.erasure_errors = []
+        member.erasure_errors, member.has_lagging_follower = [], False
         members = (MemberView(node_id=name, host=name, port=1, http_port=2) for name in "ab")
         cluster = ClusterView(members=tuple(members), leader_id="a")
         member.compactions = Compactions(
@@ -103,6 +107,16 @@ async def test_a_member_that_waits_after_the_bucket_pass_says_why():
     await async_until(lambda: progress.state != "running")
     assert (progress.state, rows(progress)) == ("completed", [("completed", "")] * 2)
     assert all(node.warnings == ["topic t may keep older values"] for node in progress.nodes)
+
+
+async def test_the_compaction_waits_for_a_follower_that_lacks_the_manifests():
+    cluster = Cluster(has_lagging_follower=True)
+    progress = cluster.a.compactions.start()
+    waiting = [("completed", ""), ("running", "waiting for the followers to catch up")]
+    await async_until(lambda: progress.bucket is not None and rows(progress) == waiting)
+    assert progress.state == "running"
+    cluster.b.has_lagging_follower = False
+    await async_until(lambda: progress.state == "completed")
 
 
 async def test_a_follower_applies_manifests_that_arrive_after_the_poll():

@@ -4,11 +4,11 @@ import struct
 
 import pytest
 
+from sprawl.cloud.commit.topic_records import merge_topics
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools.readable_rows import find_readable
-from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import BucketTooNew, ObjectDamaged
 from tests.models import segment
 from tests.models.bucket import CLUSTER, FolderBucket, topic_record

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.subscriptions_object import pack_states
+from sprawl.cloud.commit.topic_records import merge_topics
 from sprawl.cloud.store.layout import METADATA_KEY, SUBSCRIPTIONS_KEY, build_name
 from sprawl.cloud.tools.readable_rows import find_readable
-from sprawl.cloud.tools.restore_topics import merge_topics
 from sprawl.errors import BucketTooNew, ObjectDamaged
 from sprawl.log.checkpoint.records import subscription_states
 from tests.models import segment

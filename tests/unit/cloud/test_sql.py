@@ -13,7 +13,7 @@ from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.tools import sql
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, StoreUnreachable
-from tests.models import segment
+from tests.models import batch, segment
 from tests.models.bucket import CLUSTER, DAY_NS, FolderBucket, filled, topic_record
 from tests.support.fakes.clock import ManualClock
 
@@ -212,3 +212,25 @@ def test_missing_packages_give_an_install_hint(
         run_query(CountingStore(filled(tmp_path)), "select 1"),
     ):
         pass
+
+
+@needs_duckdb
+def test_create_times_are_clamped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # A payload with the bytes of the footer's schema element must stay as it is.
+    value = b"\x0bcreate_time\x25\x12\x4c\x8c\x11\x1c\x1c"
+    times_ms = [1_700_000_000_123, 1_700_000_000_000_000_000, -(2**60)]
+    monkeypatch.setattr(
+        segment, "RECORDS", [batch.Record(ms, value=value, ttl_s=60) for ms in times_ms]
+    )
+    made = FolderBucket(tmp_path)
+    made.move(segment.window(1))
+    query = 'select create_time, value from (select * from messages) order by "offset"'
+    with run_query(CountingStore(made), query) as rows:
+        assert rows == [
+            (datetime(2023, 11, 14, 22, 13, 20, 123_000, UTC), value),
+            (datetime(9999, 12, 31, 23, 59, 59, 999_000, UTC), value),
+            (datetime(1, 1, 1, tzinfo=UTC), value),
+        ]
+    query = "select count(*) from messages where create_time between '2023-11-14' and '2023-11-15'"
+    with run_query(CountingStore(made), query) as rows:
+        assert rows == [(1,)]

@@ -11,10 +11,10 @@ import click
 
 from sprawl.cli.ctl.admin.bucket_options import print_start_command, source_options, target_options
 from sprawl.cli.ctl.admin.tier_compact import compact
+from sprawl.cli.ctl.admin.tier_move import move
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import (
-    Choice,
     nodes_option,
     output_option,
 )
@@ -22,7 +22,6 @@ from sprawl.cli.ctl.common.responses import list_field, query_nodes
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.common.transaction_names import with_transaction_names
 from sprawl.client import Client
-from sprawl.errors import BadAnswer, NotFound
 
 _FORK_POLL_S: Final = 0.5
 
@@ -78,48 +77,7 @@ def _table_rows(rows: Sequence[out.Row]) -> list[out.Row]:
     return [{name: row.get(name) for name in kept} for row in rows]
 
 
-@tier.command("move")
-@click.argument("topic", required=False)
-@click.option("--to", type=Choice(["disk", "cloud"]), required=True, help="Target tier.")
-@nodes_option
-@output_option
-def move(topic: str | None, to: str, nodes: tuple[str, ...], output: str) -> None:
-    """Move the current messages of all topics to a colder tier, regardless of age.
-
-    Topics share one log and cannot move separately. TOPIC, if given, only has to exist. Warns if
-    an open transaction blocks the upload of some partitions; they follow when it ends.
-    """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            name = await _first_topic(client) if topic is None else topic
-            response = await client.post("/store/tiers", {"topic": name, "tier": to})
-        if not isinstance(response, dict):
-            raise BadAnswer("the response from /store/tiers is not a JSON object")
-        if topic is None:
-            out.record({"status": response.get("status"), "tier": to, "topics": "all"}, output)
-        else:
-            out.record({"topic": topic} | response, output)
-            print_note = out.print_stderr if output == "table" else out.print_hint
-            print_note(f"note: this moves all topics, not only {topic}: they share one log")
-        for blocking in response.get("blocking_transactions", ()):
-            out.print_stderr(
-                f"warning: transaction {blocking!r} is open, so its partitions are uploaded only "
-                "after it ends; wait for it, or run: sprawlctl transaction abort ID"
-            )
-        return exits.OK
-
-    run(work())
-
-
-async def _first_topic(client: Client) -> str:
-    """Return any topic name, which the endpoint requires."""
-    names = list_field(await client.get("/v1/topics?limit=1"), "topics")
-    if not names:
-        raise NotFound("there are no topics to move", code="topic_not_found")
-    return str(names[0]["name"])
-
-
+tier.add_command(move)
 tier.add_command(compact)
 
 

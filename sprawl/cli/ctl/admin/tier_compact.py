@@ -131,6 +131,7 @@ class _Report:
                         raise
                     result = read(await client.post("/store/compact", {}), _LegacyResult)
                     self.rows.append(_Row(url, result.status, node_id))
+                    self.is_timed_out |= result.status == _STARTED
                     self.warnings.append(
                         "removed messages are not erased until all nodes are upgraded"
                     )

@@ -35,8 +35,10 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
 # ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
 # ``auth_files_differ`` fails the separate ``rules`` check.
+# ``bucket_rule_harmful`` loses nothing while every topic's retention is shorter than the rule's.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
-    ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ")
+    ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
+    ("bucket_rule_harmful",),
 )
 _UPGRADE_NOTES: Final = {
     "in_progress": "not every node is known to run the new version; see sprawlctl cluster",

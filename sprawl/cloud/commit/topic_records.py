@@ -1,4 +1,4 @@
-"""Decide which topics a restore from the bucket brings back, and in which state. No I/O."""
+"""Decode the topic records in a bucket, and find the latest state of each topic. No I/O."""
 
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
