@@ -64,6 +64,7 @@ def encode_batch(
     producer: tuple[int, int, int] | None = None,
     *,
     is_extended: bool = False,
+    inherited_headers: tuple[bytes, Sequence[bytes]] | None = None,
 ) -> bytes:
     """Encode (key, value, headers, timestamp_ms) tuples as one RecordBatch v2.
 
@@ -71,16 +72,22 @@ def encode_batch(
     key) and 0x03 (content type) are validated. Codecs are 0 none, 1 gzip, 2 snappy, 3 lz4 and 4
     zstd; records stay uncompressed if they do not shrink or would exceed the ratio limit.
     ``producer`` is (id, epoch, first sequence). ``is_extended`` lifts the limits on keys and
-    headers. Raises SprawlError (``invalid_batch``, ``too_large``, ``unsupported_media_type``).
+    headers. With it, each record's headers can follow ``inherited_headers``: a value of
+    ``abridged_headers``, and the names in it to omit.
+    Raises SprawlError (``invalid_batch``, ``too_large``, ``unsupported_media_type``).
     """
 
 def decode_batches(
-    data: bytes, null_headers: dict[int, tuple[int, ...]] | None = None
+    data: bytes,
+    null_headers: dict[int, tuple[int, ...]] | None = None,
+    *,
+    abridged_headers: dict[int, bytes] | None = None,
 ) -> list[_Record]:
     """Decode concatenated batches, checking checksums and decompression limits.
 
     A null header value is returned as empty. ``null_headers`` receives the indexes of such headers,
-    by record offset.
+    by record offset. With ``abridged_headers``, a record with very many headers keeps only its first
+    and last ones, and that dictionary receives all of them, encoded.
 
     Raises SprawlError (``invalid_batch``, ``bad_checksum``, ``too_large``,
     ``unsupported_media_type``).
@@ -1821,7 +1828,13 @@ class Engine:
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         """Return a topic's id and partition count in constant time, or None if it does not exist."""
     def quota_put(
-        self, user: str, patterns: Sequence[str], partitions: int, stored_bytes: int
+        self,
+        user: str,
+        patterns: Sequence[str],
+        partitions: int,
+        stored_bytes: int,
+        *,
+        is_enforced: bool = True,
     ) -> None:
         """Set a user's quota on the topics that match ``patterns``. A limit of 0 is unlimited."""
 
@@ -1830,6 +1843,18 @@ class Engine:
 
     def quota_usage(self, user: str) -> tuple[int, int] | None:
         """Return the partitions and stored bytes that count against a user's quota."""
+
+    def quota_fullest(self, count: int) -> tuple[list[str], list[str]]:
+        """Return up to ``count`` users closest to their partition limit, and to their storage limit."""
+
+    def quota_take_creations(self) -> list[tuple[str, int]]:
+        """Return the topics, with their partition counts, that publishes newly wait to create."""
+
+    def quota_resolve_creation(self, topic: str, rejection: str | None) -> None:
+        """Let the waiting publishes create a topic, or fail them with the detail ``rejection``."""
+
+    def quota_end_creation(self, topic: str) -> None:
+        """Forget the result of ``quota_resolve_creation``."""
 
     def quota_measure_bytes(self, is_full: bool) -> dict[str, int]:
         """Return the bytes in led partitions by user: all if ``is_full``, else the changed ones."""
@@ -1936,6 +1961,11 @@ class Engine:
 
     def topic_delete(self, name: str, now_ns: int) -> bool:
         """Soft-delete a topic. Return False if it does not exist."""
+
+    def topic_plan_undelete(
+        self, name: str, topic_id: str | None, *, rename: bool
+    ) -> tuple[str, int]:
+        """Return the name and partition count that ``topic_undelete`` would restore, or raise."""
 
     def topic_undelete(
         self, name: str, topic_id: str | None = None, *, rename: bool = False
@@ -2835,6 +2865,9 @@ class Subscription:
 
         Until ``until_ns``, a consumer may have a lease that was never stored.
         """
+
+    def park_dead(self, is_parked: bool) -> bool:
+        """Set whether dead messages are exempt from the in-flight limit. Return True on a change."""
 
     def prolong_leases(self, until_ns: int) -> None:
         """Make the leases that were just inherited last until ``until_ns`` at least."""

@@ -92,6 +92,8 @@ class Feature(IntEnum):
     JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.
     CLAIMS = 12  # Partition leaders ask who needs a message, including consumer groups.
     PREVIEWS = 12  # The operations that compute the effects of a change.
+    PUBLISHER_QUOTAS = 12  # Quotas are enforced for users that manage no topics.
+    PUSH_BACKOFF = 12  # A subscription's record stores its webhook's `Retry-After`.
     SETTLED_RANGES = 12  # Records that make offsets above the log start offset obsolete.
     SUBSCRIPTION_OPERATIONS = 12  # Requests to subscriptions are forwarded as operations.
     TAGGED_SETTINGS = 12  # The tagged section of a topic's record.

@@ -427,6 +427,8 @@ SESSION_CHECK_S: Final = 0.5
 REVOCATION_GRACE_S: Final = 0.5
 # Time for which the quota usage of a credential without connections is kept.
 QUOTA_IDLE_S: Final = 600
+# Users whose quotas are exported as metrics. Beyond this, those closest to a limit are.
+QUOTA_SERIES_MAX: Final = 500
 # Interval between scans of all connections for the credentials that expire soon.
 SESSION_SCAN_S: Final = 30
 

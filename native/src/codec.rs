@@ -1,13 +1,14 @@
 //! Bindings for encoding and decoding batches, envelopes, ids and cursors.
-use pyo3::exceptions::PyTypeError;
+use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
-use sprawl_core::batch::{self, is_reserved, BatchError, Builder, Codec, Header, Record, Reserved};
+use sprawl_core::batch::{self, is_reserved, BatchError, Builder, Codec, Header, Headers, Record, Reserved};
 use sprawl_core::cursor::{self, Entry};
 use sprawl_core::delay::is_delay_header;
 use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
 use sprawl_core::ids::{self, MessageId, Position};
+use sprawl_core::limits::{RECORD_HEADERS_COUNT_MAX, RECORD_HEADERS_SHOWN_MAX};
 use sprawl_core::problem::{Code, Problem};
 
 use crate::errors::to_py;
@@ -15,6 +16,12 @@ use crate::named_tuples::LogEntry;
 
 /// Input size from which work runs without the GIL.
 const RELEASE_FROM: usize = 64 * 1024;
+
+/// The headers of a record that `decode_batches` still converts after it has used up its budget.
+const ABRIDGED_HEADERS_MIN: usize = 2 * RECORD_HEADERS_COUNT_MAX;
+
+/// Encoded headers that precede a record's own, and the names among them to omit.
+type Inherited = (PyBackedBytes, Vec<PyBackedBytes>);
 
 fn batch_error(error: BatchError) -> PyErr {
     to_py(error.into())
@@ -36,7 +43,12 @@ fn optional<'a, 'py>(member: Borrowed<'a, 'py, PyAny>) -> PyResult<Option<Borrow
     Ok(Some(member.cast::<PyBytes>()?))
 }
 
-fn push(builder: &mut Builder, item: &Bound<'_, PyAny>, is_extended: bool) -> PyResult<()> {
+fn push(
+    builder: &mut Builder,
+    item: &Bound<'_, PyAny>,
+    is_extended: bool,
+    inherited: Option<&Inherited>,
+) -> PyResult<()> {
     let item = item.cast::<PyTuple>()?;
     if item.len() != 4 {
         return Err(PyTypeError::new_err(format!(
@@ -71,27 +83,39 @@ fn push(builder: &mut Builder, item: &Bound<'_, PyAny>, is_extended: bool) -> Py
         .iter()
         .filter(|(name, _)| !is_reserved(name))
         .map(|(name, value)| (&name[..], value.as_deref()));
-    let pushed =
-        if is_extended { builder.push_extended(&record, own) } else { builder.push_with(&record, own) };
+    let pushed = if let Some((encoded, omitted)) = inherited {
+        let stored = Headers::decode(encoded).ok_or_else(|| PyValueError::new_err("malformed headers"))?;
+        let kept = stored.nullable().filter(|(name, value)| {
+            !is_delay_header(name, value.unwrap_or_default())
+                && omitted.iter().all(|other| other[..] != **name)
+        });
+        builder.push_extended(&record, kept.chain(own))
+    } else if is_extended {
+        builder.push_extended(&record, own)
+    } else {
+        builder.push_with(&record, own)
+    };
     pushed.map(|_| ()).map_err(batch_error)
 }
 
 #[pyfunction]
-#[pyo3(signature = (records, codec=0, producer=None, *, is_extended=false))]
+#[pyo3(signature = (records, codec=0, producer=None, *, is_extended=false, inherited_headers=None))]
 fn encode_batch<'py>(
     py: Python<'py>,
     records: &Bound<'py, PyAny>,
     codec: u8,
     producer: Option<(i64, i16, i32)>,
     is_extended: bool,
+    inherited_headers: Option<Inherited>,
 ) -> PyResult<Bound<'py, PyBytes>> {
+    let inherited = inherited_headers.as_ref();
     let codec = Codec::from_number(codec).map_err(batch_error)?;
     let producer = producer.map(Into::into);
     let mut builder = Builder::new();
     if let Ok(records) = records.cast::<PyList>() {
-        records.iter().try_for_each(|item| push(&mut builder, &item, is_extended))?;
+        records.iter().try_for_each(|item| push(&mut builder, &item, is_extended, inherited))?;
     } else {
-        records.try_iter()?.try_for_each(|item| push(&mut builder, &item?, is_extended))?;
+        records.try_iter()?.try_for_each(|item| push(&mut builder, &item?, is_extended, inherited))?;
     }
     if builder.is_empty() {
         return Err(to_py(Problem::new(Code::InvalidBatch, "batch of 0 records, at least 1 is required")));
@@ -112,11 +136,11 @@ fn record_tuple<'py>(
     py: Python<'py>,
     record: &batch::RecordRef<'_>,
     null_headers: Option<&Bound<'py, PyDict>>,
+    headers_max: usize,
 ) -> PyResult<Bound<'py, PyTuple>> {
     let bytes = |value: &[u8]| PyBytes::new(py, value);
     let headers = PyList::empty(py);
-    let (mut stored, mut nulls) = (record.headers, Vec::new());
-    let stored = std::iter::from_fn(|| stored.next_nullable());
+    let (stored, mut nulls) = (record.headers.abridged(headers_max), Vec::new());
     for (name, value) in stored.filter(|(name, value)| !is_delay_header(name, value.unwrap_or_default())) {
         if value.is_none() {
             nulls.push(headers.len());
@@ -141,12 +165,14 @@ fn record_tuple<'py>(
 }
 
 #[pyfunction]
-#[pyo3(signature = (data, null_headers=None))]
+#[pyo3(signature = (data, null_headers=None, *, abridged_headers=None))]
 fn decode_batches<'py>(
     py: Python<'py>,
     data: &[u8],
     null_headers: Option<&Bound<'py, PyDict>>,
+    abridged_headers: Option<&Bound<'py, PyDict>>,
 ) -> PyResult<Bound<'py, PyList>> {
+    let mut headers_max = if abridged_headers.is_some() { RECORD_HEADERS_SHOWN_MAX } else { usize::MAX };
     let out = PyList::empty(py);
     let (mut at, mut scratch) = (0, Vec::new());
     while at < data.len() {
@@ -156,7 +182,16 @@ fn decode_batches<'py>(
         let length = found.header().length;
         for record in found {
             let record = record.map_err(|error| moved(error, at)).map_err(batch_error)?;
-            out.append(record_tuple(py, &record, null_headers)?)?;
+            out.append(record_tuple(py, &record, null_headers, headers_max)?)?;
+            if let Some(by_offset) = abridged_headers {
+                let (count, encoded) = record.headers.encoded();
+                if record.headers.omitted_count(headers_max) > 0 {
+                    by_offset.set_item(record.offset, PyBytes::new(py, encoded))?;
+                }
+                if count > ABRIDGED_HEADERS_MIN {
+                    headers_max = headers_max.saturating_sub(count).max(ABRIDGED_HEADERS_MIN);
+                }
+            }
         }
         at += length;
     }

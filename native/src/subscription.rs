@@ -475,6 +475,10 @@ impl Subscription {
         self.lock().subscription.mark_recovered(&inner.edge.log, partition_ids.as_deref(), now_ns, until_ns);
     }
 
+    fn park_dead(&self, is_parked: bool) -> bool {
+        self.lock().subscription.park_dead(is_parked)
+    }
+
     fn prolong_leases(&self, until_ns: i64) {
         self.lock().subscription.prolong_leases(until_ns);
     }

@@ -85,6 +85,7 @@ class StoredMessage(TypedDict):
     key: str | bytes | None
     headers: list[tuple[str | bytes, str | bytes]]
     null_headers: NotRequired[list[int]]
+    omitted_headers: NotRequired[int]
     content_type: str | None
     timestamp_ms: int
     ttl_s: int | None

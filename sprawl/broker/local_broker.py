@@ -15,6 +15,7 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
+from sprawl.broker.topics.auto_creations import AutoCreations
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.delivery.rpc.messages import (
     Cancel,
@@ -78,6 +79,13 @@ class LocalBroker(BrokerServices):
         if self.users is not None:
             self._tasks.append(self._spawn("auth.users", self.users.cache.run()))
         if self._revocations is not None:
+            AutoCreations(
+                self.engine,
+                self.topics.quotas,
+                self.disk_waits,
+                wait_propagated=self.wait_propagated,
+                spawn=self._spawn,
+            ).start()
             self._tasks.append(self._spawn("broker.revocations", self._revocations.run()))
             self._tasks.append(self._spawn("broker.topic-quotas", self.topics.quotas.run()))
 

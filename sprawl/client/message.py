@@ -141,8 +141,9 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     @property
     def header_list(self) -> list[tuple[bytes, bytes | None]]:
         """All headers in order, with None for a null value."""
+        nulls = set(self.null_headers)
         return [
-            (name, None if at in self.null_headers else value)
+            (name, None if at in nulls else value)
             for at, (name, value) in enumerate(self.raw_headers)
         ]
 

@@ -101,6 +101,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
     "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
+    "subscription_invalid": (
+        "warning",
+        "Delete it with: sprawlctl subscription delete NAME, and create it again.",
+    ),
     "old_transaction": (
         "warning",
         (
@@ -132,6 +136,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     ),
     "limit_nearly_reached": ("warning", "{remedy}"),
     "quota_nearly_reached": ("warning", "{remedy}"),
+    "quota_unmeasurable": (
+        "warning",
+        "Name the user's topics with --manage, or remove its --partitions and --stored-bytes.",
+    ),
     "credential_expiring": (
         "warning",
         "Find it with: sprawlctl token list. Renew it with: sprawlctl token rotate NAME --expires 90d",
@@ -209,6 +217,7 @@ def diagnose(
         *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),
         *_limit_problems(loads, names_users=names_users),
+        *_invalid_subscription_problems(loads, names_users=names_users),
     ]
     if missing_quorum or cluster.leader_id is None:
         problems.append(_problem("no_quorum", missing_quorum or "no cluster leader is known"))
@@ -234,6 +243,25 @@ def expiry_problem(count: int, first_in_s: float, first_user: str | None) -> Pro
     return _problem(
         "credential_expiring", f"{subject} expires in {approximate_duration(first_in_s)}{more}"
     )
+
+
+def unmeasurable_quota_problem(count: int, first_user: str | None) -> Problem:
+    """Describe the quotas that do not count what their users store, as ``expiry_problem`` does."""
+    more = f", and {count - 1} more like it" if count > 1 else ""
+    detail = (
+        f"the quota of {first_user or 'a user'} does not cover all topics that it may publish to"
+    )
+    return _problem("quota_unmeasurable", detail + more)
+
+
+def _invalid_subscription_problems(
+    loads: Mapping[str, Load], *, names_users: bool
+) -> Iterator[Problem]:
+    """Report one invalid subscription. Several nodes have each record."""
+    if names := [load.invalid_subscription for load in loads.values() if load.invalid_subscription]:
+        subject = f"subscription {min(names)}" if names_users else "a subscription"
+        detail = f"{subject} has an invalid record, so it does not run and can block retention"
+        yield _problem("subscription_invalid", detail)
 
 
 def _auth_file_problems(loads: Mapping[str, Load]) -> Iterator[Problem]:

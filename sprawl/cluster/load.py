@@ -93,6 +93,7 @@ class Load(Struct, frozen=True, array_like=True):
         version: The node's software. Empty from version 0.5.0 and earlier.
         supported_feature_level: The highest level of that software. 0 without a ``version``.
         bucket_problems: The details of unreadable data and harmful rules, by problem code.
+        invalid_subscription: The name of one subscription whose record cannot be decoded.
     """
 
     uptime_s: Figure
@@ -138,6 +139,7 @@ class Load(Struct, frozen=True, array_like=True):
     version: Annotated[str, Meta(max_length=64)] = ""
     supported_feature_level: int = 0
     bucket_problems: dict[str, str] = {}
+    invalid_subscription: str = ""
 
 
 class Reports(NamedTuple):

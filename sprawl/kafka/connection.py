@@ -98,7 +98,7 @@ class Connection(asyncio.BufferedProtocol):
         self._transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         address = services.client_address(peer[0], time.monotonic_ns()) if peer else "unknown"
-        if not services.caps.admit(address):
+        if not services.caps.admit(address, is_http=False):
             self._log_close(address, "too many connections")
             self.abort()
             return

@@ -128,8 +128,8 @@ _CERTIFICATE_EXPIRY: Final = Metric(
     "seconds",
 )
 _QUOTA_METRICS: Final = (
-    Metric("sprawl_quota_used_partitions", "gauge", "partitions of the managed topics, by user"),
-    Metric("sprawl_quota_used_bytes", "gauge", "size of the managed topics, by user", "bytes"),
+    Metric("sprawl_quota_used_partitions", "gauge", "partitions under a quota, by user"),
+    Metric("sprawl_quota_used_bytes", "gauge", "stored bytes under a quota, by user", "bytes"),
     Metric("sprawl_quota_limit_partitions", "gauge", "partition quota or 0, by user"),
     Metric("sprawl_quota_limit_bytes", "gauge", "storage quota or 0, by user", "bytes"),
 )

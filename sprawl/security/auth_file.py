@@ -18,6 +18,8 @@ from sprawl.portable import fsync
 from sprawl.security.principal import Principal
 from sprawl.security.rules import Rule, check_rule, generate_token, hash_token, parse_rules
 from sprawl.security.scram import derive_verifiers
+from sprawl.security.topic_quotas import check_measurable
+from sprawl.security.users import record_of_rule
 from sprawl.text import decode_file
 
 FILE_BYTES_MAX: Final = 4 * MIB
@@ -99,6 +101,7 @@ def replace_private(path: Path, data: bytes) -> None:
 def _add_rule(path: Path, rule: Rule) -> None:
     try:
         check_rule(rule)
+        check_measurable(record_of_rule(rule))
     except ValueError as error:
         raise InvalidRequest(str(error), code="invalid_parameter") from None
     with _locked(path) as target:

@@ -22,7 +22,7 @@ from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_dige
 from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 from sprawl.security.topic_quotas import TopicQuotaIndex
-from sprawl.security.user_index import UserIndex
+from sprawl.security.user_index import Expiring, UserIndex
 from sprawl.security.users import CERTIFICATE_PREFIX, PreviousSecret, UserRecord, record_of_rule
 
 if TYPE_CHECKING:
@@ -92,14 +92,14 @@ class RuleAuthenticator:
         in_file = self._file_index.names_by_token_hash.get(sha256)
         return in_file or self._cluster_index.names_by_token_hash.get(sha256)
 
-    def expiring_users(self) -> list[tuple[int, str]]:
-        """Return the expiry and name of each user that expires soon, earliest first."""
+    def expiring_users(self) -> Expiring:
+        """Count the users that expire soon, and find the first."""
         now_s = math.ceil(self._clock.now_ns() / SECOND_NS)
-        period = now_s, now_s + CREDENTIAL_EXPIRY_WARN_S
-        stored = [
-            one for one in self._cluster_index.expiring(*period) if one[1] not in self.file_users
-        ]
-        return sorted(self._file_index.expiring(*period) + stored)
+        period_s = range(now_s, now_s + CREDENTIAL_EXPIRY_WARN_S)
+        in_file = self._file_index.expiring(period_s, {})
+        stored = self._cluster_index.expiring(period_s, self.file_users)
+        first = min(filter(None, (in_file.first, stored.first)), default=None)
+        return Expiring(in_file.users_count + stored.users_count, first)
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Register a callback for changes to the rules or the JWT keys."""

@@ -19,9 +19,9 @@ class Quotas:
     connections: int = 0
     read_bytes_per_s: int = 0
     partitions: int = 0
-    """The partitions of all topics that it manages."""
+    """The partitions of its topics; see ``sprawl.security.topic_quotas``."""
     stored_bytes: int = 0
-    """The size of one copy of all topics that it manages."""
+    """The size of one copy of its topics."""
 
     @property
     def limits_bandwidth(self) -> bool:

@@ -1,12 +1,20 @@
 """Index the users of one source, the auth file or the cluster. A change costs only its own size."""
 
 from bisect import bisect_left, insort
-from typing import Final
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
 from sprawl.security.acls import AclSet
 from sprawl.security.namespaces import ReservedNames, ReservedTopics
 from sprawl.security.scram import Verifier
 from sprawl.security.users import UserRecord
+
+
+class Expiring(NamedTuple):
+    """The number of users that expire soon, and the expiry and name of the first."""
+
+    users_count: int
+    first: tuple[int, str] | None
 
 
 class UserIndex:
@@ -61,10 +69,18 @@ class UserIndex:
             found = self._acl_sets[name] = AclSet(() if record is None else record.acls)
         return found
 
-    def expiring(self, start_s: int, end_s: int) -> list[tuple[int, str]]:
-        """Return the expiry and name of the users that expire in ``[start_s, end_s)``, in order."""
-        first, end = (bisect_left(self._expiries, (at_s, "")) for at_s in (start_s, end_s))
-        return self._expiries[first:end]
+    def expiring(self, period_s: range, ignored: Mapping[str, object]) -> Expiring:
+        """Find the users that expire in a period, other than those named in ``ignored``."""
+        first, end = (
+            bisect_left(self._expiries, (at, "")) for at in (period_s.start, period_s.stop)
+        )
+        # The intersection iterates over the smaller of the two.
+        expiries = (
+            self.records[name].expires_at_s for name in self.records.keys() & ignored.keys()
+        )
+        count = end - first - sum(at is not None and at in period_s for at in expiries)
+        ordered = (self._expiries[at] for at in range(first, end))
+        return Expiring(count, next((one for one in ordered if one[1] not in ignored), None))
 
 
 def _token_hashes(record: UserRecord) -> list[str]:

@@ -471,6 +471,12 @@ class Settings:
         "comma-separated addresses and networks of proxies whose X-Forwarded-For is used",
         "SPRAWL_TRUSTED_PROXIES",
     )
+    tcp_proxies: tuple[str, ...] = _option(
+        (),
+        "networks",
+        "comma-separated addresses and networks of TCP proxies, whose clients never count as local",
+        "SPRAWL_TCP_PROXIES",
+    )
     trust_gateway: bool = _option(
         False,
         "boolean",

@@ -45,3 +45,17 @@ def test_a_user_is_created_edited_rotated_and_revoked(page, tmp_path):
         page.click("ops")
         page.expect("is in the auth file")
         assert "Revoke" not in page.texts("button")
+
+
+def test_the_usage_of_a_quota_is_shown(page, tmp_path):
+    admin = Admin(tmp_path)
+    with Node(tmp_path, authFile=admin.file) as node:
+        quotas = {"partitions": 5, "stored_bytes": 1 << 20}
+        admin.create(node, "shop", publish=["shop.>"], quotas=quotas)
+        admin.call(node, "PUT", "/v1/topics/shop.orders", partitions=2)
+        page.open(node, "users")
+        page.fill(token=admin.token + ENTER)
+        page.expect("2 of 5 partitions · 0 B of 1")
+        page.click("shop")
+        page.expect("Rights and quotas")
+        page.expect("2 of 5 partitions")

@@ -37,6 +37,7 @@ def broker(tmp_path_factory):
         scenarios.change_dead_letter_topic,
         scenarios.finish_a_partly_stored_batch,
         scenarios.pass_rejected_letters,
+        scenarios.park_rejected_letters,
         scenarios.terminate_a_backlog,
     ],
 )

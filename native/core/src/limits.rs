@@ -35,6 +35,8 @@ pub const KEY_BYTES_MAX: usize = 4 * 1024;
 pub const RECORD_HEADERS_COUNT_MAX: usize = 64;
 /// Bytes of the names and values of one record's headers together.
 pub const RECORD_HEADERS_BYTES_MAX: usize = 16 * 1024;
+/// Headers of one record that JSON shows. A Kafka record can have more.
+pub const RECORD_HEADERS_SHOWN_MAX: usize = 10_000;
 /// Bytes of an idempotency key or of an id given by the client.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// Bytes of a content type.
@@ -148,6 +150,8 @@ pub const SUBSCRIPTION_LEASES_MAX: usize = 50_000;
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
 /// Records that one progress record lists. Retries reach it only while progress pages are not allowed.
 pub const SUBSCRIPTION_OPEN_MAX: usize = 64_000;
+/// Rejected dead letters per subscription and partition that do not count towards `max_in_flight`.
+pub const SUBSCRIPTION_PARKED_DEAD_MAX: usize = 1_000;
 /// Records per subscription and partition that wait for a retry.
 pub const SUBSCRIPTION_RETRIES_MAX: usize = 16_000_000;
 /// Keys that take turns, per subscription and partition.

@@ -74,8 +74,10 @@ impl Engine {
     }
 
     fn has_key_lookups(&self) -> bool {
-        let dedup = &self.lock().edge.log.storage.dedup;
-        dedup.lookups.is_pending() || dedup.checks.is_pending()
+        let storage = &self.lock().edge.log.storage;
+        storage.dedup.lookups.is_pending()
+            || storage.dedup.checks.is_pending()
+            || storage.topics.quotas.creations.has_requests()
     }
 
     fn begin_key_search(&self, now_ns: i64) -> Option<KeySearch> {

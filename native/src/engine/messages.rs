@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use sprawl_core::edge::{Edge, Lookup};
 use sprawl_core::ids;
+use sprawl_core::limits::RECORD_HEADERS_SHOWN_MAX;
 
 #[pymethods]
 impl Engine {
@@ -79,7 +80,7 @@ fn stored<'py>(
     result.set_item("key", found.key.as_deref().map(|key| text_or_bytes(py, key)))?;
     let (headers, mut nulls) = (PyList::empty(py), Vec::new());
     let stored_headers = found.headers();
-    for (name, value) in stored_headers.nullable().take_while(|_| with_headers) {
+    for (name, value) in stored_headers.abridged(RECORD_HEADERS_SHOWN_MAX).take_while(|_| with_headers) {
         if sprawl_core::delay::is_delay_header(name, value.unwrap_or_default()) {
             continue;
         }
@@ -92,6 +93,9 @@ fn stored<'py>(
         result.set_item("null_headers", nulls)?;
     }
     result.set_item("headers", headers)?;
+    if let count @ 1.. = stored_headers.omitted_count(RECORD_HEADERS_SHOWN_MAX) {
+        result.set_item("omitted_headers", count)?;
+    }
     result.set_item("content_type", found.content_type.as_deref())?;
     result.set_item("timestamp_ms", found.timestamp_ms)?;
     result.set_item("ttl_s", found.ttl_s)?;

@@ -7,9 +7,17 @@ use std::collections::HashMap;
 
 #[pymethods]
 impl Engine {
-    fn quota_put(&self, user: &str, patterns: Vec<String>, partitions: u64, stored_bytes: u64) {
+    #[pyo3(signature = (user, patterns, partitions, stored_bytes, *, is_enforced=true))]
+    fn quota_put(
+        &self,
+        user: &str,
+        patterns: Vec<String>,
+        partitions: u64,
+        stored_bytes: u64,
+        is_enforced: bool,
+    ) {
         let limit = Footprint { partitions, bytes: stored_bytes };
-        self.lock().edge.log.storage.topics.set_quota(user, &patterns, limit);
+        self.lock().edge.log.storage.topics.set_quota(user, &patterns, limit, is_enforced);
     }
 
     fn quota_remove(&self, user: &str) {
@@ -20,6 +28,24 @@ impl Engine {
         let log = &mut self.lock().edge.log;
         log.measure_stale_topics();
         log.topics().quotas.usage(user).map(|used| (used.partitions, used.bytes))
+    }
+
+    fn quota_fullest(&self, count: usize) -> (Vec<String>, Vec<String>) {
+        let log = &mut self.lock().edge.log;
+        log.measure_stale_topics();
+        log.topics().quotas.fullest(count).into()
+    }
+
+    fn quota_take_creations(&self) -> Vec<(String, u32)> {
+        self.lock().edge.log.storage.topics.quotas.creations.take_requests()
+    }
+
+    fn quota_resolve_creation(&self, topic: String, rejection: Option<String>) {
+        self.lock().edge.log.storage.topics.quotas.creations.resolve(topic, rejection);
+    }
+
+    fn quota_end_creation(&self, topic: &str) {
+        self.lock().edge.log.storage.topics.quotas.creations.remove(topic);
     }
 
     fn quota_measure_bytes(&self, is_full: bool) -> HashMap<String, u64> {

@@ -206,6 +206,20 @@ impl Engine {
         Ok(log.topics().get(index).name_str().to_owned())
     }
 
+    #[pyo3(signature = (name, topic_id, *, rename))]
+    fn topic_plan_undelete(
+        &self,
+        name: &str,
+        topic_id: Option<&str>,
+        rename: bool,
+    ) -> PyResult<(String, u32)> {
+        let topic_id = topic_id.map(parse_deleted_id).transpose()?;
+        let log = &mut self.lock().edge.log;
+        log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
+        let (restored, partitions) = log.plan_undelete(name.as_bytes(), topic_id, rename).map_err(to_py)?;
+        Ok((String::from_utf8_lossy(&restored).into_owned(), partitions))
+    }
+
     fn is_known(&self, topic_id: u64) -> bool {
         self.lock().edge.log.topics().find_id(topic_id).is_some()
     }

@@ -7,7 +7,7 @@ publishes do not apply to these copies; see ``native/core/src/batch/dead_letters
 from typing import Final
 
 from sprawl.broker.messages.lookup import FoundMessage
-from sprawl.broker.messages.publish import Header
+from sprawl.broker.messages.publish import Header, InheritedHeaders
 from sprawl.client.message import Message
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_BYTES_MAX
@@ -23,8 +23,13 @@ _DEAD_LETTER_HEADER_NAMES: Final = frozenset(
 )
 
 
-def redriven_copy_headers(letter: Message) -> list[Header]:
-    """Return a dead letter's headers, with ``redrive-*`` in place of ``dead-letter-*``."""
+def redriven_copy_headers(
+    letter: Message, encoded_headers: bytes | None
+) -> tuple[list[Header], InheritedHeaders | None]:
+    """Return a dead letter's headers, with ``redrive-*`` in place of ``dead-letter-*``.
+
+    If ``letter`` has only some of its headers, the copy inherits them from ``encoded_headers``.
+    """
     headers = letter.headers
     count = headers.get(_REDRIVE_COUNT_HEADER, "")[:_COUNT_DIGITS_MAX]
     # Any publisher to the dead-letter topic can set these headers, so their length is capped.
@@ -36,7 +41,10 @@ def redriven_copy_headers(letter: Message) -> list[Header]:
     }
     encoded = {name.encode(): value.encode(errors="replace") for name, value in added.items()}
     replaced = _DEAD_LETTER_HEADER_NAMES | encoded.keys()
-    return [*(one for one in letter.header_list if one[0] not in replaced), *encoded.items()]
+    if encoded_headers is not None:
+        return [*encoded.items()], (encoded_headers, list(replaced))
+    kept = (one for one in letter.header_list if one[0] not in replaced)
+    return [*kept, *encoded.items()], None
 
 
 def origin_of(found: FoundMessage) -> tuple[str, str]:

@@ -218,7 +218,7 @@ class JobRunner:
                     job.skipped_count += 1
                 else:
                     if needs_copy:
-                        self._store.copy(message)
+                        self._store.copy(message, page.encoded_headers.get(message.offset))
                     job.messages += is_own
                     marks.add(action, span.next, message.offset + 1)
             span.next = message.offset + 1

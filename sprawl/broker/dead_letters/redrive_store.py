@@ -78,12 +78,15 @@ class RedriveStore:
         )
         await self.sync()
 
-    def copy(self, letter: Message) -> None:
+    def copy(self, letter: Message, encoded_headers: bytes | None) -> None:
         """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
         self._check_owner()
-        topic, headers = self._redrive_topics.copies, redriven_copy_headers(letter)
+        topic = self._redrive_topics.copies
+        headers, inherited = redriven_copy_headers(letter, encoded_headers)
         value = None if letter.is_tombstone else letter.data
-        record = Record(topic, letter.key, value, headers, letter.content_type)
+        record = Record(
+            topic, letter.key, value, headers, letter.content_type, inherited_headers=inherited
+        )
         self._append(record, f"a copy of dead letter {letter.id}")
 
     async def sync(self) -> None:

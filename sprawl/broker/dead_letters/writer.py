@@ -202,6 +202,10 @@ class DeadLetterWriter:
             live.outcomes.dead_letter_error = failure.code
         elif outcome.settled_count >= copier.listed_count:
             live.outcomes.dead_letter_error = ""
+            live.native.park_dead(False)
+        # Rejected dead letters can stay for days, and must not keep other messages waiting.
+        if outcome.rejected and live.native.park_dead(True):
+            live.wake_unblocked_consumers()
         return outcome
 
     async def _read_page(

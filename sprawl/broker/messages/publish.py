@@ -28,6 +28,9 @@ _MS_NS: Final = 1_000_000
 Header = tuple[bytes, bytes | None]
 """A header's name and value. None is a null value."""
 
+InheritedHeaders = tuple[bytes, Sequence[bytes]]
+"""Encoded headers that precede a record's own, and the names among them to omit."""
+
 
 class Record(NamedTuple):
     """A record to publish. The idempotency key, if any, makes retries safe."""
@@ -38,12 +41,13 @@ class Record(NamedTuple):
     headers: Sequence[Header]
     content_type: str | None = None
     idempotency_key: str | None = None
+    inherited_headers: InheritedHeaders | None = None
 
     def encode(self, now_ns: int) -> bytes:
         """Encode the record as a batch. Raises InvalidRequest or TooLarge."""
         reserved = headers_of(None, self.content_type, None, self.idempotency_key) or []
         record = self.key, self.value, [*reserved, *self.headers], now_ns // _MS_NS
-        return encode_batch([record], is_extended=True)
+        return encode_batch([record], is_extended=True, inherited_headers=self.inherited_headers)
 
 
 async def publish(router: OperationRouter, record: Record, now_ns: int) -> None:

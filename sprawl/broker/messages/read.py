@@ -20,11 +20,16 @@ _PAGE_BYTES: Final = MIB
 
 
 class PartitionPage(NamedTuple):
-    """Messages of a partition in offset order, and the offset at which to continue."""
+    """Messages of a partition in offset order, and the offset at which to continue.
+
+    A message with very many headers has only its first and last ones. ``encoded_headers`` then has
+    all of them in their stored form, by offset.
+    """
 
     topic_id: str
     messages: list[Message]
     next_offset: int
+    encoded_headers: Mapping[int, bytes]
 
 
 async def read_partition(
@@ -41,7 +46,8 @@ async def read_partition(
     position, first = (f"offset:{start}", start) if isinstance(start, int) else (f"time:{start}", 0)
     page = await router.run(ReadPartition(topic, partition, position, dict(headers or {})))
     nulls: dict[int, tuple[int, ...]] = {}
-    records = decode_batches(page.batches, nulls)
+    encoded_headers: dict[int, bytes] = {}
+    records = decode_batches(page.batches, nulls, abridged_headers=encoded_headers)
     number, _, _, next_offset = cursor_decode(page.cursor)[0]
     topic_id = topic_id_text(number)
     messages = [
@@ -62,7 +68,7 @@ async def read_partition(
         for offset, timestamp_ms, key, value, raw_headers, ttl_s, _, content_type in records
         if first <= offset < next_offset
     ]
-    return PartitionPage(topic_id, messages, next_offset)
+    return PartitionPage(topic_id, messages, next_offset, encoded_headers)
 
 
 async def read_local(

@@ -136,9 +136,11 @@ class TopicAdmin:
         Raises NotFound after the grace period, and Conflict if the name is in use and ``rename`` is
         off.
         """
-        restored = self._engine.topic_undelete(check_topic_name(name), topic_id, rename=rename)
-        topic = find_topic(self._engine, restored)
-        await self._wait_propagated()
+        planned = self._engine.topic_plan_undelete(check_topic_name(name), topic_id, rename=rename)
+        async with self.quotas.reserve_partitions(*planned):
+            restored = self._engine.topic_undelete(name, topic_id, rename=rename)
+            topic = find_topic(self._engine, restored)
+            await self._wait_propagated()
         return topic
 
     async def check_purge(

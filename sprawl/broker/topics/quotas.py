@@ -5,7 +5,7 @@ and reserves the partitions of concurrent changes. See ``docs/design/quotas.md``
 """
 
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final, Literal, NamedTuple
 
@@ -14,10 +14,11 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.quota_groups import QuotaGroups
 from sprawl.broker.topics.stored_bytes import StoredBytesTotals
 from sprawl.errors import SprawlError
 from sprawl.features import Feature
-from sprawl.limits import PARTITIONS_MAX
+from sprawl.limits import PARTITIONS_MAX, QUOTA_SERIES_MAX
 from sprawl.security.topic_quotas import TopicQuota
 
 _INTERVAL_S: Final = 1
@@ -39,7 +40,9 @@ class TopicQuotas:
         self._engine: Final = engine
         self._node_view: Final = view
         self._router: Final = router
-        self.by_user: Final[dict[str, TopicQuota]] = {}
+        self._groups: Final = QuotaGroups()
+        self.by_user: Final[Mapping[str, TopicQuota]] = self._groups.by_user
+        self._enforces_publisher_quotas = False
         self._sequence = 0
         self._needs_full_exchange = True
         # On the coordinator: the partition counts by topic with their expiry, and the stored bytes.
@@ -48,26 +51,44 @@ class TopicQuotas:
 
     def set_quota(self, user: str, quota: TopicQuota | None) -> None:
         """Set or remove a user's quota."""
-        self._needs_full_exchange |= quota != self.by_user.get(user)
-        if quota is not None:
-            self.by_user[user] = quota
-            self._engine.quota_put(user, *quota)
-        elif self.by_user.pop(user, None) is not None:
-            self._engine.quota_remove(user)
+        if quota == (old := self.by_user.get(user)):
+            return
+        if quota is not None and quota.is_for_publisher:
+            self._enforce_publisher_quotas()
+        before = self._groups.strictest_users(old, quota)
+        self._groups.put(user, quota)
+        after = self._groups.strictest_users(old, quota)
+        for name in before:
+            if name not in after:
+                self._engine.quota_remove(name)
+        for name in after:
+            if name == user or name not in before:
+                self._put_in_engine(name)
+        if not self.by_user:
+            # The exchanges stop, so the totals of the other nodes become outdated.
+            self._engine.quota_set_remote_bytes({}, True)
+            self._needs_full_exchange = True
 
     def usage(self, user: str) -> TopicUsage | None:
         """Return a user's usage in the whole cluster, or None if it has no topic quota."""
-        used = self._engine.quota_usage(user) if user in self.by_user else None
+        measured = self._groups.strictest_users(self.by_user.get(user))
+        used = self._engine.quota_usage(measured[0]) if measured else None
         return None if used is None else TopicUsage(*used)
 
     def highest_percent(self, field: Literal["partitions", "stored_bytes"]) -> tuple[int, str]:
         """Return the highest usage of one kind of quota, and its user."""
-        percents = (
-            (100 * getattr(self.usage(user), field) // limit, f"credential {user}")
-            for user, quota in self.by_user.items()
-            if (limit := getattr(quota, field))
-        )
-        return max(percents, default=(0, ""))
+        users = self._engine.quota_fullest(1)[TopicUsage._fields.index(field)]
+        if not users:
+            return 0, ""
+        used, limit = getattr(self.usage(users[0]), field), getattr(self.by_user[users[0]], field)
+        return 100 * used // limit, f"credential {users[0]}"
+
+    def users_with_series(self) -> list[str]:
+        """Return the users to export as metrics: all, or else those closest to a limit."""
+        if len(self.by_user) <= QUOTA_SERIES_MAX:
+            return list(self.by_user)
+        by_partitions, by_bytes = self._engine.quota_fullest(QUOTA_SERIES_MAX // 2)
+        return list(dict.fromkeys(by_partitions + by_bytes))
 
     def check_partitions(self, topic: str, count: int) -> None:
         """Raise RateLimited unless a topic may have ``count`` partitions."""
@@ -110,6 +131,22 @@ class TopicQuotas:
         """Store a node's report on the coordinator, and return the total of the other nodes."""
         return self._totals.exchange(request, time.monotonic())
 
+    def _put_in_engine(self, user: str) -> None:
+        patterns, partitions, stored_bytes, is_for_publisher = self.by_user[user]
+        is_enforced = self._enforces_publisher_quotas or not is_for_publisher
+        self._engine.quota_put(user, patterns, partitions, stored_bytes, is_enforced=is_enforced)
+
+    def _enforce_publisher_quotas(self) -> None:
+        """Start to enforce the quotas that 0.5.0 ignored, if the upgrade has been finalized.
+
+        Until then they are only measured, so that ``doctor`` can name those that are exceeded.
+        """
+        cluster = self._node_view.cluster
+        if not self._enforces_publisher_quotas and cluster.supports(Feature.PUBLISHER_QUOTAS):
+            self._enforces_publisher_quotas = True
+            for user in self._groups.strictest_users(*self.by_user.values()):
+                self._put_in_engine(user)
+
     def _needs_reservation(self, topic: str, count: int) -> bool:
         if not (self.by_user and self._engine.quota_limits_partitions(topic)):
             return False
@@ -120,6 +157,7 @@ class TopicQuotas:
     async def _refresh_stored_bytes(self) -> None:
         if not self.by_user:
             return
+        self._enforce_publisher_quotas()
         is_full = self._needs_full_exchange
         by_user = self._engine.quota_measure_bytes(is_full)
         if not self._node_view.cluster.supports(Feature.TOPIC_QUOTAS):

@@ -41,6 +41,7 @@ from sprawl.cli.ctl.queues.transaction import transaction
 from sprawl.cli.ctl.security.key import key
 from sprawl.cli.ctl.security.secure import secure
 from sprawl.cli.ctl.security.token import token
+from sprawl.cli.ctl.security.token_usage import whoami
 from sprawl.errors import SprawlError
 
 
@@ -67,7 +68,7 @@ root.add_section("Messages", pub, sub, pull, request, message)
 root.add_section("Topics and queues", topic, subscription, schedule, group, dlq, transaction)
 root.add_section("Cluster and storage", cluster, node, slots, tier, backup, mirror)
 root.add_section("Monitoring", health, top, doctor, capacity, ai, bench)
-root.add_section("Security", secure, token, key)
+root.add_section("Security", secure, token, whoami, key)
 root.add_section("Legacy API", publish, subscribe, selftest, diagnose)
 root.add_section("Setup and help", context, completion, help_)
 

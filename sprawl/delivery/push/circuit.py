@@ -32,6 +32,11 @@ class Circuit:
         """Whether requests may be sent without restriction."""
         return not self._open_until_ns
 
+    @property
+    def retry_after_until_ns(self) -> int:
+        """The end of the latest ``Retry-After``, or 0."""
+        return self._retry_after_until_ns
+
     def state(self, now_ns: int) -> State:
         """Return the state at ``now_ns``."""
         if self.is_closed:

@@ -34,6 +34,7 @@ from sprawl.delivery.push.request import (
 from sprawl.delivery.push.response import PushResult, classify_response
 from sprawl.delivery.push.target import read_target
 from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.state.records import PushBackoff
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -44,6 +45,7 @@ from sprawl.limits import (
     PUSH_IN_FLIGHT_BYTES_MAX,
     PUSH_LEASE_GRACE_S,
     PUSH_PAUSE_S_MIN,
+    PUSH_RETRY_AFTER_S_MAX,
 )
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -55,6 +57,8 @@ _BATCH_WAIT_S: Final = 0.05
 _POOL_POLL_S: Final = 1.0
 # Number of messages that take turns as the probe of a half-open circuit.
 _PROBE_CANDIDATES_MAX: Final = 32
+# The start of an outage is stored once it has lasted this long.
+_STORED_OUTAGE_S_MIN: Final = 10
 # nginx, Apache and Tomcat reject a large request head with 400 instead of 431.
 _HEAD_TOO_LARGE_STATUSES: Final = frozenset({400, 431})
 
@@ -83,7 +87,11 @@ class Endpoint:
         assert live.config.push is not None, "not a push subscription"
         self.live: Final = live
         self.circuit: Final = Circuit(rng)
-        self._deferrals = Deferrals()
+        retry_at_s, deferred_since_s = live.push_backoff
+        self._deferrals = Deferrals(deferred_since_s * SECOND_NS or None)
+        if (wait_s := min(retry_at_s - now_ns() / SECOND_NS, PUSH_RETRY_AFTER_S_MAX)) > 0:
+            self.circuit.fail("answered with Retry-After", now_ns(), wait_s)
+        self._has_stored_backoff = any(live.push_backoff)
         self._is_probe_in_flight = False
         # Ids of the messages that were sent as probes since the circuit opened.
         self._probed_ids: set[str] = set()
@@ -283,6 +291,8 @@ class Endpoint:
             self._is_probe_in_flight = False
         self._update_circuit(result)
         result = self._limit_deferrals(message["id"], result)
+        if result.verb != "ack" or self._has_stored_backoff:
+            self._store_backoff()
         self._in_flight_bytes -= size_bytes
         self._count_result(result.verb)
         if result.verb == "ack":
@@ -309,9 +319,27 @@ class Endpoint:
         elif result.is_retry_later:
             self._deferrals.record_deferral(message_id, self._now_ns())
             if self._deferrals.is_over_limit(message_id):
-                cause = f"{result.cause} for over an hour, while it accepted other messages"
+                cause = f"{result.cause} to this message for over an hour"
                 return PushResult("nack", cause, result.retry_after_s)
         return result
+
+    def _store_backoff(self) -> None:
+        """Store what the next endpoint must know after a restart, a failover or an edit.
+
+        Whole seconds, and ignoring short outages, limit the number of writes.
+        """
+        now_ns, until_ns = self._now_ns(), self.circuit.retry_after_until_ns
+        since_ns = self._deferrals.since_ns
+        # The time restarts when a message becomes overdue, and must then replace the stored one.
+        is_long = since_ns and (
+            self._has_stored_backoff or now_ns - since_ns >= _STORED_OUTAGE_S_MIN * SECOND_NS
+        )
+        backoff = PushBackoff(
+            -(-until_ns // SECOND_NS) if until_ns > now_ns else 0,
+            since_ns // SECOND_NS if since_ns and is_long else 0,
+        )
+        self._has_stored_backoff = any(backoff)
+        self._subscriptions.store_push_backoff(self.live, backoff)
 
     async def _send_request(
         self, connection: ReusableConnection, message: dict[str, Any]

@@ -88,7 +88,8 @@ def encode_message_headers(
             bytes_max -= size
             if field.is_lossless:
                 omitted.pop(field.source, None)
-    if omitted_count := len(omitted) + len(pairs) - len(headers):
+    unexamined_count = len(pairs) - len(headers) + message.get("omitted_headers", 0)
+    if omitted_count := len(omitted) + unexamined_count:
         selected["sprawl-omitted-headers"] = f"{omitted_count}"
         selected["sprawl-omitted-names"] = _list_names(list(omitted.values()))
     if content_type:

@@ -75,6 +75,10 @@ class SubscriptionConfig:
         """The retry schedule in nanoseconds."""
         return [int(step * SECOND_NS) for step in self.retry]
 
+    def has_same_webhook(self, other: "SubscriptionConfig") -> bool:
+        """Return True if both configurations push to the same URL."""
+        return self.push is not None and other.push is not None and self.push.url == other.push.url
+
     def document(self) -> dict[str, object]:
         """Return the JSON representation used by the API and the log."""
         # Earlier versions cannot load a record with these fields, so their defaults are omitted.

@@ -124,6 +124,20 @@ class LastSeek(NamedTuple):
     skipped_all: bool = False
 
 
+class PushBackoff(NamedTuple):
+    """What a webhook's responses require of later requests to the same URL. 0 means nothing.
+
+    ``retry_at_s`` is the end of its ``Retry-After``. ``deferred_since_s`` is when it began to respond
+    with 429 or 503 and to accept nothing. Both are in node time.
+    """
+
+    retry_at_s: int = 0
+    deferred_since_s: int = 0
+
+
+NO_BACKOFF: Final = PushBackoff()
+
+
 @dataclass(slots=True)
 class StoredSubscription:
     """A subscription decoded from the log.
@@ -141,6 +155,7 @@ class StoredSubscription:
     creator: str = ""
     former_dead_letters: tuple[str, ...] = ()
     has_volatile_leases: bool = False
+    push_backoff: PushBackoff = NO_BACKOFF
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -158,6 +173,7 @@ class _ConfigRecord(Struct):
     former_dead_letters: tuple[str, ...] = ()
     push_concurrency: int | None = None
     volatile_leases: bool = False
+    push_backoff: PushBackoff = NO_BACKOFF
 
 
 _Seconds = Annotated[float, Meta(ge=0, le=1 << 32)]
@@ -230,6 +246,7 @@ def config_record(
     creator: str = "",
     former_dead_letters: Sequence[str] = (),
     has_volatile_leases: bool = False,
+    push_backoff: PushBackoff = NO_BACKOFF,
 ) -> tuple[bytes, bytes]:
     """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
 
@@ -260,9 +277,12 @@ def config_record(
             "use a pattern instead of listing many topics",
             code="invalid_member",
         )
-    if positioned is not None:
-        # Only explanations need it, so it must not make a valid configuration too large.
-        longer = orjson.dumps(members | {"positioned": list(positioned)})
+    # These are not settings, so they must not make a valid configuration too large.
+    state = {} if positioned is None else {"positioned": list(positioned)}
+    if push_backoff != NO_BACKOFF:
+        state["push_backoff"] = list(push_backoff)
+    if state:
+        longer = orjson.dumps(members | state)
         value = longer if len(longer) <= TOPIC_STATE_BYTES_MAX else value
     return config_key(subscription_id), value
 
@@ -382,4 +402,5 @@ def decode_config_record(value: bytes) -> StoredSubscription:
         record.creator,
         record.former_dead_letters,
         has_volatile_leases=record.volatile_leases,
+        push_backoff=record.push_backoff,
     )

@@ -76,6 +76,7 @@ def _move_progress_to_owner_slots(own: dict[int, SlotRecords], records: Records)
                     positioned=of.positioned,
                     creator=of.creator,
                     former_dead_letters=of.former_dead_letters,
+                    push_backoff=of.push_backoff,
                 )
             )
             records.write_all(slot, joined)

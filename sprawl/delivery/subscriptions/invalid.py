@@ -56,6 +56,10 @@ class InvalidSubscriptions:
         """Return the id of the invalid subscription with this name, or None."""
         return next((number for number, one in self.by_id.items() if one.name == name), None)
 
+    def first_name(self) -> str:
+        """Return the name of one invalid subscription, or an empty string."""
+        return next((one.name for one in self.by_id.values()), "")
+
     def require_valid(self, name: str) -> None:
         """Raise Conflict if the subscription with this name is invalid."""
         if self.find(name) is not None:

@@ -14,7 +14,7 @@ from sprawl._native import Subscription, topic_id_text, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.state.records import LastSeek, config_record, slot_of_subscription
+from sprawl.delivery.state.records import NO_BACKOFF, LastSeek, config_record, slot_of_subscription
 from sprawl.delivery.subscriptions.consumer import (
     Outlet,
     PulledBatch,
@@ -142,6 +142,7 @@ class LiveSubscription:
         self.former_dead_letters: tuple[str, ...] = ()
         # Whether a consumer has pulled without waiting for its leases to be durable.
         self.has_volatile_leases = False
+        self.push_backoff = NO_BACKOFF
         self._is_reading_disk = False
         self._is_scan_scheduled = False
         self._is_drained = False
@@ -234,6 +235,7 @@ class LiveSubscription:
             creator=self.creator,
             former_dead_letters=self.former_dead_letters,
             has_volatile_leases=self.has_volatile_leases,
+            push_backoff=self.push_backoff,
         )
 
     def connected_consumers(self) -> list[int]:

@@ -84,7 +84,7 @@ class SubscriptionLoader:
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
-            live.has_volatile_leases = of.has_volatile_leases
+            live.has_volatile_leases, live.push_backoff = of.has_volatile_leases, of.push_backoff
             self._table.register_as_owner(live)
             if not live.revision and any(map(progress_lacks_pages, of.progress.values())):
                 self._find_pages(live)

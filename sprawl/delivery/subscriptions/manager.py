@@ -42,6 +42,7 @@ from sprawl.delivery.state.keyring import Keyring
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     LastSeek,
+    PushBackoff,
     Records,
     config_key,
     slot_of_subscription,
@@ -338,6 +339,8 @@ class Subscriptions:
             live.is_paused, live.has_volatile_leases = known.is_paused, known.has_volatile_leases
             live.positioned = live.positioned or known.positioned
             live.former_dead_letters = self._former_dead_letters(known, config.dead_letter)
+            if config.has_same_webhook(known.config):
+                live.push_backoff = known.push_backoff
         is_sharded = self.loader.can_shard if known is None else known.revision > 0
         if is_sharded:
             live = self._write_sharded(live, known, has_new=has_new)
@@ -379,6 +382,22 @@ class Subscriptions:
         # The pull must also work while the log rejects writes.
         with suppress(SprawlError):
             self.records.write(live.slot, *live.config_record())
+
+    def store_push_backoff(self, sender: LiveSubscription, backoff: PushBackoff) -> None:
+        """Record the backoff of a webhook, for the next owner or configuration of its subscription.
+
+        ``sender`` made the request, and may have been replaced since.
+        """
+        live = self.table.by_name.get(sender.name)
+        if live is None or live.number != sender.number or live.push_backoff == backoff:
+            return
+        if live.config.has_same_webhook(sender.config) and self._engine.supports(
+            Feature.PUSH_BACKOFF
+        ):
+            live.push_backoff = backoff
+            # The circuit breaker still applies it while the log rejects writes.
+            with suppress(SprawlError):
+                self.records.write(live.slot, *live.config_record())
 
     def seek(
         self, name: str, start: str | Offsets, positions: Positions | None = None
@@ -559,6 +578,7 @@ class Subscriptions:
         live.is_paused, live.positioned = starts.is_paused, starts.positioned
         live.creator, live.former_dead_letters = starts.creator, starts.former_dead_letters
         live.has_volatile_leases = starts.has_volatile_leases
+        live.push_backoff = starts.push_backoff
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:

@@ -12,17 +12,25 @@ from sprawl.security.local_addresses import LocalAddresses
 _log: Final = logging.getLogger("sprawl.edge")
 
 _ROUTE_TABLE: Final = Path("/proc/net/route")
+_LOOPBACK_NETWORKS: Final = (ip_network("127.0.0.0/8"), ip_network("::1"))
+# Replaces the loopback address of a TCP proxy, which would count as local on every node.
+_UNKNOWN_CLIENT: Final = "0.0.0.0"  # nothing binds to it
 
 Network = IPv4Network | IPv6Network
 
 
 class ClientAddresses:
-    """Applies the settings ``trustedProxies`` and ``trustGateway``."""
+    """Applies the settings ``trustedProxies``, ``tcpProxies`` and ``trustGateway``."""
 
     def __init__(
-        self, trusted_proxies: Iterable[str] = (), *, trusts_gateway: bool = False
+        self,
+        trusted_proxies: Iterable[str] = (),
+        *,
+        tcp_proxies: Iterable[str] = (),
+        trusts_gateway: bool = False,
     ) -> None:
         self.proxy_networks: Final = [ip_network(text, strict=False) for text in trusted_proxies]
+        self._tcp_proxies: Final = [ip_network(text, strict=False) for text in tcp_proxies]
         self._gateways: Final = _read_default_gateways() if trusts_gateway else []
         self._local_addresses: Final = LocalAddresses()
         if trusts_gateway and not self._gateways:
@@ -33,7 +41,9 @@ class ClientAddresses:
         return _is_within(address, self.proxy_networks)
 
     def client_address(self, address: str, now_ns: int) -> str:
-        """Return a loopback address for a client that counts as local, or else ``address``."""
+        """Return a client's address, which is a loopback address only if it counts as local."""
+        if _is_within(address, self._tcp_proxies):
+            return _UNKNOWN_CLIENT if _is_within(address, _LOOPBACK_NETWORKS) else address
         if self.is_trusted_proxy(address):
             return address
         if _is_within(address, self._gateways):

@@ -87,9 +87,10 @@ def _metric_families(call: Call) -> Iterator[Family]:
 
 def _quota_rows(call: Call) -> dict[str, tuple[int, ...]]:
     quotas = call.broker.topics.quotas
+    exported = ((user, quotas.by_user[user]) for user in quotas.users_with_series())
     return {
         user: (*used, quota.partitions, quota.stored_bytes)
-        for user, quota in quotas.by_user.items()
+        for user, quota in exported
         if all(rights.may_describe(call.principal, pattern) for pattern in quota.patterns)
         and (used := quotas.usage(user))
     }

@@ -3,20 +3,25 @@
 import time
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.cluster.diagnosis import Diagnosis, diagnose, expiry_problem
+from sprawl.cluster.diagnosis import Diagnosis, diagnose, expiry_problem, unmeasurable_quota_problem
 from sprawl.cluster.load import Reports
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.security import rights
 from sprawl.security.principal import Principal
+from sprawl.security.user_index import Expiring
 
 
 def health_fields(broker: LocalBroker, principal: Principal | None) -> dict[str, object]:
     """Return the response fields ``problems`` and ``slots``, which need the monitor right."""
     found = _diagnose(broker, names_users=rights.is_admin(principal))
-    if expiring := _expiring_users(broker):
-        at_s, name = expiring[0]
+    count, first = _expiring_users(broker)
+    if first is not None:
+        at_s, name = first
         shown = name if rights.is_admin(principal) else None
-        found.problems.append(expiry_problem(len(expiring), max(at_s - time.time(), 1), shown))
+        found.problems.append(expiry_problem(count, max(at_s - time.time(), 1), shown))
+    if broker.authenticator and (users := broker.authenticator.topic_quotas.unmeasurable_users):
+        shown = next(iter(users)) if rights.is_admin(principal) else None
+        found.problems.append(unmeasurable_quota_problem(len(users), shown))
     return {"problems": [one._asdict() for one in found.problems], "slots": found.slots._asdict()}
 
 
@@ -32,13 +37,14 @@ def health_gauges(broker: LocalBroker) -> dict[str, int]:
         "under_replicated_slots": found.slots.under_replicated,
         "leaderless_slots": found.slots.leaderless,
         "auth_files_differ": int(any(one.code == "auth_files_differ" for one in found.problems)),
-        "expiring_credentials": len(_expiring_users(broker)),
+        "expiring_credentials": _expiring_users(broker).users_count,
         "users_unavailable": int(rules is not None and not rules.has_current_users),
     }
 
 
-def _expiring_users(broker: LocalBroker) -> list[tuple[int, str]]:
-    return [] if broker.authenticator is None else broker.authenticator.expiring_users()
+def _expiring_users(broker: LocalBroker) -> Expiring:
+    rules = broker.authenticator
+    return Expiring(0, None) if rules is None else rules.expiring_users()
 
 
 def _diagnose(broker: LocalBroker, *, names_users: bool = False) -> Diagnosis:

@@ -21,10 +21,12 @@ from sprawl.security.rules import (
     parse_time,
 )
 from sprawl.security.scram import Verifier, derive_verifiers
+from sprawl.security.topic_quotas import check_measurable
 from sprawl.security.users import CERTIFICATE_PREFIX, PreviousSecret, UserRecord
 
 # Tokens are stored with a fast hash, which would not protect a short one.
 _TOKEN: Final = re.compile(rf"{TOKEN_PREFIX}[A-Za-z0-9_-]{{43,}}")
+_TOPIC_QUOTAS: Final = ("partitions", "stored_bytes")
 
 
 class Secret(NamedTuple):
@@ -86,8 +88,7 @@ def with_fields(record: UserRecord, request: UserFields, mode: str = "replace") 
             rights[name] = _merge_patterns(name, rights[name], value, mode) if is_list else value
     record = structs.replace(record, rights=structs.replace(record.rights, **rights))
     if request.quotas is not UNSET:
-        quotas = dataclasses.replace(record.quotas, **_set_fields(request.quotas))
-        record = structs.replace(record, quotas=quotas)
+        record = _with_quotas(record, _set_fields(request.quotas))
     if request.expires is not UNSET:
         try:
             expires_at_s = None if request.expires is None else max(parse_time(request.expires), 1)
@@ -99,6 +100,18 @@ def with_fields(record: UserRecord, request: UserFields, mode: str = "replace") 
         raise _invalid("quotas", "partitions and stored_bytes have no default; set them per user")
     if record.name == ALL_USERS and (any(rights.values()) or record.expires_at_s):
         raise _invalid("name", "* has only the default quotas and the ACL bindings of all users")
+    return record
+
+
+def _with_quotas(record: UserRecord, changes: dict[str, int]) -> UserRecord:
+    old = record.quotas
+    record = structs.replace(record, quotas=dataclasses.replace(old, **changes))
+    # A request that repeats a stored quota is valid, even if that quota cannot be measured.
+    if any(changes.get(one, 0) not in (0, getattr(old, one)) for one in _TOPIC_QUOTAS):
+        try:
+            check_measurable(record)
+        except ValueError as error:
+            raise _invalid("quotas", str(error)) from None
     return record
 
 

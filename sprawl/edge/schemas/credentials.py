@@ -37,7 +37,7 @@ class Quotas(TypedDict):
 
 
 class QuotaUsage(TypedDict):
-    """The totals of the managed topics. They are measured only if one of them has a quota."""
+    """The totals of the topics under a partition or storage quota. Null without such a quota."""
 
     partitions: Count
     stored_bytes: Count

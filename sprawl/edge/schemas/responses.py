@@ -109,6 +109,7 @@ class Message(TypedDict):
     json: NotRequired[Any]
     tombstone: NotRequired[bool]
     header_list: NotRequired[list[list[Any]]]
+    omitted_headers: NotRequired[Count]
 
 
 Gap = TypedDict(

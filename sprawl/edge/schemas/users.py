@@ -91,17 +91,22 @@ class UserSummary(Rights):
     previous_secret_expires: Time | None
 
 
-class User(UserSummary):
-    """A user with its Kafka ACL bindings."""
+class ListedUser(UserSummary):
+    """A user with the usage of its quotas."""
 
     usage: QuotaUsage | None
+
+
+class User(ListedUser):
+    """A user with its Kafka ACL bindings."""
+
     acls: list[dict[str, str]]
 
 
 class UserPage(TypedDict):
     """One page of users."""
 
-    users: list[UserSummary]
+    users: list[ListedUser]
     next_page_token: str | None
 
 

@@ -129,13 +129,16 @@ class ConnectionCaps:
                 return self._by_address[address], f"address {address}"
         return 0, ""
 
-    def admit(self, address: str, is_forwarded: bool = False) -> bool:
+    def admit(self, address: str, is_forwarded: bool = False, *, is_http: bool = True) -> bool:
         """Count a new connection. Return False, without counting it, if a limit is reached.
 
-        The per-address limit of a forwarded connection is enforced by the forwarding node.
+        The per-address limit of a forwarded connection is enforced by the forwarding node. A trusted
+        proxy is exempt only with HTTP, because no other protocol names its clients.
         """
         count = 0 if is_forwarded else self._by_address.get(address, 0)
-        is_address_full = count >= self._per_address_max and not self.is_trusted_proxy(address)
+        is_address_full = count >= self._per_address_max and not (
+            is_http and self.is_trusted_proxy(address)
+        )
         is_full = is_address_full or self._connection_count >= self._connections_max
         is_full = is_full or not (is_forwarded or has_spare_descriptor())
         # An evicted connection stays counted until the next iteration of the event loop.

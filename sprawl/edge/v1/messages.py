@@ -83,6 +83,7 @@ def _describe(found: FoundMessage, form: str) -> dict[str, object]:
         # As in a topic read, the first of duplicate names wins.
         "headers": dict(reversed(headers)),
         **({"header_list": pairs} if nulls or len(dict(headers)) < len(headers) else {}),
+        **({"omitted_headers": stored["omitted_headers"]} if "omitted_headers" in stored else {}),
         "content_type": stored["content_type"],
         "ttl_s": ttl_s,
         **{name: rfc3339_or_none(ns) for name, ns in times.items() if ns},

@@ -48,7 +48,7 @@ async def page(call: Call) -> Response:
         candidates.update(index.sorted_names[at : at + limit + 1])
     names = sorted(name for name in candidates if name.startswith(prefix))
     records = [_find(users, name) for name in names[:limit]]
-    rows = [_summary(users, record) async for record in paced(records)]
+    rows = [_summary(users, record) | _usage(call, record) async for record in paced(records)]
     next_token = names[limit - 1] if len(names) > limit else None
     return json_response({"users": rows, "next_page_token": next_token})
 
@@ -59,8 +59,7 @@ async def get(call: Call) -> Response:
     await users.refresh()
     record = _require_existing(_find(users, call.path["user"]))
     acls = [one.describe() async for one in paced(record.acls)]
-    used = call.broker.topics.quotas.usage(record.name)
-    return json_response(_summary(users, record) | {"usage": used and used._asdict(), "acls": acls})
+    return json_response(_summary(users, record) | _usage(call, record) | {"acls": acls})
 
 
 async def create(call: Call) -> Response:
@@ -257,6 +256,11 @@ def _summary(users: UserDirectory, record: UserRecord) -> dict[str, object]:
         "expires": _format_time(record.expires_at_s),
         "previous_secret_expires": _format_time(overlap_end_s if overlap_end_s > now_s else None),
     }
+
+
+def _usage(call: Call, record: UserRecord) -> dict[str, object]:
+    used = call.broker.topics.quotas.usage(record.name)
+    return {"usage": used and used._asdict()}
 
 
 def _credential_kind(record: UserRecord) -> str:

@@ -188,6 +188,7 @@ def _wire_components(
         disk.reader.use_time_index(broker.timestamps.resolve_start)
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
+    cluster.invalid_subscription = broker.delivery.table.invalid.first_name
     cluster.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)
     clock.on_step += broker.delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock
@@ -201,7 +202,9 @@ def _wire_components(
         certificate=certificate,
         cors_origins=settings.cors_origins,
         client_addresses=ClientAddresses(
-            settings.trusted_proxies, trusts_gateway=settings.trust_gateway
+            settings.trusted_proxies,
+            tcp_proxies=settings.tcp_proxies,
+            trusts_gateway=settings.trust_gateway,
         ),
     )
     over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)

@@ -77,6 +77,7 @@ class LazyCluster:
 
         settings, view, directory = context.settings, context.view, context.directory
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
+        self.invalid_subscription: Callable[[], str] = str
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self.capacity: CapacityMonitor | None = None
         self.serve_compaction: Callable[[bytes], bytes] | None = None
@@ -358,6 +359,7 @@ class LazyCluster:
             lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
             oldest_transaction_s=self._oldest_transaction_s(),
             limit_warnings=self.limit_warnings(),
+            invalid_subscription=self.invalid_subscription(),
             failing_jobs=jobs.current_supervisor().failing_jobs(),
             shared_settings=self._shared_settings,
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,

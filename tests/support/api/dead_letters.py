@@ -114,6 +114,22 @@ def pass_rejected_letters(node, name):
     assert reasons == ["invalid"] * 303
 
 
+def park_rejected_letters(node, name):
+    """Rejected dead letters do not count towards ``max_in_flight``."""
+    put(node, f"{name}.dead", max_message_bytes=1_024)
+    queue = Queue(node, name, max_in_flight=2)
+    queue.publish("x" * 2_000, "abcde")
+    queue.publish("job", "f")
+    for count in (2, 2):
+        queue.respond("term", queue.take(count))
+    large, job = sorted(queue.take(2), key=lambda message: message["key"])
+    queue.respond("term", [large])
+    queue.respond("ack", [job])
+    assert (job["payload"], queue.stat("dead")) == ("job", 5)
+    put(node, f"{name}.dead", max_message_bytes=4_096)
+    assert len(listed(queue)) == 5
+
+
 def terminate_a_backlog(node, name, partitions=1):
     """Terminate more jobs than ``max_in_flight``, with two jobs for each key."""
     put(node, name, partitions=partitions)

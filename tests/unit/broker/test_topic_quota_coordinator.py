@@ -1,14 +1,17 @@
 """The coordinator combines the stored bytes of all nodes, and reserves partitions."""
 
+import time
 from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
 
-from sprawl._native import Engine
+from sprawl._native import Engine, encode_batch
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.topics import quotas
 from sprawl.errors import RateLimited, Timeout
+from sprawl.features import Feature
+from sprawl.limits import QUOTA_SERIES_MAX
 from sprawl.security.topic_quotas import TopicQuota
 from tests.unit.native.many_topics import engine_with, publish
 
@@ -66,6 +69,11 @@ async def test_nodes_exchange_only_changes_and_recover_from_a_lost_response(coor
     publish(engines[0], ["u0.x"])
     await exchange(2)
     assert sizes == [1, 1, 0, 0]
+    for node in nodes:
+        node.set_quota("u1", None)
+        node.set_quota("u2", TopicQuota(("u2.>",), 0, 1 << 21))
+    await exchange(2)
+    assert sum(sizes) == 4
 
     publish(engines[0], ["u0.x"])
     await nodes[0]._refresh_stored_bytes()
@@ -91,3 +99,56 @@ def test_a_reservation_counts_until_it_is_released_or_expires(coordinator, clock
     reserve("a.y", 2)
     clock.now_s = 60
     reserve("a.z", 4)
+
+
+def test_users_with_the_same_patterns_share_their_usage_and_the_lowest_limit():
+    engine = engine_with(["team.a", "team.b"])
+    node = quotas.TopicQuotas(engine, None, None)
+    for limit in range(2, 1_000):
+        node.set_quota(f"u{limit}", TopicQuota(("team.>",), limit, 0))
+    assert engine.quota_fullest(10) == (["u2"], [])
+    assert node.usage("u999").partitions == 2
+    assert node.highest_percent("partitions") == (100, "credential u2")
+    node.set_quota("u2", TopicQuota(("other.>",), 2, 0))
+    node.check_partitions("team.c", 1)
+    with pytest.raises(RateLimited, match="'u3' use 2 of its quota of 3"):
+        node.check_partitions("team.c", 2)
+    for user in list(node.by_user):
+        node.set_quota(user, None)
+    assert engine.quota_fullest(10) == ([], [])
+
+
+def test_only_the_users_closest_to_a_limit_have_series():
+    node = quotas.TopicQuotas(engine_with(["u7.a", "u8.a"]), None, None)
+    for user in range(3 * QUOTA_SERIES_MAX):
+        node.set_quota(f"u{user}", TopicQuota((f"u{user}.>",), user + 1, 1 << 20))
+    users = node.users_with_series()
+    assert users[:2] == ["u7", "u8"] and len(users) <= QUOTA_SERIES_MAX
+    assert node.highest_percent("partitions") == (12, "credential u7")
+
+
+def test_a_topic_under_many_quotas_is_limited_by_the_one_that_is_used_up():
+    engine = engine_with(["shared", "free"])
+    for user in range(20):
+        engine.quota_put(f"u{user}", ["shared", "free", f"u{user}"], 0, 1 << 20)
+    engine.quota_put("small", ["shared"], 0, 1)
+    engine.quota_measure_bytes(False)
+    batch = encode_batch([(None, b"x", None, 1)])
+    assert b"storage_full" in engine.publish_record("shared", batch, time.time_ns())[0]
+    assert b"code" not in engine.publish_record("free", batch, time.time_ns())[0]
+
+
+async def test_a_publishers_quota_is_only_measured_until_the_upgrade_is_finalized():
+    async def run(_):
+        return {}
+
+    cluster = SimpleNamespace(supports=lambda feature: feature < Feature.PUBLISHER_QUOTAS)
+    view = SimpleNamespace(node_id="n", cluster=cluster)
+    node = quotas.TopicQuotas(engine_with(["a.x"]), view, SimpleNamespace(run=run))
+    node.set_quota("a", TopicQuota(("a.>",), 1, 0, is_for_publisher=True))
+    node.check_partitions("a.y", 1)
+    assert node.highest_percent("partitions") == (100, "credential a")
+    cluster.supports = lambda _: True
+    await node._refresh_stored_bytes()
+    with pytest.raises(RateLimited):
+        node.check_partitions("a.y", 1)

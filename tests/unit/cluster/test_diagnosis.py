@@ -93,3 +93,11 @@ def test_settings_are_compared_among_the_nodes_that_report_them(usual, other, ex
     }
     found = diagnose(CLUSTER, Reports(loads, frozenset("abcd")), None)
     assert [one.detail for one in found.problems] == expected
+
+
+def test_an_invalid_subscription_is_named_only_for_an_admin():
+    load = Load(0, 0, 0, 0, 0, 0, 0, 0, 0, invalid_subscription="billing")
+    reports = Reports({"c": load, "d": load}, frozenset("abcd"))
+    for is_admin in (False, True):
+        (problem,) = diagnose(CLUSTER, reports, None, names_users=is_admin).problems
+        assert (problem.code, "billing" in problem.detail) == ("subscription_invalid", is_admin)

@@ -41,3 +41,10 @@ async def test_connection_limit_moves_from_a_proxy_to_its_client():
     assert caps.transfer("proxy", "a") and not caps.transfer("proxy", "a")
     assert (caps.count, caps.address_usage()) == (3, (1, "address a"))
     assert caps.transfer("a", "b") and caps.admit("a")
+
+
+def test_a_trusted_proxy_is_exempt_only_with_http():
+    caps = ConnectionCaps(10, 1)
+    caps.is_trusted_proxy = "proxy".__eq__
+    assert caps.admit("proxy", is_http=False) and not caps.admit("proxy", is_http=False)
+    assert caps.admit("proxy")

@@ -24,10 +24,12 @@ QUOTAS = Quotas(partitions=5)
         (PatternType.LITERAL, "a", Operation.CREATE, ("a",)),
         (PatternType.LITERAL, "*", Operation.CREATE, (">",)),
         (PatternType.LITERAL, "a.*", Operation.CREATE, ()),
-        (PatternType.LITERAL, "a", Operation.WRITE, ()),
+        (PatternType.LITERAL, "a", Operation.WRITE, ("a",)),
+        (PatternType.LITERAL, "*", Operation.WRITE, ()),
+        (PatternType.LITERAL, "a", Operation.READ, ()),
     ],
 )
-def test_topics_that_an_acl_lets_a_user_create(pattern_type, name, operation, patterns):
+def test_topics_that_an_acl_lets_a_user_create_or_write(pattern_type, name, operation, patterns):
     binding = AclBinding(ResourceType.TOPIC, pattern_type, name, operation, Permission.ALLOW)
     assert topic_quota(UserRecord("a", acls=(binding,), quotas=QUOTAS)).patterns == patterns
 
@@ -37,9 +39,31 @@ def test_the_auth_file_takes_precedence():
     index.put_user("a", UserRecord("a", Rights(manage=("a",)), quotas=QUOTAS))
     index.use_file([UserRecord("a"), UserRecord("b", Rights(manage=("b",)), quotas=QUOTAS)])
     index.watch(seen.__setitem__)
-    assert seen == {"a": None, "b": (("b",), 5, 0)}
+    assert seen == {"a": None, "b": (("b",), 5, 0, False)}
     index.use_file([])
-    assert seen == {"a": (("a",), 5, 0), "b": None}
+    assert seen == {"a": (("a",), 5, 0, False), "b": None}
+
+
+@pytest.mark.parametrize(
+    ("rights", "patterns", "is_unmeasurable"),
+    [
+        (Rights(publish=("a.>", "b")), ("a.>", "b"), False),
+        (Rights(publish=(">",), manage=("a.>",)), ("a.>",), False),
+        (Rights(publish=("a.>", "*.x")), ("a.>",), True),
+        (Rights(publish=("a.{sub}",)), (), True),
+        (Rights(admin=True), (), True),
+        (Rights(read=(">",)), (), False),
+    ],
+)
+def test_a_user_that_manages_nothing_pays_for_its_publish_patterns(
+    rights, patterns, is_unmeasurable
+):
+    index, record = TopicQuotaIndex(), UserRecord("a", rights, quotas=QUOTAS)
+    index.put_user("a", record)
+    assert topic_quota(record).patterns == patterns
+    assert ("a" in index.unmeasurable_users) == is_unmeasurable
+    index.put_user("a", None)
+    assert not index.unmeasurable_users
 
 
 def test_a_quota_cannot_depend_on_a_claim():

@@ -256,6 +256,7 @@ def test_repeated_lists_are_joined(name: str) -> None:
         "seeds": ("a:1", "b:1"),
         "cors_origins": ("http://a", "http://b"),
         "trusted_proxies": ("::1", "10.0.0.0/8"),
+        "tcp_proxies": ("::1", "10.0.0.0/8"),
     }.get(name, ("a", "b"))
     assert getattr(loaded(*(f"-{name}='{one}'" for one in items)).settings, name) == items
 

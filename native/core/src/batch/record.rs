@@ -106,7 +106,8 @@ pub struct Headers<'a> {
 
 impl<'a> Headers<'a> {
     /// Parses the result of [`Headers::encoded`]. Returns `None` if it is malformed.
-    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+    #[must_use]
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (mut reader, mut left) = (Reader::new(bytes), 0);
         while reader.at < bytes.len() {
             header(&mut reader)?;
@@ -116,13 +117,39 @@ impl<'a> Headers<'a> {
     }
 
     /// Returns the number and the bytes of the remaining headers, including reserved ones.
-    pub(crate) fn encoded(&self) -> (usize, &'a [u8]) {
+    #[must_use]
+    pub fn encoded(&self) -> (usize, &'a [u8]) {
         (self.left, &self.reader.data[self.reader.at..])
     }
 
     /// Iterates over the headers with `None` for null values.
     pub fn nullable(mut self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone {
         std::iter::from_fn(move || self.next_nullable())
+    }
+
+    /// Returns how many headers [`Headers::abridged`] omits.
+    #[inline]
+    #[must_use]
+    pub fn omitted_count(&self, count_max: usize) -> usize {
+        if self.left <= count_max {
+            return 0;
+        }
+        self.nullable().count().saturating_sub(count_max)
+    }
+
+    /// Like [`Headers::nullable`], but yields at most `count_max` headers. The last ones are always
+    /// among them, because the broker appends its own.
+    pub fn abridged(mut self, count_max: usize) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
+        const LAST_COUNT: usize = 16;
+        let omitted_count = self.omitted_count(count_max);
+        let mut until_gap = count_max.saturating_sub(LAST_COUNT);
+        std::iter::from_fn(move || {
+            if until_gap == 0 && omitted_count > 0 {
+                self.nth(omitted_count - 1);
+            }
+            until_gap = until_gap.wrapping_sub(1);
+            self.next_nullable()
+        })
     }
 
     /// Returns the next header, distinguishing a null value from an empty one.

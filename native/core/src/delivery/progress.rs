@@ -325,7 +325,7 @@ impl Progress {
         count >= policy.in_flight_max
             && (policy.drops_oldest
                 || count >= SUBSCRIPTION_OPEN_MAX
-                || count - self.open.waiting().len() >= policy.in_flight_max)
+                || count - self.open.exempt_count(policy) >= policy.in_flight_max)
     }
 
     /// Returns how many more records may be leased. More than that can become ready when retry

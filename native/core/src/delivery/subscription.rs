@@ -262,6 +262,17 @@ impl Subscription {
         }
     }
 
+    /// Sets whether dead records are exempt from the in-flight limit. Returns true if that changed.
+    pub fn park_dead(&mut self, is_parked: bool) -> bool {
+        let is_changed = is_parked != std::mem::replace(&mut self.policy.parks_dead, is_parked);
+        if is_changed && is_parked {
+            for at in 0..self.sources.len() as u32 {
+                self.ready.push(at);
+            }
+        }
+        is_changed
+    }
+
     /// Allows newer progress formats once every member of the cluster can read them.
     fn apply_features(&mut self, log: &Log) {
         self.policy.allows_pages = log.replication.features.supports(Feature::QUEUES);

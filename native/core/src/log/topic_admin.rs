@@ -74,8 +74,38 @@ impl Log {
     #[cold]
     #[inline(never)]
     fn auto_create(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
+        self.storage.topics.quotas.creations.check(name)?;
         let config = self.topic_defaults.config_for(name, CleanupPolicy::Delete);
         self.create(name, (config != Config::default()).then(|| Box::new(config)), now_ns)
+    }
+
+    /// Returns true if a publish would create a topic under a partition quota, and must wait until
+    /// the coordinator has reserved the partitions. The reservation is then requested.
+    pub(crate) fn awaits_partition_reservation(&mut self, topic: &str) -> bool {
+        let name = topic.as_bytes();
+        if !matches!(self.resolve_publish_topic(name), Ok(None))
+            || !self.storage.topics.quotas.limits_partitions(name)
+        {
+            return false;
+        }
+        let count = self.topic_defaults.config_for(name, CleanupPolicy::Delete).partitions;
+        self.admit_partitions(name, count, &[]).is_ok()
+            && self.storage.topics.quotas.creations.request(topic, count)
+    }
+
+    /// Returns the name and the partition count that [`Log::undelete`] would restore.
+    ///
+    /// # Errors
+    /// As for [`Log::undelete`].
+    pub fn plan_undelete(
+        &mut self,
+        name: &[u8],
+        topic_id: Option<u64>,
+        may_rename: bool,
+    ) -> Result<(Vec<u8>, u32), Problem> {
+        let topic = self.storage.topics.get(self.storage.find_deleted(name, topic_id, &self.replication)?);
+        let (id, partitions) = (topic.id, topic.config().partitions);
+        Ok((self.choose_name(name, id, may_rename)?, partitions))
     }
 
     fn create(&mut self, name: &[u8], config: Option<Box<Config>>, now_ns: i64) -> Result<u32, Problem> {

@@ -38,6 +38,7 @@ from sprawl.cli.ctl.security.token_options import (
     rights_options,
     secret_options,
 )
+from sprawl.cli.ctl.security.token_usage import format_usage, show
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
 from sprawl.clock import SECOND_NS, rfc3339
@@ -54,6 +55,9 @@ _RULES_PER_REQUEST: Final = 200
 @click.group()
 def token() -> None:
     """Manage users and their tokens or passwords."""
+
+
+token.add_command(show)
 
 
 @token.command()
@@ -312,8 +316,10 @@ def _print_users(users: list[dict[str, Any]], output: str) -> None:
         if user["acls_count"]:
             options.append(f"acls={user['acls_count']}")
         row = {column: user[column] for column in ("name", "kind", "source", "status")}
-        return row | {"options": " ".join(options)}
+        row["options"] = " ".join(options)
+        return row | ({"usage": format_usage(user)} if has_usage else {})
 
+    has_usage = any(user.get("usage") for user in users)
     out.rows(list(map(table_row, users)) if output == "table" else users, output)
 
 

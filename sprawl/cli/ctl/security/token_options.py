@@ -41,8 +41,12 @@ _QUOTA_OPTIONS: Final = (
     ("--publish-rate", "publish_bytes_per_s", "Limit published bytes/s on each node."),
     ("--read-rate", "read_bytes_per_s", "Limit read bytes/s on each node."),
     ("--connections", "connections", "Limit connections to each node."),
-    ("--partitions", "partitions", "Limit the partitions of the topics that it manages."),
-    ("--stored-bytes", "stored_bytes", "Limit the size of the topics that it manages."),
+    (
+        "--partitions",
+        "partitions",
+        "Limit the partitions of its managed, or else published, topics.",
+    ),
+    ("--stored-bytes", "stored_bytes", "Limit the size of its managed, or else published, topics."),
 )
 
 

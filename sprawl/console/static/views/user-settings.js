@@ -24,6 +24,8 @@ import { parseDuration } from "../lib/units.js";
  * @property {number} acls_count
  * @property {string | null} expires
  * @property {string | null} previous_secret_expires
+ * @property {{partitions: number, stored_bytes: number}} quotas
+ * @property {{partitions: number, stored_bytes: number} | null} [usage]
  *
  * @typedef {UserFields & Record<typeof TOPIC_RIGHTS[number], string[]>} User
  * @typedef {{token?: string, unconfirmed_nodes: string[]}} Outcome

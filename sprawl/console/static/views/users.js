@@ -8,7 +8,7 @@ import { SettingsList } from "../components/settings-form.js";
 import { SortedTable } from "../components/sorted-table.js";
 import { Table } from "../components/table.js";
 import { get, list, request } from "../lib/api.js";
-import { NONE, plural, sentence, time } from "../lib/format.js";
+import { NONE, bytes, count, plural, sentence, time } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { link, navigate } from "../lib/router.js";
@@ -38,12 +38,22 @@ function describeRights(user) {
   return rights.filter(Boolean).join(" · ") || NONE;
 }
 
+/** @param {User} user */
+function describeUsage({ usage, quotas }) {
+  if (!usage) return NONE;
+  return [
+    quotas.partitions && `${count(usage.partitions)} of ${plural(quotas.partitions, "partition")}`,
+    quotas.stored_bytes && `${bytes(usage.stored_bytes)} of ${bytes(quotas.stored_bytes)}`,
+  ].filter(Boolean).join(" · ");
+}
+
 /** @type {Column<User>[]} */
 const COLUMNS = [
   ["Name", ({ name }) => html`<a href=${link("users", name)} title=${name}>${name}</a>`, "name", "name"],
   ["Status", statusBadge, "", "status"],
   ["Credential", ({ kind }) => sentence(kind), "", "kind"],
   ["Rights", describeRights, "clip"],
+  ["Quota usage", describeUsage],
   ["Defined in", ({ source }) => SOURCES[source], "", "source"],
   ["Expires", ({ expires }) => (expires ? time(expires).slice(0, 16) : "Never"), "number muted", "expires"],
 ];
@@ -96,7 +106,7 @@ function details(user) {
     ${user.previous_secret_expires && html`
       <${Notice}>The previous secret is valid until ${time(user.previous_secret_expires).slice(0, 19)}.<//>`}
     <${Card} title="Rights and quotas">
-      <${SettingsList} settings=${USER_SETTINGS} config=${user} extra=${[["Credential", credential]]} />
+      <${SettingsList} settings=${USER_SETTINGS} config=${user} extra=${[["Credential", credential], ...(user.usage ? [["Quota usage", describeUsage(user)]] : [])]} />
     <//>
     ${user.acls.length > 0 && html`<${Card} title="Kafka ACLs"><${Table} columns=${ACL_COLUMNS} rows=${user.acls} /><//>`}`;
 }

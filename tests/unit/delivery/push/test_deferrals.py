@@ -1,4 +1,4 @@
-"""Only a message that an otherwise working endpoint keeps deferring starts to use attempts."""
+"""A message that an endpoint keeps deferring starts to use attempts, but an outage uses few."""
 
 import pytest
 
@@ -24,13 +24,31 @@ def test_message_is_over_the_limit_after_an_hour_in_which_others_are_accepted() 
     assert _defer(deferrals, range(61, 62), accepts_others=True)
 
 
-def test_outage_uses_no_attempts() -> None:
-    deferrals, end = Deferrals(), 3 * DAY_MINUTES
+def test_outage_of_a_day_uses_no_attempts() -> None:
+    deferrals, end = Deferrals(), DAY_MINUTES
     # Requests that were in flight succeed after the first deferral.
     assert not _defer(deferrals, range(2), accepts_others=True)
     assert not _defer(deferrals, range(2, end, 30), accepts_others=False)
     # The backlog briefly overloads the endpoint after it recovers.
     assert not _defer(deferrals, range(end, end + 3), accepts_others=True)
+
+
+def test_longer_outage_puts_one_message_a_day_over_the_limit() -> None:
+    deferrals, names = Deferrals(), "abcdefg"
+    for minute in range(0, 3 * DAY_MINUTES + 60, 10):
+        deferrals.record_deferral(names[minute // 10 % len(names)], minute * MINUTE_NS)
+    assert sum(map(deferrals.is_over_limit, names)) == 3
+
+
+def test_stored_outage_continues_after_a_restart() -> None:
+    minutes = range(DAY_MINUTES + 1, DAY_MINUTES + 2)
+    assert _defer(Deferrals(since_ns=MINUTE_NS), minutes, accepts_others=False)
+
+
+def test_deferral_of_an_expired_message_does_not_lengthen_a_later_outage() -> None:
+    deferrals = Deferrals()
+    deferrals.record_deferral("expired", 0)
+    assert not _defer(deferrals, range(DAY_MINUTES, DAY_MINUTES + 100), accepts_others=False)
 
 
 def test_hourly_quota_uses_no_attempts() -> None:

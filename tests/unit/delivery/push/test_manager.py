@@ -239,10 +239,24 @@ async def test_retry_after_is_honoured() -> None:
             await harness.until(lambda: harness.circuit_status("circuit") == "open")
             wait_s = harness.circuit_status("next_try_s")
             assert isinstance(wait_s, float) and 3_000 < wait_s <= 3_600
-            # Reconfiguring the subscription retries immediately.
             receiver.respond = lambda _: OK
             await harness.push(receiver.url(), order="none", lease_s=30, replaces=True)
+            await harness.until(lambda: "Retry-After" in str(harness.circuit_status("cause")))
+            assert harness.circuit_status("circuit") == "open" and len(receiver.requests) == 1
+            # Another URL is called at once.
+            await harness.push(f"{receiver.url()}&y=2", order="none", replaces=True)
             await harness.until(lambda: not harness.backlog)
+
+
+async def test_lone_message_that_is_always_deferred_becomes_a_dead_letter(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("sprawl.delivery.push.deferrals.OUTAGE_S_MAX", 0.05)
+    with Receiver(lambda _: answer(503)) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url(), max_attempts=2)
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.dead)
 
 
 @pytest.mark.parametrize("reply", [answer(429, Retry_After="600"), answer(500)])

@@ -2,7 +2,7 @@
 
 use super::open_record::LeaseInfo;
 use super::{Attempts, Cause, Open, Policy, Status, RESTORED_CONSUMER};
-use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX};
+use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_PARKED_DEAD_MAX};
 use std::collections::{btree_map, BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 
@@ -331,11 +331,17 @@ impl OpenRecords {
         self.ready.len() < 2 * SUBSCRIPTION_IN_FLIGHT_MAX
     }
 
+    /// Returns the number of open records that do not count towards the in-flight limit.
+    pub(super) fn exempt_count(&self, policy: &Policy) -> usize {
+        let parked = if policy.parks_dead { self.dead().len().min(SUBSCRIPTION_PARKED_DEAD_MAX) } else { 0 };
+        self.waiting.len() + parked
+    }
+
     /// Returns `true` if a parked or held record may be opened. Early and fenced records do not count
     /// towards the limit here, because they may be waiting for it.
     pub(super) fn can_open(&self, policy: &Policy) -> bool {
         let unleased = if policy.is_fair { self.ready.len() } else { 0 };
-        self.by_offset.len() - self.waiting.len() - self.fenced_count - unleased < policy.in_flight_max
+        self.by_offset.len() - self.exempt_count(policy) - self.fenced_count - unleased < policy.in_flight_max
             && self.by_offset.len() < SUBSCRIPTION_OPEN_MAX
             && (policy.is_fair || self.needs_ready(policy))
     }

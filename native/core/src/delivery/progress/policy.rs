@@ -17,6 +17,8 @@ pub struct Policy {
     pub attempts_max: u16,
     /// Whether a new record displaces the oldest open one at the in-flight limit.
     pub drops_oldest: bool,
+    /// Whether dead records are exempt from `in_flight_max`, because their topic rejects them.
+    pub parks_dead: bool,
     /// Whether keys take turns. This needs progress pages.
     pub is_fair: bool,
     /// With fair delivery, the maximum number of leases per key and partition; 0 means unlimited.
@@ -45,6 +47,7 @@ impl Default for Policy {
             retry_ns: Vec::new(),
             attempts_max: 0,
             drops_oldest: false,
+            parks_dead: false,
             is_fair: false,
             in_flight_per_key_max: 0,
             allows_pages: true,

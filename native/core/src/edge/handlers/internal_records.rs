@@ -4,6 +4,7 @@
 
 use crate::batch::{self, Builder, RecordRef};
 use crate::edge::state::Edge;
+use crate::limits::RECORD_HEADERS_COUNT_MAX;
 use crate::log::{NewRecord, Options};
 use crate::problem::{Code, Problem};
 
@@ -48,8 +49,9 @@ impl Edge {
     }
 
     fn append_internal(&mut self, topic: u32, record: &RecordRef<'_>, now_ns: i64) -> Result<(), Problem> {
-        let headers: Option<Vec<_>> =
-            record.headers.nullable().map(|(name, value)| Some((name, value?))).collect();
+        // One header beyond the limit is enough: an extended record is copied without this list.
+        let listed = record.headers.nullable().take(RECORD_HEADERS_COUNT_MAX + 1);
+        let headers: Option<Vec<_>> = listed.map(|(name, value)| Some((name, value?))).collect();
         let new = NewRecord {
             key: record.key,
             value: record.value.unwrap_or_default(),

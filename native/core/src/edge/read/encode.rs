@@ -6,7 +6,7 @@ use crate::delay::{self, is_delay_header};
 use crate::http::response::{chunk, write_number};
 use crate::ids::topic_id_text;
 use crate::json::{is_embeddable, write_string};
-use crate::limits::RECORD_HEADERS_COUNT_MAX;
+use crate::limits::{RECORD_HEADERS_COUNT_MAX, RECORD_HEADERS_SHOWN_MAX};
 use crate::log::expiry_ns;
 use crate::time_format::Clock;
 use std::borrow::Cow;
@@ -112,7 +112,9 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
     if let Some(key) = record.key {
         write_text_or_base64(out, b"key", b"key_base64", key);
     }
-    write_headers(out, record);
+    if record.headers.encoded().0 > 0 {
+        write_headers(out, record);
+    }
     if let Some(content_type) = record.content_type {
         out.extend_from_slice(b",\"content_type\":");
         write_string(out, content_type);
@@ -131,7 +133,10 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
 }
 
 fn user_headers<'a>(record: &RecordRef<'a>) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
-    record.headers.nullable().filter(|(name, value)| !is_delay_header(name, value.unwrap_or_default()))
+    record
+        .headers
+        .abridged(RECORD_HEADERS_SHOWN_MAX)
+        .filter(|(name, value)| !is_delay_header(name, value.unwrap_or_default()))
 }
 
 fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
@@ -164,6 +169,10 @@ fn write_headers(out: &mut Vec<u8>, record: &RecordRef<'_>) {
     out.push(b'}');
     if is_lossy {
         write_header_list(out, record);
+    }
+    if let count @ 1.. = record.headers.omitted_count(RECORD_HEADERS_SHOWN_MAX) {
+        out.extend_from_slice(b",\"omitted_headers\":");
+        write_number(out, count as u64);
     }
 }
 

@@ -93,6 +93,17 @@ impl Edge {
         waits
     }
 
+    #[inline(never)]
+    fn awaits_partition_reservation(&mut self, fast_route: Option<&FastRoute<'_>>, body: &[u8]) -> bool {
+        match fast_route {
+            Some(FastRoute::Publish(topic)) => self.log.awaits_partition_reservation(topic),
+            Some(FastRoute::LegacyPublish) => {
+                parse_legacy(body).is_ok_and(|it| self.log.awaits_partition_reservation(&it.topic))
+            }
+            _ => false,
+        }
+    }
+
     fn is_topic_pending(&mut self, connection: &Connection, topic: &str) -> bool {
         if let Some(topic) = self.log.topic(topic.as_bytes()) {
             return self.log.replication.is_being_created(topic, self.log.topics());
@@ -137,6 +148,9 @@ impl Edge {
         }
         let mut place = self.destination(connection, head, fast_route, body);
         if may_wait && matches!(place, Ok(Destination::Here)) && !connection.is_forwarding() {
+            if !self.log.topics().quotas.is_empty() && self.awaits_partition_reservation(fast_route, body) {
+                return Some(connection.await_retry());
+            }
             match self.await_offsets(connection, head, fast_route, now_ns) {
                 Ok(true) => return Some(Served::Incomplete),
                 Ok(false) => {}

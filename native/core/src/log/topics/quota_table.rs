@@ -3,15 +3,21 @@
 //! A quota's usage is the sum of its topics' last measurements. A topic that changes is marked as
 //! stale, so no check has to visit the others. `log::topic_quotas` takes the measurements.
 
+use super::pending_creations::PendingCreations;
 use crate::access::pattern_covers;
 use crate::ids::original_name;
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Dead letters may exceed a storage quota by one part in this many, so that a full queue can drain.
 const RESERVE_DIVISOR: u64 = 10;
+
+/// The usage, in thousandths of the limit, of a quota that is used up.
+const FULL_PERMILLE: u64 = 1_000;
+/// A publish to a topic with more quotas than this checks only the quotas that are used up.
+const CHECKED_QUOTAS_MAX: usize = 8;
 
 type User = Arc<str>;
 
@@ -27,18 +33,60 @@ pub struct Footprint {
 struct Quota {
     patterns: Vec<String>,
     limit: Footprint,
+    /// Otherwise the usage is only measured.
+    is_enforced: bool,
     topics: HashSet<u32>,
     /// All partitions, and the bytes of those that this node leads.
     used: Footprint,
     /// The bytes that other leaders have reported.
     remote_bytes: u64,
+    /// Its keys in [`QuotaTable::rankings`]. `None` if that resource is unlimited.
+    ranks: [Option<u64>; 2],
 }
 
 impl Quota {
+    fn stored_bytes(&self) -> u64 {
+        self.used.bytes.saturating_add(self.remote_bytes)
+    }
+
+    fn limits_partitions(&self) -> bool {
+        self.is_enforced && self.limit.partitions > 0
+    }
+
+    /// Moves the quota to its current place in each ranking.
+    fn update_ranks(&mut self, user: &User, rankings: &mut [Ranking; 2]) {
+        let usage = [(self.used.partitions, self.limit.partitions), (self.stored_bytes(), self.limit.bytes)];
+        for ((rank, ranking), (used, limit)) in self.ranks.iter_mut().zip(rankings).zip(usage) {
+            let new = used.saturating_mul(FULL_PERMILLE).checked_div(limit);
+            if new != *rank {
+                if let Some(old) = std::mem::replace(rank, new) {
+                    ranking.remove(&(old, Arc::clone(user)));
+                }
+                ranking.extend(new.map(|new| (new, Arc::clone(user))));
+            }
+        }
+    }
+
+    fn admit_publish(&self, user: &str, uses_reserve: bool) -> Result<(), Problem> {
+        let (used, limit) = (self.stored_bytes(), self.limit.bytes);
+        let reserve = if uses_reserve { limit / RESERVE_DIVISOR } else { 0 };
+        if limit > 0 && used >= limit.saturating_add(reserve) && self.is_enforced {
+            let detail = format!(
+                "the topics of '{user}' store {used} bytes, and its quota is {limit}; shorten their retention, \
+                 raise the quota, or run `sprawlctl topic purge NAME`. A deleted topic counts until it is purged"
+            );
+            return Err(Problem::new(Code::StorageFull, detail));
+        }
+        Ok(())
+    }
+
     fn covers(&self, name: &[u8]) -> bool {
         self.patterns.iter().any(|pattern| pattern_covers(pattern.as_bytes(), original_name(name)))
     }
 }
+
+/// Users in the order of their usage, in thousandths of a limit.
+type Ranking = BTreeSet<(u64, User)>;
 
 #[derive(Default)]
 struct TrackedTopic {
@@ -53,6 +101,12 @@ pub struct QuotaTable {
     quotas: HashMap<User, Quota>,
     /// The users by the literal prefix of each of their patterns.
     by_prefix: HashMap<Box<[u8]>, Vec<User>>,
+    /// The quotas on partitions, and those on stored bytes.
+    rankings: [Ranking; 2],
+    /// The nonzero totals of the other leaders, also for quotas that this node does not have yet.
+    remote_bytes: HashMap<String, u64>,
+    /// The topics that publishes are waiting to create.
+    pub creations: PendingCreations,
     topics: BTreeMap<u32, TrackedTopic>,
     stale: Vec<u32>,
     /// The users whose bytes have changed since [`QuotaTable::take_local_bytes`].
@@ -68,24 +122,45 @@ pub(crate) fn literal_prefix(pattern: &str) -> &[u8] {
 
 impl QuotaTable {
     /// Adds or changes a quota. Returns true if the caller must add its existing topics.
-    pub(crate) fn put(&mut self, user: &str, patterns: &[String], limit: Footprint) -> bool {
-        if let Some(quota) = self.quotas.get_mut(user).filter(|quota| quota.patterns == patterns) {
-            quota.limit = limit;
+    pub(crate) fn put(
+        &mut self,
+        user: &str,
+        patterns: &[String],
+        limit: Footprint,
+        is_enforced: bool,
+    ) -> bool {
+        let user = User::from(user);
+        if let Some(quota) = self.quotas.get_mut(&user).filter(|quota| quota.patterns == patterns) {
+            (quota.limit, quota.is_enforced) = (limit, is_enforced);
+            quota.update_ranks(&user, &mut self.rankings);
             return false;
         }
-        self.remove(user);
-        let user = User::from(user);
+        self.remove(&user);
         for pattern in patterns {
             self.by_prefix.entry(literal_prefix(pattern).into()).or_default().push(Arc::clone(&user));
         }
-        let (patterns, topics, used) = (patterns.to_vec(), HashSet::new(), Footprint::default());
-        self.quotas.insert(user, Quota { patterns, limit, topics, used, remote_bytes: 0 });
+        let mut quota = Quota {
+            patterns: patterns.to_vec(),
+            limit,
+            is_enforced,
+            topics: HashSet::new(),
+            used: Footprint::default(),
+            remote_bytes: self.remote_bytes.get(&*user).copied().unwrap_or(0),
+            ranks: [None; 2],
+        };
+        quota.update_ranks(&user, &mut self.rankings);
+        self.quotas.insert(user, quota);
         true
     }
 
     /// Removes a user's quota, if there is one.
     pub fn remove(&mut self, user: &str) {
-        let Some(quota) = self.quotas.remove(user) else { return };
+        let Some((name, mut quota)) = self.quotas.remove_entry(user) else { return };
+        quota.limit = Footprint::default();
+        quota.update_ranks(&name, &mut self.rankings);
+        if quota.used.bytes > 0 {
+            self.changed.insert(name);
+        }
         for prefix in quota.patterns.iter().map(|pattern| literal_prefix(pattern)) {
             let Some(users) = self.by_prefix.get_mut(prefix) else { continue };
             users.retain(|other| **other != *user);
@@ -100,6 +175,21 @@ impl QuotaTable {
                 self.topics.remove(&index);
             }
         }
+    }
+
+    /// Returns true if no user has a quota.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.quotas.is_empty()
+    }
+
+    /// Returns up to `count` users with the highest usage of their partition quota, and of their
+    /// storage quota. The highest comes first.
+    #[must_use]
+    pub fn fullest(&self, count: usize) -> [Vec<String>; 2] {
+        let top =
+            |ranking: &Ranking| ranking.iter().rev().take(count).map(|(_, user)| user.to_string()).collect();
+        [top(&self.rankings[0]), top(&self.rankings[1])]
     }
 
     /// Iterates over the quotas that a topic name counts against. A quota may be repeated.
@@ -160,10 +250,14 @@ impl QuotaTable {
         let Some(topic) = self.topics.get_mut(&index) else { return };
         let old = std::mem::replace(&mut topic.measured, new);
         topic.is_stale = false;
+        if new == old {
+            return;
+        }
         for user in &topic.users {
-            if let Some(Quota { used, .. }) = self.quotas.get_mut(user) {
-                used.partitions = used.partitions + new.partitions - old.partitions;
-                used.bytes = used.bytes + new.bytes - old.bytes;
+            if let Some(quota) = self.quotas.get_mut(user) {
+                quota.used.partitions = quota.used.partitions + new.partitions - old.partitions;
+                quota.used.bytes = quota.used.bytes + new.bytes - old.bytes;
+                quota.update_ranks(user, &mut self.rankings);
             }
             if new.bytes != old.bytes {
                 self.changed.insert(Arc::clone(user));
@@ -179,20 +273,23 @@ impl QuotaTable {
         if is_full {
             return self.quotas.iter().filter(|(_, quota)| quota.used.bytes > 0).map(entry).collect();
         }
-        changed.iter().filter_map(|user| self.quotas.get_key_value(user)).map(entry).collect()
+        let local_bytes = |user: &User| self.quotas.get(user).map_or(0, |quota| quota.used.bytes);
+        changed.iter().map(|user| (user.to_string(), local_bytes(user))).collect()
     }
 
     /// Sets the bytes that users store in partitions with other leaders. If `is_full`, the other
     /// users store none.
     pub fn set_remote_bytes(&mut self, by_user: impl IntoIterator<Item = (String, u64)>, is_full: bool) {
-        if is_full {
-            for quota in self.quotas.values_mut() {
-                quota.remote_bytes = 0;
-            }
-        }
-        for (user, bytes) in by_user {
+        let outdated = if is_full { std::mem::take(&mut self.remote_bytes) } else { HashMap::new() };
+        for (user, bytes) in outdated.into_keys().map(|user| (user, 0)).chain(by_user) {
             if let Some(quota) = self.quotas.get_mut(user.as_str()) {
                 quota.remote_bytes = bytes;
+                quota.update_ranks(&User::from(user.as_str()), &mut self.rankings);
+            }
+            if bytes == 0 {
+                self.remote_bytes.remove(&user);
+            } else {
+                self.remote_bytes.insert(user, bytes);
             }
         }
     }
@@ -200,14 +297,13 @@ impl QuotaTable {
     /// Returns a user's usage in the whole cluster.
     #[must_use]
     pub fn usage(&self, user: &str) -> Option<Footprint> {
-        let Quota { used, remote_bytes, .. } = self.quotas.get(user)?;
-        Some(Footprint { bytes: used.bytes.saturating_add(*remote_bytes), ..*used })
+        self.quotas.get(user).map(|quota| Footprint { bytes: quota.stored_bytes(), ..quota.used })
     }
 
     /// Returns true if a partition quota covers the topic name.
     #[must_use]
     pub fn limits_partitions(&self, name: &[u8]) -> bool {
-        self.covering(name).any(|(_, quota)| quota.limit.partitions > 0)
+        self.covering(name).any(|(_, quota)| quota.limits_partitions())
     }
 
     /// Checks that a topic may gain `added` partitions, after other topics gain those in `reserved`.
@@ -220,7 +316,7 @@ impl QuotaTable {
         for (user, quota) in self.covering(name) {
             let reserved = reserved.iter().filter(|(other, _)| quota.covers(other)).map(|(_, count)| count);
             let (used, limit) = (quota.used.partitions + reserved.sum::<u64>(), quota.limit.partitions);
-            if limit > 0 && added > 0 && used + added > limit {
+            if quota.limits_partitions() && added > 0 && used + added > limit {
                 let name = String::from_utf8_lossy(name);
                 let detail = format!(
                     "the topics of '{user}' use {used} of its quota of {limit} partitions, and topic {name} \
@@ -247,18 +343,16 @@ impl QuotaTable {
         if !std::mem::replace(&mut topic.is_stale, true) {
             self.stale.push(index);
         }
-        for user in &topic.users {
-            let quota = &self.quotas[user];
-            let (used, limit) = (quota.used.bytes.saturating_add(quota.remote_bytes), quota.limit.bytes);
-            let reserve = if uses_reserve { limit / RESERVE_DIVISOR } else { 0 };
-            if limit > 0 && used >= limit.saturating_add(reserve) {
-                let detail = format!(
-                    "the topics of '{user}' store {used} bytes, and its quota is {limit}; shorten their retention, \
-                     raise the quota, or run `sprawlctl topic purge NAME`. A deleted topic counts until it is purged"
-                );
-                return Err(Problem::new(Code::StorageFull, detail));
-            }
+        if topic.users.len() <= CHECKED_QUOTAS_MAX {
+            return topic
+                .users
+                .iter()
+                .try_for_each(|user| self.quotas[user].admit_publish(user, uses_reserve));
         }
-        Ok(())
+        let used_up = self.rankings[1].iter().rev().take_while(|(permille, _)| *permille >= FULL_PERMILLE);
+        used_up
+            .map(|(_, user)| (user, &self.quotas[user]))
+            .filter(|(_, quota)| quota.topics.contains(&index))
+            .try_for_each(|(user, quota)| quota.admit_publish(user, uses_reserve))
     }
 }
