@@ -84,6 +84,12 @@ from tests.accounting.operations.subscriptions import (
     seek,
     seek_partition,
 )
+from tests.accounting.operations.teams import (
+    check_usage,
+    probe_http_routes,
+    probe_kafka_requests,
+    work_beside_exhausted_team,
+)
 from tests.accounting.operations.tiers import (
     flush_to_cloud,
     interrupt_merge,
