@@ -22,6 +22,7 @@ from sprawl.kafka.transactions.producer_api import verify_produce
 from sprawl.native_types import OversizedRequest, ProduceVerification
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
+from sprawl.security.subjects import CertificateNames
 
 _log: Final = logging.getLogger("sprawl.kafka")
 _Response = bytes | memoryview | KafkaFetchResponse
@@ -110,8 +111,8 @@ class Connection(asyncio.BufferedProtocol):
         self._login = Login(services.sessions, self._native, address, self.abort)
         if self._login.is_required:
             self._native.charge_memory_to_principal()
-        if name := transport.get_extra_info("client_name"):
-            self._start_request_task(self._authenticate_certificate(name))
+        if names := transport.get_extra_info("client_name"):
+            self._start_request_task(self._authenticate_certificate(names))
 
     def get_buffer(self, sizehint: int) -> bytearray | memoryview:  # noqa: ARG002 # required by asyncio
         """Return the buffer for the next socket read."""
@@ -258,10 +259,10 @@ class Connection(asyncio.BufferedProtocol):
             case str():
                 self.close(step)
 
-    async def _authenticate_certificate(self, name: str) -> bytes:
+    async def _authenticate_certificate(self, names: CertificateNames) -> bytes:
         # A client whose certificate has no rights may still use SASL.
         with suppress(SprawlError):
-            await self._login.authenticate(Credential("certificate", name))
+            await self._login.authenticate(Credential("certificate", *names))
         return b""
 
     def _start_request_task(self, work: Coroutine[Any, Any, _Response]) -> None:

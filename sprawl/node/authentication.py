@@ -15,6 +15,7 @@ from sprawl.errors import SettingsError
 from sprawl.node.tasks import Tasks
 from sprawl.security.auth_file import parse_text, read_rules, read_text
 from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rules import Rule, hash_token
 from sprawl.settings import Settings
 from sprawl.settings.kinds import invalid_setting
@@ -70,7 +71,11 @@ class Authentication:
         self._jwts = _jwt_verifier(settings, directory, clock) if settings.jwt_issuer else None
         local_key = os.urandom(32)
         self.authenticator: Final = RuleAuthenticator(
-            (), clock, lambda: (*cluster_keys(), local_key), self._jwts
+            (),
+            clock,
+            lambda: (*cluster_keys(), local_key),
+            self._jwts,
+            principal_mapping=_principal_mapping(settings),
         )
         self._use_rules(parse_text(self._path, self._text).values())
 
@@ -104,6 +109,15 @@ class Authentication:
             _log.warning("no client can authenticate; add a token with sprawlctl token create")
         if self._jwts is None and any(rule.kind == "jwt" for rule in rules):
             _log.warning("the jwt rules have no effect without -jwtIssuer and -jwtAudience")
+
+
+def _principal_mapping(settings: Settings) -> PrincipalMapping | None:
+    try:
+        mapping = PrincipalMapping(settings.tls_principal_mapping_rules)
+    except ValueError as error:
+        source = settings.origin("tls_principal_mapping_rules").where
+        raise invalid_setting(source, str(error)) from None
+    return mapping if settings.tls_client_ca else None
 
 
 def _jwt_verifier(settings: Settings, directory: Path, clock: Clock) -> "JwtVerifier":

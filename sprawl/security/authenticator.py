@@ -17,6 +17,7 @@ from sprawl.security.acls import ALL_USERS
 from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights, referenced_claims
 from sprawl.security.logins import users_unavailable
 from sprawl.security.principal import ClaimValues, Principal, with_acls
+from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest, token_id
 from sprawl.security.scram import Verifier
@@ -38,7 +39,7 @@ class RuleAuthenticator:
     ``ticket_keys`` returns the keys that verify tickets, starting with the one that signs them.
     ``digest`` is equal on nodes with the same rules, JWT issuer and audience. ``scram_users`` has
     the verifiers of each user that can log in with SCRAM. The cluster's users can log in only
-    while ``has_current_users`` is set.
+    while ``has_current_users`` is set. ``principal_mapping`` is None without client certificates.
     """
 
     def __init__(
@@ -47,7 +48,10 @@ class RuleAuthenticator:
         clock: Clock,
         ticket_keys: Callable[[], Sequence[bytes]],
         jwts: "JwtVerifier | None" = None,
+        *,
+        principal_mapping: PrincipalMapping | None = None,
     ) -> None:
+        self._principal_mapping: Final = principal_mapping
         self._clock = clock
         self._ticket_keys = ticket_keys
         self._jwts = jwts
@@ -139,9 +143,19 @@ class RuleAuthenticator:
                 return self._principal(record, secret)
         return None
 
-    def authenticate_certificate(self, name: str) -> Principal | None:
-        """Authenticate the name in a verified client certificate."""
-        return self._resolve_principal(Identity("certificate", name))
+    def authenticate_certificate(self, name: str, subject: str = "") -> Principal | None:
+        """Authenticate a verified certificate as ``cert:NAME``, or else by its mapped subject.
+
+        If both users exist, the subject's ACLs also apply, so that no Deny is ignored.
+        """
+        mapping, user = self._principal_mapping, CERTIFICATE_PREFIX + name
+        mapped = mapping.map_subject(subject) if mapping is not None and subject else None
+        if user not in self.file_users and user not in self.users:
+            return self._resolve_principal(Identity("subject", mapped)) if mapped else None
+        principal = self._resolve_principal(Identity("certificate", name))
+        if principal is None or not principal.acls or mapped is None or mapped not in self.users:
+            return principal
+        return replace(principal, acls=(*principal.acls, self._cluster_index.acl_set(mapped)))
 
     def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
         """Authenticate a ticket. If it is ``redeemed``, only its issuer must still be valid."""
@@ -171,6 +185,8 @@ class RuleAuthenticator:
             Identity("certificate", caller.name.removeprefix(CERTIFICATE_PREFIX))
             if caller.name.startswith(CERTIFICATE_PREFIX)
             else self._identify(token)
+            if token
+            else Identity("subject", caller.name)
         )
         # The connection's principal can be up to one session check older.
         current = None if identity is None else self._resolve_principal(identity)
@@ -247,6 +263,9 @@ class RuleAuthenticator:
         """Return the current rights of a credential, or None if it is revoked or expired."""
         if identity.kind == "jwt":
             return self._resolve_jwt(identity)
+        if identity.kind == "subject":
+            mapped = self._active_user(identity.name) if self._is_mapped(identity.name) else None
+            return None if mapped is None else self._principal(mapped, mapped)
         is_certificate = identity.kind == "certificate"
         record = self._active_user(
             CERTIFICATE_PREFIX + identity.name if is_certificate else identity.name
@@ -266,9 +285,15 @@ class RuleAuthenticator:
         record = self.file_users.get(name)
         if record is None and self.has_current_users:
             record = self.users.get(name)
-        if record is None or not record.has_credential or self._has_passed(record.expires_at_s):
+        if record is None or self._has_passed(record.expires_at_s):
             return None
-        return record
+        return record if record.has_credential or self._is_mapped(name) else None
+
+    def _is_mapped(self, name: str) -> bool:
+        """Return True if a certificate's subject can log in as the cluster's user with this name."""
+        mapping = self._principal_mapping
+        is_cluster_user = name != ALL_USERS and name not in self.file_users
+        return mapping is not None and is_cluster_user and mapping.may_yield(name)
 
     def _valid_secrets(self, record: UserRecord) -> Iterator[UserRecord | PreviousSecret]:
         yield record

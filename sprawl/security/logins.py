@@ -30,7 +30,8 @@ _KEYS_WAIT_S: Final = 2.0
 class Credential(NamedTuple):
     """A bearer token, a ticket, the name in a verified client certificate, or a SCRAM proof.
 
-    For SCRAM, ``value`` is the StoredKey in hex that the proof of ``user`` yields.
+    For SCRAM, ``value`` is the StoredKey in hex that the proof of ``user`` yields. For a
+    certificate, ``user`` is its subject.
     """
 
     kind: Literal["token", "ticket", "certificate", "scram"]
@@ -171,7 +172,9 @@ class Logins:
         if credential.kind == "token":
             principal = self._authenticator.authenticate_token(credential.value)
         else:
-            principal = self._authenticator.authenticate_certificate(credential.value)
+            principal = self._authenticator.authenticate_certificate(
+                credential.value, credential.user
+            )
         if principal is not None:
             if len(self._accepted) >= LOGIN_CACHE_MAX:
                 del self._accepted[next(iter(self._accepted))]

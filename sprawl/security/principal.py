@@ -116,8 +116,8 @@ class Authenticator(Protocol):
     def authenticate_scram(self, user: str, stored_key: bytes) -> Principal | None:
         """Authenticate the StoredKey that was computed from a client's SCRAM proof."""
 
-    def authenticate_certificate(self, name: str) -> Principal | None:
-        """Authenticate the name in a client certificate that TLS has already verified."""
+    def authenticate_certificate(self, name: str, subject: str) -> Principal | None:
+        """Authenticate the names of a client certificate that TLS has already verified."""
 
     def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
         """Authenticate a browser ticket.

@@ -19,7 +19,8 @@ class Identity(Struct, frozen=True, array_like=True):
     """A reference to a verified credential.
 
     Attributes:
-        kind: ``token``, ``certificate`` or ``jwt``.
+        kind: ``token``, ``certificate``, ``jwt``, or ``subject`` for the user that a certificate's
+            subject maps to.
         name: The name of the token or certificate, or the subject of the JWT.
         fingerprint: Identifies the token itself, or the key that signed the JWT.
         conditions: The names of the ``jwt`` rules that the JWT matched.

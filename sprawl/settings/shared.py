@@ -28,6 +28,8 @@ def shared_settings(settings: Settings) -> dict[str, str]:
     for name in _COMPARED_BY_CHECKSUM:
         if entries := sorted(set(getattr(settings, name))):
             found[name] = f"a list with checksum {zlib.crc32(ascii(entries).encode()):08x}"
+    if (rules := settings.tls_principal_mapping_rules) != "DEFAULT":
+        found["tls_principal_mapping_rules"] = f"checksum {zlib.crc32(rules.encode()):08x}"
     if listeners := sorted(
         f"{one.name}:{one.protocol}{' (anonymous)' if one.is_anonymous else ''}"
         for one in kafka_listeners(settings)

@@ -465,6 +465,12 @@ class Settings:
         "SPRAWL_TLS_CLIENT_CA",
         flag="tlsClientCA",
     )
+    tls_principal_mapping_rules: str = _option(
+        "DEFAULT",
+        "text",
+        "Kafka's ssl.principal.mapping.rules, which map a certificate's subject to a user",
+        "SPRAWL_TLS_PRINCIPAL_MAPPING_RULES",
+    )
     trusted_proxies: tuple[str, ...] = _option(
         (),
         "networks",

@@ -28,6 +28,7 @@ from sprawl.security.logins import Attempt, Credential, users_unavailable
 from sprawl.security.principal import Authenticator, Principal
 from sprawl.security.rights import ANONYMOUS, NODE, forbidden
 from sprawl.security.sessions import Sessions, grant_for
+from sprawl.security.subjects import CertificateNames
 
 _POLICY_VIOLATION: Final = 1008
 _TRY_AGAIN_LATER: Final = 1013
@@ -87,12 +88,12 @@ class ConnectionGuard:
         guards: GuardFactory,
         protocol: Protocol,
         native: Connection,
-        certificate_name: str | None,
+        certificate: CertificateNames | None,
     ) -> None:
         self._guard_factory: Final = guards
         self._protocol: Final = protocol
         self._native: Final = native
-        self._certificate_name: Final = certificate_name
+        self._certificate: Final = certificate
         self._is_resuming = False
         self._revocation_timer: asyncio.TimerHandle | None = None
         self._throttle_timer: asyncio.TimerHandle | None = None
@@ -185,8 +186,8 @@ class ConnectionGuard:
     def _credential(self, is_ticket: bool, value: str) -> Credential | None:
         if is_ticket:
             return Credential("ticket", unquote(value))
-        if not value and self._certificate_name:
-            return Credential("certificate", self._certificate_name)
+        if not value and self._certificate:
+            return Credential("certificate", *self._certificate)
         scheme, _, token = value.partition(" ")
         return Credential("token", token.strip()) if token and scheme.lower() == "bearer" else None
 

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,6 +13,7 @@ from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import SettingsError
 from sprawl.pem import PemError
 from sprawl.security.certificates import Validity, allows_server_auth, read_validity
+from sprawl.security.subjects import CertificateNames, format_subject
 from sprawl.tls import server_context
 
 _log: Final = logging.getLogger("sprawl.edge")
@@ -116,10 +118,14 @@ class ServerCertificate:
         return self._validity_problem(validity)
 
 
-def client_name(session: ssl.SSLObject) -> str | None:
-    """Return the verified certificate's common name, else its first DNS, URI or email name."""
+def client_name(session: ssl.SSLObject) -> CertificateNames | None:
+    """Return the names of the verified client certificate, or None if it has none."""
     certificate: dict[str, Any] = session.getpeercert() or {}
-    subject = {key: value for part in certificate.get("subject", ()) for key, value in part}
+    attributes = {key: value for part in certificate.get("subject", ()) for key, value in part}
     alternatives = certificate.get("subjectAltName", ())
     names = (value for kind, value in alternatives if kind in {"DNS", "URI", "email"})
-    return subject.get("commonName") or next(names, None)
+    name, subject = attributes.get("commonName") or next(names, ""), ""
+    if attributes:
+        with suppress(ValueError):
+            subject = format_subject(session.getpeercert(binary_form=True) or b"")
+    return CertificateNames(name, subject) if name or subject else None

@@ -54,7 +54,7 @@ def test_storm_uses_half_of_the_loop_and_does_not_delay_other_addresses():
 
 class ReportName(asyncio.Protocol):
     def connection_made(self, transport):
-        transport.write(str(transport.get_extra_info("client_name")).encode())
+        transport.write(" ".join(transport.get_extra_info("client_name") or ["None"]).encode())
         transport.close()
 
 
@@ -87,7 +87,7 @@ async def test_only_a_verified_certificate_names_the_client(tmp_path):
     async with serving(ca) as (_, connect):
         assert await (await connect(ssl=context))[0].read() == b"None"
         context.load_cert_chain(*ca.issue("billing"))
-        assert await (await connect(ssl=context))[0].read() == b"billing"
+        assert await (await connect(ssl=context))[0].read() == b"billing CN=billing"
         context.load_cert_chain(*Authority(tmp_path, "other").issue("billing"))
         with pytest.raises(ssl.SSLError, match="UNKNOWN_CA"):
             await (await connect(ssl=context))[0].read()
