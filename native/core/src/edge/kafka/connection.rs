@@ -7,6 +7,7 @@ use super::fetch::{Consumer, Fetch};
 use super::fetch_replica::ReplicaCandidate;
 use super::fetch_response::FetchResponse;
 use super::produce::{self, Caller, Producer, Wait};
+use super::produce_quota::ProduceQuota;
 use super::produce_stream::{Parsed, ProduceStream};
 use super::request_memory::{is_memory_low, RequestMemory};
 use super::verification::VerificationRequest;
@@ -86,6 +87,7 @@ struct HeldResponse {
 pub struct Connection {
     caller: Caller,
     producer: Producer,
+    produce_quota: ProduceQuota,
     consumer: Consumer,
     /// Whether memory counts against the caller's principal instead of its address.
     pub requires_credential: bool,
@@ -114,6 +116,7 @@ impl Connection {
         Self {
             caller: Caller { address, grant: None, denial: None },
             producer: Producer::default(),
+            produce_quota: ProduceQuota::default(),
             consumer: Consumer::default(),
             requires_credential: false,
             expects_sasl_token: false,
@@ -423,9 +426,17 @@ impl Connection {
             return Ok(Some(Step::Blocked));
         }
         if let (Some(grant), None) = (&self.caller.grant, self.started_ns) {
-            let charged = grant.charge_request((key == PRODUCE).then_some(size as u64), now_ns);
-            if let Err(Denial::RequestRate(wait_ns) | Denial::PublishRate(wait_ns)) = charged {
+            let is_metered = key == PRODUCE && grant.publish_bytes_per_s > 0;
+            if is_metered {
+                if let delay_ns @ 1.. = self.produce_quota.delay_ns(grant, now_ns) {
+                    return Ok(Some(Step::Pause(delay_ns)));
+                }
+            }
+            if let Err(Denial::RequestRate(wait_ns)) = grant.charge_request(None, now_ns) {
                 return Ok(Some(Step::Pause(wait_ns)));
+            }
+            if is_metered {
+                self.produce_quota.charge(grant, size, now_ns);
             }
         }
         let mut fields = Decoder::new(&request[2..]);
@@ -471,6 +482,16 @@ impl Connection {
         Ok(step)
     }
 
+    /// Returns the throttle time for a Produce response, which is 0 once the quota is removed.
+    fn throttle_ms(&self, now_ns: i64) -> i32 {
+        let has_quota = self.caller.grant.as_ref().is_some_and(|grant| grant.publish_bytes_per_s > 0);
+        if has_quota {
+            self.produce_quota.throttle_ms(now_ns)
+        } else {
+            0
+        }
+    }
+
     fn end_request(&mut self) {
         (self.started_ns, self.is_admitted, self.needed) = (None, false, 0);
     }
@@ -505,6 +526,7 @@ impl Connection {
                     self.stream = Some(Stream::Produce(stream));
                     return Ok(Some(step));
                 }
+                stream.end_response(self.throttle_ms(now_ns));
                 let started_ns = self.started_ns.unwrap_or(now_ns);
                 let publishes = Publishes { started_ns, count: stream.has_appended.into() };
                 let respond = |out: &mut Vec<u8>| out.extend_from_slice(&stream.response);
@@ -605,7 +627,8 @@ impl Connection {
         };
         let has_failed = outcomes.iter().any(Result::is_err);
         let publishes = Publishes { started_ns, count: outcomes.iter().any(Result::is_ok).into() };
-        let respond = |out: &mut Vec<u8>| request.respond(correlation_id, &outcomes, out);
+        let throttle_ms = self.throttle_ms(now_ns);
+        let respond = |out: &mut Vec<u8>| request.respond(correlation_id, &outcomes, throttle_ms, out);
         Ok(self.end_produce(edge, publishes, has_failed, mark, (request.acks != 0).then_some(respond), out))
     }
 

@@ -1,6 +1,7 @@
 //! Produce, versions 3 to 13. Batches are verified and appended as the client encoded them.
 
 use super::error::{ErrorCode, Rejection};
+use super::min_insync::{require_in_sync, ReplicaWait};
 use super::partition::{led_partition, resolve_name};
 use super::partitioner_check::{self, SAMPLE_INTERVAL_NS};
 use super::validation::validate;
@@ -24,6 +25,10 @@ const REJECTED_BATCHES_MAX: usize = 16_384;
 const MILLISECOND_NS: i64 = 1_000_000;
 /// The longest time that backpressure delays a request before its batches are rejected.
 const BACKPRESSURE_MS_MAX: i32 = 5_000;
+/// The longest wait for `min.insync.replicas`. It ends before a client's default request timeout.
+const REPLICA_WAIT_MS_MAX: i32 = 25_000;
+/// The longest pause between two checks of that wait.
+const REPLICA_POLL_NS_MAX: i64 = 100 * MILLISECOND_NS;
 
 pub(super) struct Request<'a> {
     pub format: Format,
@@ -51,7 +56,7 @@ impl<'a> Request<'a> {
         self.topics.iter().flat_map(|(topic, all)| all.iter().map(move |one| (topic, one)))
     }
 
-    pub fn respond(&self, correlation_id: i32, outcomes: &[Outcome], out: &mut Vec<u8>) {
+    pub fn respond(&self, correlation_id: i32, outcomes: &[Outcome], throttle_ms: i32, out: &mut Vec<u8>) {
         let format = self.format;
         let frame = begin_response(format, correlation_id, self.topics.len(), out);
         let mut outcomes = outcomes.iter();
@@ -63,7 +68,7 @@ impl<'a> Request<'a> {
             }
             out.end_struct(format);
         }
-        end_response(format, frame, out);
+        end_response(format, frame, throttle_ms, out);
     }
 }
 
@@ -101,8 +106,8 @@ pub(super) fn write_outcome(format: Format, number: i32, outcome: &Outcome, out:
 }
 
 #[inline]
-pub(super) fn end_response(format: Format, frame: usize, out: &mut Vec<u8>) {
-    out.put_i32(0); // throttle time
+pub(super) fn end_response(format: Format, frame: usize, throttle_ms: i32, out: &mut Vec<u8>) {
+    out.put_i32(throttle_ms);
     out.end_struct(format);
     out.end_sized(frame);
 }
@@ -155,6 +160,8 @@ impl Caller {
 pub(super) struct Producer {
     /// The results so far of a request that is paused.
     outcomes: Vec<Outcome>,
+    /// The appended batches that lack replicas, by their index in `outcomes`.
+    replica_waits: Vec<(usize, ReplicaWait)>,
     /// The producer id, epoch and sequence of a rejected batch, by topic hash and partition.
     ///
     /// The log accepts any sequence from a producer that it does not know. Without this, a
@@ -242,8 +249,29 @@ impl Producer {
         if let Some(wait) = wait {
             return Err(wait);
         }
+        if !self.replica_waits.is_empty() {
+            self.poll_replicas(&edge.log, request.timeout_ms, now_ns - started_ns)?;
+        }
         self.verification = None;
         Ok(std::mem::take(&mut self.outcomes))
+    }
+
+    /// Ends the replica waits that have succeeded or failed, and returns a pause if others remain.
+    #[cold]
+    fn poll_replicas(&mut self, log: &Log, timeout_ms: i32, waited_ns: i64) -> Result<(), Wait> {
+        let has_timed_out = waited_ns / MILLISECOND_NS >= timeout_ms.min(REPLICA_WAIT_MS_MAX).into();
+        let outcomes = &mut self.outcomes;
+        self.replica_waits.retain(|(index, wait)| match wait.poll(log, has_timed_out) {
+            Ok(is_replicated) => !is_replicated,
+            Err(rejection) => {
+                outcomes[*index] = Err(rejection);
+                false
+            }
+        });
+        if self.replica_waits.is_empty() {
+            return Ok(());
+        }
+        Err(Wait::Pause((waited_ns / 8).clamp(MILLISECOND_NS, REPLICA_POLL_NS_MAX)))
     }
 
     pub fn reject_verification(&mut self, code: i16, message: String) {
@@ -359,10 +387,11 @@ impl Producer {
         }
         let config = edge.log.topics().get(position.topic).config.as_deref();
         validate(config, bytes, &verified, now_ns / MILLISECOND_NS, &mut edge.inflated)?;
-        let mut uses_append_time = false;
+        let (mut uses_append_time, mut replicas_min) = (false, 0);
         if let Some(kafka) = config.and_then(|config| config.kafka.as_deref()) {
             if request.acks == -1 {
-                require_in_sync(&edge.log, position.handle, kafka.min_insync_replicas)?;
+                replicas_min = kafka.min_insync_replicas;
+                require_in_sync(&edge.log, edge.log.partition(position.handle).slot, replicas_min)?;
             }
             if kafka.batch_bytes_max.is_some() {
                 verified.value_bytes_max = 0; // the batch's limit replaces the payload's
@@ -387,6 +416,11 @@ impl Producer {
                 edge.log.publish_batch(topic, bytes, &verified, &options, now_ns)
             }
         })?;
+        if replicas_min > 1 {
+            let slot = edge.log.partition(position.handle).slot;
+            let wait = ReplicaWait::after_append(&edge.log, slot, replicas_min);
+            self.replica_waits.extend(wait.map(|wait| (self.outcomes.len(), wait)));
+        }
         if now_ns >= self.next_sample_ns {
             self.next_sample_ns = now_ns + SAMPLE_INTERVAL_NS;
             partitioner_check::sample(edge, position.topic, position.number.into(), bytes);
@@ -427,17 +461,6 @@ fn reject_invalid_acks(edge: &mut Edge, name: &str, number: i32, bytes: &[u8]) -
         && bytes[16] == 2;
     let framing_error = if is_one_batch { None } else { verify(edge, bytes).err() };
     framing_error.unwrap_or_else(|| ErrorCode::InvalidRequiredAcks.into())
-}
-
-/// Applies `min.insync.replicas`. As in Kafka, it is capped at the number of replicas.
-fn require_in_sync(log: &Log, handle: u32, minimum: u64) -> Result<(), Rejection> {
-    let (in_sync, replicas) = log.replication.in_sync_replicas(log.partition(handle).slot);
-    if in_sync as u64 >= minimum.min(replicas as u64) {
-        return Ok(());
-    }
-    let message =
-        format!("{in_sync} of {replicas} replicas are in sync, and min.insync.replicas is {minimum}");
-    Err(Rejection::new(ErrorCode::NotEnoughReplicas, message))
 }
 
 fn verify(edge: &mut Edge, bytes: &[u8]) -> Result<Verified, Rejection> {

@@ -94,10 +94,7 @@ impl ProduceStream {
                 State::Discard(bytes) => {
                     fields.take(available.clamp(1, bytes)).map(|taken| State::Discard(bytes - taken.len()))
                 }
-                State::Trailer if self.remaining == 0 => {
-                    produce::end_response(self.format, 0, &mut self.response);
-                    return Ok(Parsed::Complete);
-                }
+                State::Trailer if self.remaining == 0 => return Ok(Parsed::Complete),
                 State::Trailer => fields.take(available.max(1)).map(|_| State::Trailer),
             };
             match next {
@@ -108,6 +105,11 @@ impl ProduceStream {
                 Err(_) => return self.await_input(available + fields.missing),
             }
         }
+    }
+
+    /// Completes the response after [`Parsed::Complete`].
+    pub fn end_response(&mut self, throttle_ms: i32) {
+        produce::end_response(self.format, 0, throttle_ms, &mut self.response);
     }
 
     /// Returns a request that has only `batches`.

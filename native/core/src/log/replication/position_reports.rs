@@ -91,6 +91,16 @@ impl Replication {
         (1 + connected.count(), 1 + assigned().count())
     }
 
+    /// Returns how many replicas of a slot have fsynced the envelopes below the sequence `end`, or
+    /// `None` unless this node leads the slot in `epoch`.
+    #[must_use]
+    pub fn count_synced_replicas(&self, slot: u16, epoch: u32, end: u64) -> Option<usize> {
+        let stream = self.stream_of(slot).filter(|stream| stream.epoch == epoch)?;
+        let Role::Leading(followers) = &stream.role else { return None };
+        let synced = followers.iter().filter(|follower| follower.counts && follower.synced >= end);
+        Some(usize::from(stream.synced >= end) + synced.count())
+    }
+
     /// Returns one follower's entry of [`Replication::follower_lag`].
     #[must_use]
     pub fn lag_of_follower(&self, peer: u16) -> u64 {
