@@ -24,6 +24,7 @@ from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
 
 # Earlier versions of DescribeGroups report an unknown group as dead, without an error.
 _NOT_FOUND_VERSION: Final = 6
+_CLASSIC_MEMBER_TYPE: Final = 0
 _CONSUMER_MEMBER_TYPE: Final = 1
 
 
@@ -156,7 +157,7 @@ def _consumer_fields(member: Member) -> Fields:
         "subscribed_topic_regex": member.subscription.regex or None,
         "assignment": assignment_fields(member.assigned),
         "target_assignment": assignment_fields(member.target),
-        "member_type": _CONSUMER_MEMBER_TYPE,
+        "member_type": _CLASSIC_MEMBER_TYPE if member.protocols else _CONSUMER_MEMBER_TYPE,
     }
 
 

@@ -27,8 +27,10 @@ from sprawl.kafka.groups.members import (
     MemberCounts,
     TopicLookup,
     check_growth,
+    check_session_timeout,
     check_topics_count,
     member_bytes,
+    new_member_id,
 )
 from sprawl.kafka.rejection import Rejected
 
@@ -143,14 +145,12 @@ class ClassicGroup(Generic[Waiter]):
     def join(self, request: Join, waiter: Waiter, now_s: float, spare_bytes: float = inf) -> None:
         """Handle JoinGroup. ``spare_bytes`` is the memory that the node has left for groups."""
         member = request.member
-        if not limits.GROUP_SESSION_S_MIN <= member.session_timeout_s <= limits.GROUP_SESSION_S_MAX:
-            raise Rejected(ErrorCode.invalid_session_timeout)
+        check_session_timeout(member)
         known = self._find_rejoining_member(member)
         self._check_protocols(request, known)
         self._check_limits(member, known, spare_bytes)
         if not member.member_id:
-            prefix = (member.instance_id or member.client_id)[: limits.GROUP_NAME_LENGTH_MAX]
-            member = replace(member, member_id=f"{prefix}-{self._new_id()}")
+            member = replace(member, member_id=new_member_id(member, self._new_id()))
             if request.requires_id and member.instance_id is None:
                 self._pending_member_id_expiry_s[member.member_id] = self._schedule_expiry(
                     member, now_s

@@ -37,8 +37,10 @@ from sprawl.kafka.groups.members import (
     MemberCounts,
     TopicLookup,
     check_growth,
+    check_partitions_count,
     check_topics_count,
     member_bytes,
+    partitions_count,
 )
 from sprawl.kafka.rejection import Rejected
 
@@ -81,10 +83,12 @@ class _Session:
     member: Member
     expires_s: float
     revoke_by_s: float = inf
+    next_request_by_s: float = inf
+    """The deadline for the JoinGroup or SyncGroup that a classic member owes."""
 
     @property
     def deadline_s(self) -> float:
-        return min(self.expires_s, self.revoke_by_s)
+        return min(self.expires_s, self.revoke_by_s, self.next_request_by_s)
 
 
 class ConsumerGroup:
@@ -108,6 +112,8 @@ class ConsumerGroup:
         self._sessions: Final[dict[str, _Session]] = {}
         self._member_id_by_instance_id: Final[dict[str, str]] = {}
         self._owned_partitions: Final[set[Partition]] = set()
+        # The classic members' lists of protocol names.
+        self._classic_offers: Final = MemberCounts[tuple[str, ...]]()
         self._members_bytes = 0
         self._has_stale_targets = False
         # No session ends before this time. ``expire`` makes it exact.
@@ -130,7 +136,7 @@ class ConsumerGroup:
     @property
     def size_bytes(self) -> int:
         """The estimated memory use."""
-        return self._members_bytes + _PARTITION_BYTES * _partitions_count(self._topic_metadata)
+        return self._members_bytes + _PARTITION_BYTES * partitions_count(self._topic_metadata)
 
     @property
     def next_deadline_s(self) -> float:
@@ -254,24 +260,32 @@ class ConsumerGroup:
         """Return the member that a joining one continues or replaces."""
         known = self.member(sender.member_id)
         if known is not None:
-            if known.instance_id != sender.instance_id:
-                raise Rejected(ErrorCode.invalid_request, "a member cannot change its instance id")
+            if known.instance_id != sender.instance_id or known.protocols:
+                reason = "a member cannot change its instance id or its protocol"
+                raise Rejected(ErrorCode.invalid_request, reason)
             return known
         known = self.member(self._member_id_by_instance_id.get(sender.instance_id or "", ""))
-        if known is not None and known.epoch != STATIC_LEAVE_EPOCH:
+        # A classic member does not announce that it stops.
+        if known is not None and known.epoch != STATIC_LEAVE_EPOCH and not known.protocols:
             reason = (
                 f"the instance id {sender.instance_id!r} is in use; stop its consumer, or wait "
                 "until its session times out"
             )
             raise Rejected(ErrorCode.unreleased_instance_id, reason)
-        if known is None and len(self._sessions) >= limits.GROUP_MEMBERS_MAX:
+        if known is None:
+            self._check_members_count()
+        return known
+
+    def _check_members_count(self) -> None:
+        if len(self._sessions) >= limits.GROUP_MEMBERS_MAX:
             reason = f"a group has at most {limits.GROUP_MEMBERS_MAX} members"
             raise Rejected(ErrorCode.group_max_size_reached, reason)
-        return known
 
     def _validate_heartbeat_sender(self, request: Heartbeat) -> Member:
         sender = request.member
         known = self._require_member(sender.member_id, sender.instance_id)
+        if known.protocols:
+            raise Rejected(ErrorCode.unknown_member_id, "the member uses the classic protocol")
         # The response with the current epoch may have been lost.
         is_retry = sender.epoch == known.previous_epoch and (
             request.owned is not None
@@ -357,11 +371,9 @@ class ConsumerGroup:
         added_bytes = sum(
             member_bytes(new) - (0 if old is None else member_bytes(old)) for old, new in updates
         )
-        count, count_max = _partitions_count(metadata), limits.GROUP_PARTITIONS_MAX
-        if count > count_max:
-            reason = f"the group's topics have {count} partitions, but the limit is {count_max}"
-            raise Rejected(ErrorCode.policy_violation, reason)
-        added_bytes += _PARTITION_BYTES * (count - _partitions_count(self._topic_metadata))
+        check_partitions_count(metadata)
+        added_count = partitions_count(metadata) - partitions_count(self._topic_metadata)
+        added_bytes += _PARTITION_BYTES * added_count
         check_growth(self.size_bytes, added_bytes, spare_bytes)
 
     def _put_member(self, member: Member, now_s: float) -> None:
@@ -376,6 +388,8 @@ class ConsumerGroup:
         self._sessions[member.member_id] = session
         self._members_bytes += member_bytes(member)
         self.topics.add(member.topics, 1)
+        if member.protocols:
+            self._classic_offers.add([tuple(member.protocols)], 1)
         self._owned_partitions.update(member.assigned, member.revoking)
         if member.instance_id is not None:
             self._member_id_by_instance_id[member.instance_id] = member.member_id
@@ -390,6 +404,8 @@ class ConsumerGroup:
     def _release_member_resources(self, member: Member) -> None:
         self._members_bytes -= member_bytes(member)
         self.topics.add(member.topics, -1)
+        if member.protocols:
+            self._classic_offers.add([tuple(member.protocols)], -1)
         self._owned_partitions.difference_update(member.assigned, member.revoking)
         if member.instance_id is not None:
             del self._member_id_by_instance_id[member.instance_id]
@@ -473,7 +489,3 @@ def _with_target(member: Member, target: frozenset[Partition]) -> Member:
 
 def _partition_ids(partitions: Iterable[Partition]) -> Owned:
     return {(one.topic_id, one.number) for one in partitions}
-
-
-def _partitions_count(metadata: Mapping[str, TopicMetadata]) -> int:
-    return sum(topic.partitions_count for topic in metadata.values())

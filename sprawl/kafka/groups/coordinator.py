@@ -24,13 +24,16 @@ from msgspec.structs import replace
 from sprawl import jobs
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups.memberships import GroupType, Member, Membership
+from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.errors import RateLimited, SprawlError
+from sprawl.features import Feature, describe_requirement
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
-from sprawl.kafka.groups.consumer_group import ConsumerGroup, Heartbeat, HeartbeatReply
+from sprawl.kafka.groups.consumer_group import JOIN_EPOCH, Heartbeat, HeartbeatReply
 from sprawl.kafka.groups.members import Identity
+from sprawl.kafka.groups.migration import downgrade, upgrade
+from sprawl.kafka.groups.mixed_group import MixedGroup
 from sprawl.kafka.groups.topics import look_up_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import (
@@ -56,7 +59,7 @@ _TIMER_SLACK_S: Final = 0.002
 _LARGE_GROUP_TIMER_SLACK_S: Final = 0.05
 
 _Classic = ClassicGroup[asyncio.Future[Reply]]
-_Group = _Classic | ConsumerGroup
+_Group = _Classic | MixedGroup
 _G = TypeVar("_G", bound=_Group)
 
 
@@ -152,10 +155,13 @@ class GroupCoordinator:
         """Add or update a member, set the group's owner, and wait for the generation to start."""
         self._node.groups.require_capacity(name)
         waiter: asyncio.Future[Reply] = self._loop.create_future()
-        with self._mutate_group(
-            self._classic_group(name, ErrorCode.inconsistent_group_protocol)
-        ) as group:
-            group.join(request, waiter, self._loop.time(), self._spare_bytes_of(owner))
+        with self._mutate_group(self._group_for_classic_member(name)) as group:
+            now_s, spare_bytes = self._loop.time(), self._spare_bytes_of(owner)
+            if isinstance(group, MixedGroup):
+                self._require_migration(name, ErrorCode.inconsistent_group_protocol)
+                waiter.set_result(group.join(request, now_s, spare_bytes))
+            else:
+                group.join(request, waiter, now_s, spare_bytes)
             group.set_owner(owner)
         return await self._durable_reply(name, waiter)
 
@@ -168,22 +174,35 @@ class GroupCoordinator:
     ) -> Reply:
         """Wait for a member's assignment. ``protocol`` is the type and name that it expects."""
         waiter: asyncio.Future[Reply] = self._loop.create_future()
-        with self._mutate_group(self._classic_group(name)) as group:
-            # A stale member must be told to rejoin; a protocol mismatch is fatal to clients.
-            group.heartbeat(identity, self._loop.time())
-            group.check_protocol(*protocol)
-            spare_bytes = self._spare_bytes_of(group.owner)
-            group.sync(identity, assignments, waiter, self._loop.time(), spare_bytes)
+        with self._mutate_group(self._group(name)) as group:
+            if isinstance(group, MixedGroup):
+                waiter.set_result(group.sync(identity, protocol, self._loop.time()))
+            else:
+                # A stale member must be told to rejoin; a protocol mismatch is fatal to clients.
+                group.heartbeat(identity, self._loop.time())
+                group.check_protocol(*protocol)
+                spare_bytes = self._spare_bytes_of(group.owner)
+                group.sync(identity, assignments, waiter, self._loop.time(), spare_bytes)
         return await self._durable_reply(name, waiter)
 
     def heartbeat(self, name: str, identity: Identity) -> None:
         """Renew a member's session. Raises Rejected if it must rejoin."""
-        self._classic_group(name).heartbeat(identity, self._loop.time())
+        if isinstance(group := self._group(name), ClassicGroup):
+            group.heartbeat(identity, self._loop.time())
+            return
+        try:
+            group.classic_heartbeat(identity, self._loop.time())
+        except Rejected as error:
+            if error.code == ErrorCode.rebalance_in_progress:
+                # The member now has a deadline to rejoin.
+                self._set_timer(self._active[name])
+            raise
 
     def consumer_heartbeat(self, name: str, request: Heartbeat, owner: str) -> HeartbeatReply:
         """Handle a heartbeat of the consumer protocol. Call ``wait_saved`` before responding."""
         self._node.groups.require_capacity(name)
-        with self._mutate_group(self._consumer_group(name)) as group:
+        is_joining = request.member.epoch == JOIN_EPOCH
+        with self._mutate_group(self._consumer_group(name, may_upgrade=is_joining)) as group:
             reply = group.heartbeat(request, self._loop.time(), self._spare_bytes_of(owner))
             group.set_owner(owner)
         return reply
@@ -194,12 +213,13 @@ class GroupCoordinator:
             return group.leave(identity, self._loop.time())
 
     def consumer_member(self, name: str, member_id: str) -> Member | None:
-        """Return a member of the consumer protocol. Raises Rejected if the group is classic."""
-        return self._consumer_group(name).member(member_id)
+        """Return a member of the consumer protocol, or None if it is unknown."""
+        group = self._group(name)
+        return group.member(member_id) if isinstance(group, MixedGroup) else None
 
     def check_commit(self, name: str, identity: Identity, *, has_member_epoch: bool) -> None:
         """Raise Rejected unless the sender may commit offsets now."""
-        if isinstance(group := self._group(name), ConsumerGroup):
+        if isinstance(group := self._group(name), MixedGroup):
             group.check_commit(identity, has_member_epoch=has_member_epoch)
         else:
             group.check_commit(identity, self._loop.time())
@@ -218,12 +238,12 @@ class GroupCoordinator:
 
     def check_fetch(self, name: str, identity: Identity) -> None:
         """Raise Rejected if a stale member of the consumer protocol fetches offsets."""
-        if isinstance(group := self._group(name), ConsumerGroup):
+        if isinstance(group := self._group(name), MixedGroup):
             group.check_epoch(identity)
 
     def is_topic_recreated(self, name: str, member_id: str, topic: str, topic_id: int) -> bool:
         """Return True if a member's assignment is for an earlier topic with this name."""
-        if isinstance(group := self._group(name), ConsumerGroup):
+        if isinstance(group := self._group(name), MixedGroup):
             return group.is_topic_recreated(member_id, topic, topic_id)
         return group.is_topic_recreated(topic, topic_id)
 
@@ -266,9 +286,7 @@ class GroupCoordinator:
             active.timer.cancel()
         self._update_memory_usage(active, 0)
         active.end_pending_save()
-        if isinstance(active.group, ClassicGroup):
-            for waiter in active.group.waiters():
-                _resolve(waiter, Reply(ErrorCode.not_coordinator))
+        _reject_waiters(active.group, ErrorCode.not_coordinator)
 
     def active_group(self, name: str) -> _Group | None:
         """Return a group's state machine, or None if it is inactive."""
@@ -282,41 +300,45 @@ class GroupCoordinator:
     def _restore_group(self, stored: Membership) -> _Group:
         now_s = self._loop.time()
         if stored.group_type == "consumer":
-            return ConsumerGroup(stored, now_s, self._look_up)
-        return ClassicGroup(stored, now_s, lambda: str(uuid.uuid4()), self._look_up)
+            return MixedGroup(stored, now_s, _random_id, self._look_up)
+        return ClassicGroup(stored, now_s, _random_id, self._look_up)
 
-    def _classic_group(self, name: str, code: ErrorCode = ErrorCode.unknown_member_id) -> _Classic:
-        group = self._group_with_type(name, "classic", code)
-        assert isinstance(group, ClassicGroup)
-        return group
-
-    def _consumer_group(self, name: str) -> ConsumerGroup:
-        # librdkafka 2.12 would silently retry Kafka's code for this case, GROUP_ID_NOT_FOUND.
-        group = self._group_with_type(name, "consumer", ErrorCode.invalid_request)
-        assert isinstance(group, ConsumerGroup)
-        return group
-
-    def _group_with_type(self, name: str, group_type: GroupType, code: ErrorCode) -> _Group:
-        """Return a group with the given protocol. Only an empty group can change its protocol."""
+    def _group_for_classic_member(self, name: str) -> _Group:
+        """Return the group that a classic member joins. An empty one becomes classic."""
         group = self._group(name)
-        if isinstance(group, ConsumerGroup) == (group_type == "consumer"):
+        if isinstance(group, ClassicGroup) or group.members_count:
             return group
-        if group.members_count:
-            other_type = "classic" if group_type == "consumer" else "consumer"
-            reason = (
-                f"consumer group {name[:64]!r} has members with group.protocol="
-                f"{other_type}; stop them all before starting one with "
-                f"group.protocol={group_type}"
-            )
-            raise Rejected(code, reason)
-        return self._restore_group(
-            replace(group.snapshot().without_members(), group_type=group_type)
-        )
+        emptied = group.snapshot().without_members()
+        return self._restore_group(replace(emptied, group_type="classic"))
+
+    def _consumer_group(self, name: str, *, may_upgrade: bool = False) -> MixedGroup:
+        """Return a group with the consumer protocol. A conversion takes effect once it is stored."""
+        if isinstance(group := self._group(name), MixedGroup):
+            return group
+        if not group.members_count:
+            converted = replace(group.snapshot().without_members(), group_type="consumer")
+        elif may_upgrade:
+            # librdkafka 2.12 would silently retry Kafka's code for this case, GROUP_ID_NOT_FOUND.
+            self._require_migration(name, ErrorCode.invalid_request)
+            converted = upgrade(group.snapshot(), self._look_up)
+        else:
+            raise Rejected(ErrorCode.unknown_member_id, "the member is not in the group; rejoin")
+        return MixedGroup(converted, self._loop.time(), _random_id, self._look_up)
+
+    def _require_migration(self, name: str, code: ErrorCode) -> None:
+        if not self._node.view.cluster.supports(Feature.GROUP_MIGRATION):
+            what = f"changing the group.protocol of the running group {name[:64]!r}"
+            raise Rejected(code, describe_requirement(Feature.GROUP_MIGRATION, what))
 
     @contextmanager
     def _mutate_group(self, group: _G) -> Iterator[_G]:
         """Yield a group, then store it and send its replies. A rejection leaves no state."""
         yield group
+        self._commit_group(group)
+
+    def _commit_group(self, group: _Group) -> None:
+        if isinstance(group, MixedGroup) and group.can_downgrade:
+            group = self._restore_group(downgrade(group.snapshot()))
         active = self._activate_group(group)
         if group.is_dirty and self._may_defer_save(active):
             active.pending_save = active.pending_save or asyncio.Event()
@@ -343,7 +365,7 @@ class GroupCoordinator:
 
     def _save(self, active: _Active) -> None:
         group, started_s = active.group, time.thread_time()
-        if isinstance(group, ConsumerGroup):
+        if isinstance(group, MixedGroup):
             group.update_targets(self._loop.time())
         snapshot = group.snapshot()
         self._store.save(snapshot)
@@ -359,7 +381,10 @@ class GroupCoordinator:
     def _activate_group(self, group: _Group) -> _Active:
         """Register a group as active, and account for its memory."""
         active = self._active.setdefault(group.name, _Active(group))
-        active.group = group
+        if active.group is not group:
+            # The group has changed its protocol.
+            _reject_waiters(active.group, ErrorCode.rebalance_in_progress)
+            active.group = group
         self._update_memory_usage(active, group.size_bytes)
         return active
 
@@ -427,10 +452,22 @@ class GroupCoordinator:
         if reply.error == ErrorCode.none:
             # If the slot was lost before this task resumed, the wait would not cover its records.
             self.require_serving(name)
-            await self.wait_durable()
+            # A classic group replies only after its snapshot.
+            is_mixed = isinstance(self.active_group(name), MixedGroup)
+            await (self.wait_saved(name) if is_mixed else self.wait_durable())
             # A repeated request gets the stored assignment and writes nothing.
             await self.require_current(name, time.monotonic() - KAFKA_HEARTBEAT_LEASE_S)
         return reply
+
+
+def _random_id() -> str:
+    return str(uuid.uuid4())
+
+
+def _reject_waiters(group: _Group, code: ErrorCode) -> None:
+    if isinstance(group, ClassicGroup):
+        for waiter in group.waiters():
+            _resolve(waiter, Reply(code))
 
 
 def _resolve(waiter: asyncio.Future[Reply], reply: Reply) -> None:

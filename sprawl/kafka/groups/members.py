@@ -64,3 +64,27 @@ def check_topics_count(topics: Collection[str]) -> None:
     if len(topics) > limits.SUBSCRIPTION_TOPICS_MAX:
         reason = f"a group can subscribe to at most {limits.SUBSCRIPTION_TOPICS_MAX} topics"
         raise Rejected(ErrorCode.policy_violation, reason)
+
+
+def check_partitions_count(metadata: Mapping[str, TopicMetadata]) -> None:
+    """Raise Rejected if the coordinator would have to assign too many partitions."""
+    if (count := partitions_count(metadata)) > (count_max := limits.GROUP_PARTITIONS_MAX):
+        reason = f"the group's topics have {count} partitions, but the limit is {count_max}"
+        raise Rejected(ErrorCode.policy_violation, reason)
+
+
+def partitions_count(metadata: Mapping[str, TopicMetadata]) -> int:
+    """Return the number of partitions in all topics."""
+    return sum(topic.partitions_count for topic in metadata.values())
+
+
+def check_session_timeout(member: Member) -> None:
+    """Raise Rejected if a classic member's session timeout is out of range."""
+    if not limits.GROUP_SESSION_S_MIN <= member.session_timeout_s <= limits.GROUP_SESSION_S_MAX:
+        raise Rejected(ErrorCode.invalid_session_timeout)
+
+
+def new_member_id(member: Member, unique_suffix: str) -> str:
+    """Return the id for a classic member that joins without one."""
+    prefix = (member.instance_id or member.client_id)[: limits.GROUP_NAME_LENGTH_MAX]
+    return f"{prefix}-{unique_suffix}"

@@ -60,7 +60,7 @@ def test_lifecycle(node, client, version):
     assert not client.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code
 
 
-def test_only_an_empty_group_changes_its_protocol(node, client):
+def test_a_group_with_another_protocol_type_must_be_empty_to_change_its_protocol(node, client):
     topic, name = node.topic(), client.fields["group_id"]
     assert not client.join_consumer(topic, instance_id="i").error_code
     static = {"member_id": "", "group_instance_id": "i"}
@@ -72,7 +72,7 @@ def test_only_an_empty_group_changes_its_protocol(node, client):
     assert not client.ask(api.JOIN, **static).error_code
     rejected = client.join_consumer(topic)
     assert rejected.error_code == ErrorCode.invalid_request
-    assert "has members with group.protocol=classic" in rejected.error_message
+    assert "its members have the protocol type 'custom'" in rejected.error_message
     (group,) = client.ask(api.CONSUMER_DESCRIBE, group_ids=[name]).groups
     assert group.error_code == ErrorCode.group_id_not_found
     assert not client.ask(api.LEAVE, members=[static]).members[0].error_code
