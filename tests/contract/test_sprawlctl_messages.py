@@ -10,6 +10,7 @@ import pytest
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.sync import Client
+from sprawl.limits import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
 from tests.support.programs.in_process_ctl import sprawlctl
 from tests.support.programs.terminal import sprawlctl_on_terminal
 
@@ -51,6 +52,25 @@ def test_the_output_of_sub_can_be_published_again(ctl, client, topic):
     assert contents(client, f"{topic}.copy") == contents(client, topic)
     assert len(contents(client, topic)) == 5
     assert "use --ndjson" in ctl("pub", f"{topic}.lines", "--lines", stdin=printed).err
+
+
+@pytest.mark.long
+def test_the_largest_payload_is_copied_although_json_escapes_each_byte(ctl, client, topic):
+    client.publish(topic, bytes(PAYLOAD_BYTES_MAX), key=bytes(KEY_BYTES_MAX))
+    printed = ctl("sub", topic, "--from", "earliest", "-e", "-o", "ndjson").out.encode()
+    done = ctl("pub", f"{topic}.copy", "--ndjson", stdin=printed)
+    assert (done.status, done.err) == (0, "")
+    assert contents(client, f"{topic}.copy") == contents(client, topic)
+
+
+def test_json_with_half_of_a_surrogate_pair_is_published_unchanged(ctl, client, topic):
+    event = rb'{"id":"\ud83d\ude00\\ud83d","cut":"\uD83D","\ude00":1}'
+    assert ctl("pub", topic, "--lines", "--key-field=id", stdin=event).status == 0
+    lines = b'{"key":"k","json":%b}\n' % event + rb'{"payload":"\ud83d"}'
+    done = ctl("pub", topic, "--ndjson", stdin=lines)
+    assert done.status == 1 and "line 2 was not published: a string has half" in done.err
+    stored = [one[:2] for one in contents(client, topic)]
+    assert stored == [("\U0001f600\\ud83d".encode(), event), (b"k", event)]
 
 
 def test_lines_override_options_and_invalid_ones_are_skipped(ctl, client, topic):

@@ -9,7 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from sprawl.cli.ctl.common import output
-from sprawl.cli.ctl.messages.message_json import is_printed_message, parse_message
+from sprawl.cli.ctl.messages.message_json import (
+    is_printed_message,
+    mask_lone_surrogates,
+    parse_message,
+)
 from sprawl.client import Outgoing
 from sprawl.errors import InvalidRequest, TooLarge
 from sprawl.limits import BODY_BYTES_MAX, PAYLOAD_BYTES_MAX
@@ -109,7 +113,8 @@ class _JsonLineParser(LineParser):
 class MessageObjectParser(_JsonLineParser):
     """Parses each line as a message object, whose fields override the template."""
 
-    line_bytes_max = BODY_BYTES_MAX  # Escapes make an object larger than its payload.
+    # JSON writes a control character as six bytes, such as `\u0000`.
+    line_bytes_max = 6 * PAYLOAD_BYTES_MAX + BODY_BYTES_MAX
     _expired_count = 0
 
     def finish(self) -> None:
@@ -142,7 +147,7 @@ class KeyedEventParser(_JsonLineParser):
     def _parse_object(self, line: bytes) -> Outgoing:
         try:
             line.decode()  # The decoder does not validate the fields that it skips.
-            raw = self._find_field(line)
+            raw = self._find_field(mask_lone_surrogates(line))
             # A number keeps its spelling, so that a long id is not rounded.
             key = msgspec.json.decode(raw) if raw.startswith(b'"') else raw
         except UnicodeDecodeError:

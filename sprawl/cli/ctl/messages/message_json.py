@@ -21,6 +21,11 @@ _BATCH_START_REGEX: Final = re.compile(
     rb'\s*(\{\s*"messages"\s*:\s*)?\[\s*\{\s*"(payload|json|base64|(?(1)(key|headers)|(?!)))"'
 )
 _SECOND_OBJECT_LINE_REGEX: Final = re.compile(rb"\s*\{[^\r\n]*\}[ \t]*[\r\n]\s*\{")
+# A surrogate pair, a lone surrogate, or the start of any other escape.
+_ESCAPE_REGEX: Final = re.compile(
+    rb"\\ud[89ab][0-9a-f]{2}\\ud[c-f][0-9a-f]{2}|(\\ud[89a-f][0-9a-f]{2})|\\.", re.IGNORECASE
+)
+_SURROGATE_START_REGEX: Final = re.compile(rb"\\u[dD][89a-fA-F]")
 
 
 def message_row(message: Message) -> dict[str, object]:
@@ -118,10 +123,13 @@ def parse_message(line: bytes, defaults: Outgoing) -> Outgoing | None:
     Raises:
         InvalidRequest: The line is not a valid message object.
     """
+    masked = mask_lone_surrogates(line)
     try:
-        fields = _DECODER.decode(line)
+        fields = _DECODER.decode(masked)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _invalid(str(error)) from None
+    if masked != line:
+        fields.json = msgspec.Raw(_unmask_json(line, masked, bytes(fields.json)))
     assigned = [
         name for name in _ASSIGNED_FIELDS if not isinstance(getattr(fields, name), UnsetType)
     ]
@@ -146,6 +154,27 @@ def parse_message(line: bytes, defaults: Outgoing) -> Outgoing | None:
         ttl_s=ttl_s,
         idempotency_key=fields.idempotency_key,
     )
+
+
+def mask_lone_surrogates(line: bytes) -> bytes:
+    """Replace each escaped half of a surrogate pair with an escape of the same length.
+
+    JSON allows them, and JavaScript writes one when it cuts a string. The decoder rejects them.
+    """
+    if not _SURROGATE_START_REGEX.search(line):
+        return line
+    return _ESCAPE_REGEX.sub(lambda found: rb"\ufffd" if found[1] else found[0], line)
+
+
+def _unmask_json(line: bytes, masked: bytes, value: bytes) -> bytes:
+    """Return the original text of the ``json`` field, which must have all lone surrogates."""
+    start = masked.find(value) if value else -1
+    while start >= 0:
+        end = start + len(value)
+        if line[:start] == masked[:start] and line[end:] == masked[end:]:
+            return line[start:end]
+        start = masked.find(value, end)
+    raise _invalid("a string has half of a surrogate pair, which UTF-8 cannot encode; use base64")
 
 
 def _value_of(fields: _MessageObject) -> bytes | str | None:
