@@ -21,6 +21,7 @@ from sprawl.kafka.admin.group_configs import (
     group_overrides,
     require_group_admin,
 )
+from sprawl.kafka.admin.hint_warnings import warn_about_hints
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.topic_configs import supported_settings
 from sprawl.kafka.admin.topic_defaults import settings_with_defaults, split_configs
@@ -169,6 +170,7 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
         changes[change.name] = _new_value(change, overrides)
     settings = settings_with_defaults(call, overrides, changes)
     await topic.put("update", supported_settings(call, settings))
+    warn_about_hints(call, resource.resource_name, changes)
 
 
 async def _alter_group(call: Call, resource: Any, *, is_incremental: bool) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from sprawl.broker.pacing import paced
 from sprawl.kafka.admin.cluster_access import cluster_denial
+from sprawl.kafka.admin.hint_warnings import warn_about_factor
 from sprawl.kafka.admin.placement import replicas_count
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.api import Call, Fields
@@ -174,6 +175,7 @@ def _new_factor(call: Call, assignments: Sequence[Any], placed: Sequence[Fields]
 async def _store_factor(call: Call, name: str, factor: int) -> None:
     topic = TopicClient(call, name, is_authorized=True)
     await topic.put("update", {"kafka": {"hints": factor_hints(factor)}})
+    warn_about_factor(call, name, factor)
 
 
 async def list_partition_reassignments(call: Call) -> Fields:

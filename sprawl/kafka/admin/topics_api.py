@@ -13,6 +13,7 @@ from sprawl.broker.pacing import paced
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.kafka.admin.config_definitions import parse_config
 from sprawl.kafka.admin.config_entries import topic_entries
+from sprawl.kafka.admin.hint_warnings import warn_about_factor, warn_about_hints
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.topic_configs import supported_settings
@@ -188,6 +189,8 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     topic_id = await topic.put(
         "create", settings | {"partitions": partitions, "partitioner": "murmur2"}
     )
+    warn_about_hints(call, request.name, configs)
+    warn_about_factor(call, request.name, factor)
     created: Fields = {"topic_id": topic_id and topic_uuid(topic_id)}
     if not rights.may_use_topic(call.principal, request.name, Operation.DESCRIBE_CONFIGS):
         return created | {"topic_config_error_code": ErrorCode.topic_authorization_failed}

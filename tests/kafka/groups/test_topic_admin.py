@@ -18,7 +18,7 @@ from sprawl.kafka.admin.config_definitions import DEFINITIONS
 from sprawl.kafka.admin.topic_configs import settings_during_upgrade, to_settings
 from sprawl.kafka.rejection import Rejected
 from tests.kafka.groups.client import CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, Client
-from tests.support.kafka.deployment import deploy, error_name, result, unique
+from tests.support.kafka.deployment import deploy, error_name, eventually, result, unique
 
 
 def overrides(admin, topic):
@@ -196,3 +196,16 @@ def test_topic_changes_wait_for_a_failover(tmp_path):
         topics = [{"topic_id": one.topic_id} for one in client.metadata(version=12).topics]
         responses = client.ask(DELETE_TOPICS, topics=topics).responses
         assert [one.error_message for one in responses] == [None] * 16
+
+
+def test_settings_without_an_effect_are_logged(sprawl):
+    admin, config = sprawl.admin(), {"compression.type": "zstd", "local.retention.ms": "-2"}
+    checked = NewTopic(unique("t"), 1, config=config)
+    result(admin.create_topics([checked], validate_only=True))
+    topic = sprawl.topic(replication_factor=1, config=config)
+    alter(admin, topic, "SET", "flush.ms", "5")
+    eventually(lambda: any(f"{topic}: flush.ms=5 has no" in node.log for node in sprawl.nodes))
+    log = "".join(node.log for node in sprawl.nodes)
+    assert f"{topic}: compression.type=zstd has no effect" in log
+    assert f"{topic}: local.retention" not in log and checked.topic not in log
+    assert (f"{topic}: replication factor 1 is only" in log) == (len(sprawl.nodes) > 1)
