@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.support.kafka.deployment import deploy
+from tests.support.kafka.deployment import deploy, wait_for_balance
 from tests.support.kafka.nodes import connect
 from tests.support.kafka.wire import FETCH, batch, fetch_request
 from tests.support.nodes.cluster import until_all_vote
@@ -56,6 +56,8 @@ def responses_after_pause(node, during_pause, *requests):
 def nodes(tmp_path):
     with deploy(tmp_path, 3) as deployment:
         until_all_vote(deployment.nodes)
+        # Otherwise the node that a test has found can hand over its slot before the pause.
+        wait_for_balance(deployment)
         deployment.publish("t", ["x"])
         yield set(deployment.nodes)
 
@@ -90,10 +92,12 @@ def test_a_stale_coordinator_rejects_heartbeats_and_offset_fetches(nodes):
     def commit(wire):
         return wire.call(OFFSET_COMMIT, 5, fields).topics[0].partitions[0]
 
-    responses = responses_after_pause(
+    heartbeat, fetched = responses_after_pause(
         coordinator,
         lambda: accepting_node(nodes - {coordinator}, commit),
         (HEARTBEAT, 1, fields),
         (OFFSET_FETCH, 5, fields),
     )
-    assert [one.error_code for one in responses] == [ErrorCode.not_coordinator] * 2
+    # The preferred leader can coordinate the group again before it responds, with the new offset.
+    leads_again = not fetched.error_code and fetched.topics[0].partitions[0].committed_offset == 2
+    assert leads_again or heartbeat.error_code == fetched.error_code == ErrorCode.not_coordinator
