@@ -20,6 +20,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.groups.monitor import GroupMonitor
+from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.idempotency.key_checks import KeyChecks
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
 from sprawl.broker.mirrors.status import MirrorMonitor
@@ -186,6 +187,7 @@ class BrokerServices(ABC):
         self.group_monitor: Final = GroupMonitor(
             engine=engine,
             partitions=partitions,
+            start_offsets=StartOffsets(partitions),
             times=self.time_lookup,
             subscription_names=self.delivery.table.by_name,
             now_ns=view.now_ns,

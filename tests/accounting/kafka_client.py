@@ -10,13 +10,15 @@ from typing import Any
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
+from sprawl.delivery.groups.consumer_protocol import assigned_partitions
 from sprawl.kafka.errors import ErrorCode
 from tests.accounting.context import Context
 from tests.accounting.model import Message, Topic, Violation
 from tests.support.kafka import wire
 from tests.support.kafka.nodes import connect
 
-_COMMIT, _FETCH_OFFSETS, _FIND, _JOIN, _, _LEAVE, _SYNC = range(8, 15)
+_COMMIT, _FETCH_OFFSETS, _FIND, _JOIN, _HEARTBEAT, _LEAVE, _SYNC = range(8, 15)
+_CONSUMER_HEARTBEAT = 68
 _INIT, _ADD_PARTITIONS, _ADD_OFFSETS, _END, _COMMIT_IN_TRANSACTION = 22, 24, 25, 26, 28
 _TIMEOUT = timedelta(minutes=10)
 _RETRIABLE = {
@@ -55,6 +57,8 @@ class KafkaClient:
         self._sequences = Counter[tuple[str, int]]()
         self._member: dict[str, object] = {}
         self._preferred_node = ""
+        self.assigned: set[int] = set()
+        """The partitions that the group has assigned to this member."""
 
     def init_producer(self) -> None:
         if self._transactional_id:
@@ -137,9 +141,31 @@ class KafkaClient:
                 "group_instance_id": self._context.step_id,
             }
             # A group is stored once it is stable.
-            return not self._call(_SYNC, 3, {"group_id": topic.group}, restarts).error_code
+            synced = self._call(_SYNC, 3, {"group_id": topic.group}, restarts)
+            partitions = assigned_partitions(synced.assignment, {topic.name: topic.partition_count})
+            self.assigned = {number for _, number in partitions}
+            return not synced.error_code
 
         self._context.wait_until(f"a member joins {topic.group}", is_joined)
+
+    def must_rejoin(self, topic: Topic) -> bool:
+        """Send a classic heartbeat, and return whether it fails."""
+        # A retry can arrive after the member's rebalance timeout.
+        expected = {ErrorCode.rebalance_in_progress, ErrorCode.unknown_member_id}
+        return bool(self._call(_HEARTBEAT, 3, {"group_id": topic.group}, expected).error_code)
+
+    def join_with_consumer_protocol(self, topic: Topic) -> None:
+        """Join or rejoin with ``group.protocol=consumer``, which gives up all partitions."""
+        self._member = {"member_id": f"{self._context.step_id}-consumer"}
+        fields = {
+            "group_id": topic.group,
+            "member_epoch": 0,
+            "rebalance_timeout": _TIMEOUT,
+            "subscribed_topic_names": [topic.name],
+            "topic_partitions": [],
+        }
+        topics = self._call(_CONSUMER_HEARTBEAT, 1, fields).assignment.topic_partitions
+        self.assigned = {number for one in topics for number in one.partitions}
 
     def leave_group(self, topic: Topic) -> None:
         fields = {"group_id": topic.group, "members": [self._member]}

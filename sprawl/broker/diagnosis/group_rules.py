@@ -14,13 +14,20 @@ from sprawl.broker.diagnosis.findings import finding, format_duration, format_me
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.limits import DIAGNOSIS_STALL_S, GROUP_ABANDONED_S, LOSS_WARNING_S
 
+_NO_COMMITS_ACTION: Final = (
+    "Check whether the consumer fails on the first record, omits the commit, or skipped the "
+    "messages with auto.offset.reset=latest."
+)
+
 
 class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
-    """A partition in which a group's committed offset is not the end offset.
+    """A partition in which a group's position is not the end offset.
 
     - ``lag_s``: the age of the first record from that offset on.
     - ``idle_s``: the time since the group last used the topic, or 0 while a member subscribes to it.
     - ``stalled_s``: how long an active group has stayed at this offset although records follow.
+    - ``is_committed``: False if ``offset`` is only where the members are assumed to have started.
+    - ``precedes_gap``: whether a restore or a crash has skipped later offsets.
     - ``removed``: the offsets from the committed one to the log start offset.
     - ``delays_removal``: whether the topic has acknowledged retention, which waits for the group.
     """
@@ -32,6 +39,8 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
     lag_s: float
     idle_s: float = 0
     stalled_s: float = 0
+    is_committed: bool = True
+    precedes_gap: bool = False
     removed: int = 0
     is_past_end: bool = False
     retention_s: float = inf
@@ -51,8 +60,8 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
 class GroupObservation(Struct, frozen=True):
     """The state of a group.
 
-    - ``uncommitted_s``: how long it has had members and records, but no offset.
-    - ``has_new_records``: whether some of those records were appended after the last rebalance.
+    - ``uncommitted_partitions``: those without a commit, whose records all precede the members.
+    - ``uncommitted_s``: how long it has had such partitions.
     - ``may_see_retention``: whether the caller may see times that reveal a topic's retention.
     - ``stall_threshold_s``: the time without progress that is abnormal for this group.
     """
@@ -62,9 +71,15 @@ class GroupObservation(Struct, frozen=True):
     has_members: bool = True
     is_rebalancing: bool = False
     uncommitted_s: float = 0
-    has_new_records: bool = False
+    uncommitted_partitions: Sequence[tuple[str, int]] = ()
+    has_offsets: bool = True
     may_see_retention: bool = True
     stall_threshold_s: float = DIAGNOSIS_STALL_S
+
+    @property
+    def stalled(self) -> list[PartitionLag]:
+        """The partitions that have not advanced for longer than is normal."""
+        return [one for one in self.partitions if one.stalled_s >= self.stall_threshold_s]
 
     def command(self, verb: str) -> str:
         """Return a ``sprawlctl group`` command that is safe to paste into a shell."""
@@ -97,7 +112,7 @@ def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
         return None
     first = max(idle, key=lambda one: (not one.is_abandoned, one.lag_s))
     lag = sum(one.lag for one in idle if one.topic == first.topic)
-    loss = _messages_lost(seen) or _loss_imminent(seen)
+    loss = _messages_lost(seen) or _loss_imminent(seen) or _offset_gap(seen)
     kept = " Acknowledged retention keeps them for this group." if first.delays_removal else ""
     return finding(
         "no_consumer",
@@ -110,25 +125,26 @@ def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _rebalance_stuck(seen: GroupObservation) -> Diagnosis | None:
-    stalled_s = max((one.stalled_s for one in seen.partitions), default=seen.uncommitted_s)
+    default_s = 0 if seen.has_offsets else seen.uncommitted_s
+    stalled_s = max((one.stalled_s for one in seen.partitions), default=default_s)
     if not seen.is_rebalancing or stalled_s < seen.stall_threshold_s:
         return None
     return finding(
         "rebalance_stuck",
         f"The group is rebalancing, and a partition has not advanced for {format_duration(stalled_s)}.",
-        f"Look for a member that restarts or exceeds max.poll.interval.ms with: {seen.command('show')}",
+        "Look for a member that restarts or exceeds max.poll.interval.ms.",
         warns=True,
     )
 
 
 def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
-    if not (stalled := [one for one in seen.partitions if one.stalled_s >= seen.stall_threshold_s]):
+    if not (stalled := [one for one in seen.stalled if one.is_committed]):
         return None
     first = max(stalled, key=lambda one: one.stalled_s)
     total = f" In all, {len(stalled):,} partitions are stalled." if len(stalled) > 1 else ""
     action = (
-        "Check whether the consumer hangs, fails on a record or omits the commit; "
-        f"find it with: {seen.command('show')}"
+        "Check whether the member that has this partition hangs, fails on a record or omits the "
+        "commit."
         if seen.has_members
         else "The group has no members. Check the consumer that assigns this partition itself or, "
         "for a mirror topic, the consumer on the source."
@@ -143,15 +159,30 @@ def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _no_commits(seen: GroupObservation) -> Diagnosis | None:
-    if seen.uncommitted_s < seen.stall_threshold_s:
+    if not (stalled := [one for one in seen.stalled if not one.is_committed]):
         return None
+    first = max(stalled, key=lambda one: one.stalled_s)
+    total = f" In all, {len(stalled):,} partitions have no commit." if len(stalled) > 1 else ""
     return finding(
         "no_commits",
-        f"The members have committed no offset for {format_duration(seen.uncommitted_s)}, "
-        "although their topics have messages.",
-        "Check whether they hang, omit the commit, or skipped the messages with auto.offset.reset=latest.",
+        f"The members have committed no offset in {first.label} for "
+        f"{format_duration(first.stalled_s)}, with {format_messages(first.lag)} waiting.{total}",
+        _NO_COMMITS_ACTION,
+        warns=True,
+    )
+
+
+def _old_records_uncommitted(seen: GroupObservation) -> Diagnosis | None:
+    if seen.uncommitted_s < seen.stall_threshold_s or not seen.uncommitted_partitions:
+        return None
+    topic, number = seen.uncommitted_partitions[0]
+    return finding(
+        "no_commits",
+        f"The members have committed no offset in partition {number} of topic {topic} for "
+        f"{format_duration(seen.uncommitted_s)}. Its messages are older than the members.",
+        _NO_COMMITS_ACTION,
         # A librdkafka consumer that starts at the end commits nothing until a record arrives.
-        warns=seen.has_new_records,
+        warns=False,
     )
 
 
@@ -166,6 +197,18 @@ def _messages_lost(seen: GroupObservation) -> Diagnosis | None:
         "auto.offset.reset selects.",
         # A running consumer may have read them and be about to commit.
         warns=any(one.idle_s >= seen.stall_threshold_s and not one.is_abandoned for one in behind),
+    )
+
+
+def _offset_gap(seen: GroupObservation) -> Diagnosis | None:
+    if (first := next((one for one in seen.partitions if one.precedes_gap), None)) is None:
+        return None
+    return finding(
+        "offset_gap",
+        f"A restore or a crash has skipped offsets in {first.label}, after the committed offset "
+        f"{first.offset}. Its last messages before that may have been lost.",
+        "Consumers cross the gap without an error. Publish any missing messages again.",
+        warns=False,
     )
 
 
@@ -205,4 +248,6 @@ _RULES: Final = (
     _messages_lost,
     _loss_imminent,
     _consumer_lagging,
+    _offset_gap,
+    _old_records_uncommitted,
 )

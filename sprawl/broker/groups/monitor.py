@@ -15,6 +15,7 @@ from sprawl.broker.diagnosis.group_rules import GroupObservation, PartitionLag, 
 from sprawl.broker.engine import Engine
 from sprawl.broker.groups.commit_history import CommitHistory
 from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, fetch_bounds
+from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.lookup import Query, TimeLookup
@@ -28,12 +29,12 @@ from sprawl.security.principal import Principal
 _CACHED_TIMES_MAX: Final = 50_000
 _LOOKUPS_MAX: Final = 2_000
 
-_Stalls = dict[Query | str, int]
-"""When a group was first seen at each of its lagging positions, or in a named state without any."""
+_Stalls = dict[Query | None, int]
+"""When a group was first seen at each lagging position or, for None, with records but no position."""
 
 
 class GroupStatus(NamedTuple):
-    """A measured group. ``lag`` and ``lag_s`` are None without a commit or a reachable leader."""
+    """A measured group. ``lag`` and ``lag_s`` are None without a position or a reachable leader."""
 
     report: GroupReport
     bounds: Bounds
@@ -48,6 +49,7 @@ class _Position(NamedTuple):
     offset: int
     lag: int
     bounds: PartitionBounds
+    is_committed: bool
 
     @property
     def query(self) -> Query:
@@ -60,6 +62,7 @@ class GroupMonitor:
 
     engine: Engine
     partitions: Partitions | None
+    start_offsets: StartOffsets
     times: TimeLookup
     subscription_names: Container[str]
     now_ns: Callable[[], int]
@@ -79,7 +82,11 @@ class GroupMonitor:
         reads_log: bool = True,
     ) -> list[GroupStatus]:
         """Measure groups. Where an append time is neither cached nor read, ``lag_s`` is a lower bound."""
-        bounds = await fetch_bounds(self.engine, self.partitions, reports)
+        starts = self.start_offsets
+        estimated = [starts.apply(one) async for one in paced(reports)]
+        bounds = await fetch_bounds(self.engine, self.partitions, estimated)
+        await starts.update(reports, bounds, self.now_ns(), reads_log=reads_log)
+        reports = [starts.apply(one, bounds) async for one in paced(reports)]
         positions = [list(_lagging_positions(one, bounds)) async for one in paced(reports)]
         if reads_log:
             await self._load_append_times(positions)
@@ -96,11 +103,17 @@ class GroupMonitor:
 
     async def prune(self, exists: Callable[[str], bool]) -> None:
         """Drop the state of the groups that were deleted or have moved."""
-        async for name in paced(list({*self._stalls, *self._histories, *self.stuck})):
+        names = {*self._stalls, *self._histories, *self.stuck, *self.start_offsets.names}
+        async for name in paced(names):
             if not exists(name):
-                self._histories.pop(name, None)
-                self._stalls.pop(name, None)
-                self.stuck.discard(name)
+                self.forget(name)
+
+    def forget(self, name: str) -> None:
+        """Drop the state of one group."""
+        self._histories.pop(name, None)
+        self._stalls.pop(name, None)
+        self.stuck.discard(name)
+        self.start_offsets.forget(name)
 
     def _append_time(self, position: _Position) -> int | None:
         append_ns, end = self._append_times.get(position.query, (0, -1))
@@ -136,7 +149,7 @@ class GroupMonitor:
         if diagnosis is not None and self._is_consumed_elsewhere(report):
             diagnosis = None
         # An unreachable leader must not look like progress.
-        if all(one.topic in bounds for one in report.partitions):
+        if report.is_reachable(bounds):
             if stalls:
                 self._stalls[name] = stalls
             else:
@@ -166,13 +179,14 @@ class GroupMonitor:
             return round(max(0, now_ns - at_ns) / SECOND_NS, 3)
 
         def describe(position: _Position) -> PartitionLag:
-            topic, offset, lag, known = position
+            topic, offset, lag, known, is_committed = position
             append_ns, idle_s = self._append_time(position), age_s(used_ns[topic])
             lag, since_ns = 0 if append_ns == 0 else lag, now_ns
             if lag and idle_s < threshold_s:
                 since_ns = stalls[known.target, offset] = earlier.get(
                     (known.target, offset), now_ns
                 )
+            may_have_lost = is_committed and not known.retention.compacts
             return PartitionLag(
                 topic=topic,
                 partition=known.target.partition,
@@ -181,28 +195,24 @@ class GroupMonitor:
                 lag_s=age_s(append_ns or min(since_ns, known.newest_ns or now_ns)) if lag else 0.0,
                 idle_s=idle_s,
                 stalled_s=age_s(since_ns),
-                removed=0 if known.retention.compacts else max(0, known.start - offset),
+                is_committed=is_committed,
+                removed=max(0, known.start - offset) if may_have_lost else 0,
+                precedes_gap=is_committed and known.has_lost_tail_after(offset),
                 is_past_end=offset > known.end,
                 retention_s=known.retention.age_s or inf,
                 delays_removal=known.retention.is_acknowledged,
             )
 
-        # Members that were listed through the legacy API need not be running.
-        is_uncommitted = not used_ns and any(one.host is not None for one in report.members)
-        topics = report.subscribed_topics if is_uncommitted else ()
-        filled = [one for topic in topics for one in bounds.get(topic, ()) if one.records]
-        has_new_records = any((one.newest_ns or 0) > report.rebalanced_ns for one in filled)
-        # The first new record restarts the timer, so that the members have time to commit it.
-        state = "new_records" if has_new_records else "old_records"
-        if filled:
-            stalls[state] = earlier.get(state, now_ns)
+        if uncommitted := _partitions_without_position(report, bounds):
+            stalls[None] = earlier.get(None, now_ns)
         seen = GroupObservation(
             report.name,
             list(map(describe, positions)),
             has_members=bool(report.members),
             is_rebalancing=report.state == "rebalancing",
-            uncommitted_s=age_s(stalls.get(state, now_ns)),
-            has_new_records=has_new_records,
+            uncommitted_s=age_s(stalls.get(None, now_ns)),
+            uncommitted_partitions=uncommitted,
+            has_offsets=any(one.committed is not None for one in report.partitions),
             may_see_retention=rights.may_describe_configs(principal, used_ns),
             stall_threshold_s=threshold_s,
         )
@@ -225,17 +235,32 @@ class GroupMonitor:
 
 def _lagging_positions(report: GroupReport, bounds: Bounds) -> Iterator[_Position]:
     for one in report.partitions:
-        if one.committed is not None and one.end_offset(bounds) not in (None, one.committed.offset):
-            known = bounds[one.topic][one.partition]
-            yield _Position(one.topic, one.committed.offset, one.lag(bounds) or 0, known)
+        if one.position is not None and one.end_offset(bounds) not in (None, one.position):
+            known, is_committed = bounds[one.topic][one.partition], one.committed is not None
+            yield _Position(one.topic, one.position, one.lag(bounds) or 0, known, is_committed)
+
+
+def _partitions_without_position(report: GroupReport, bounds: Bounds) -> list[tuple[str, int]]:
+    """Return the subscribed partitions whose records the members may have skipped or be stuck on."""
+    if not report.has_kafka_members:
+        return []
+    counted = {(one.topic, one.partition) for one in report.partitions if one.position is not None}
+    return [
+        (topic, number)
+        for topic in sorted(report.subscribed_topics)
+        for number, known in enumerate(bounds.get(topic, ()))
+        if known.records and (topic, number) not in counted
+    ]
 
 
 def _last_use_by_topic(report: GroupReport, now_ns: int) -> dict[str, int]:
-    """Return when each topic with an offset last had a member or a commit."""
+    """Return when each topic with a position last had a member or a commit."""
     emptied_ns = 0 if report.members else report.rebalanced_ns
     used_ns: dict[str, int] = {}
     for one in report.partitions:
         if one.committed is not None:
             at_ns = now_ns if one.topic in report.subscribed_topics else one.committed.at_ns
             used_ns[one.topic] = max(used_ns.get(one.topic, emptied_ns), at_ns)
+        elif one.start_offset is not None and one.topic in report.subscribed_topics:
+            used_ns[one.topic] = now_ns
     return used_ns

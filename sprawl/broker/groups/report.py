@@ -38,6 +38,13 @@ class PartitionBounds(Struct, frozen=True):
     committed_counts: dict[int, int] | None = None
     """With transactions, the number of stable offsets that are not hidden, by a group's offset."""
 
+    def has_lost_tail_after(self, offset: int) -> bool:
+        """Return True if a restore or a crash has probably skipped offsets after ``offset``."""
+        offsets, empty = self.end - max(self.start, offset), self.end - self.start - self.records
+        is_gap = offsets > self.records and min(offsets, empty) >= _LOST_TAIL_OFFSETS
+        # Compaction and acknowledged retention leave gaps too.
+        return is_gap and not (self.retention.compacts or self.retention.is_acknowledged)
+
 
 Bounds = Mapping[str, Sequence[PartitionBounds]]
 """The partitions of the reachable topics."""
@@ -60,6 +67,13 @@ class PartitionReport(Struct, frozen=True):
     partition: int
     member_id: str | None
     committed: Committed | None
+    start_offset: int | None = None
+    """Where the members are assumed to have started, if there is no commit."""
+
+    @property
+    def position(self) -> int | None:
+        """The offset from which lag is counted."""
+        return self.start_offset if self.committed is None else self.committed.offset
 
     def end_offset(self, bounds: Bounds) -> int | None:
         """Return the partition's end offset, or None if it is unknown."""
@@ -67,10 +81,10 @@ class PartitionReport(Struct, frozen=True):
         return known[self.partition].end if self.partition < len(known) else None
 
     def lag(self, bounds: Bounds) -> int | None:
-        """Estimate the records from the committed offset on. None if either end is unknown."""
-        if self.committed is None or self.end_offset(bounds) is None:
+        """Estimate the records from ``position`` on. None if either end is unknown."""
+        if (offset := self.position) is None or self.end_offset(bounds) is None:
             return None
-        known, offset = bounds[self.topic][self.partition], self.committed.offset
+        known = bounds[self.topic][self.partition]
         offsets = max(0, known.end - max(known.start, offset))
         if known.committed_counts is not None:
             offsets = known.committed_counts.get(offset, offsets)
@@ -95,12 +109,22 @@ class GroupReport(Struct, frozen=True, kw_only=True):
     rebalanced_ns: int = 0
     """When its membership last changed, or 0 if that is unknown."""
 
+    @property
+    def has_kafka_members(self) -> bool:
+        """Whether consumers are running. The members that the legacy API lists need not be."""
+        return any(one.host is not None for one in self.members)
+
+    def is_reachable(self, bounds: Bounds) -> bool:
+        """Return True if the leaders of all the group's topics have responded."""
+        topics = {one.topic for one in self.partitions}.union(self.subscribed_topics)
+        return topics <= bounds.keys()
+
     def lag(self, bounds: Bounds) -> int | None:
-        """Sum the partitions' lag. None if nothing is committed or a leader is unreachable."""
-        committed = [one for one in self.partitions if one.committed is not None]
-        if not committed or any(one.topic not in bounds for one in committed):
+        """Sum the partitions' lag. None if none has a position, or a leader is unreachable."""
+        counted = [one for one in self.partitions if one.position is not None]
+        if not counted or any(one.topic not in bounds for one in counted):
             return None
-        return sum(one.lag(bounds) or 0 for one in committed)
+        return sum(one.lag(bounds) or 0 for one in counted)
 
 
 def report_group(groups: Groups, name: str) -> GroupReport:
@@ -172,12 +196,11 @@ async def fetch_bounds(
     positions: dict[str, set[tuple[int, int]]] = {}
     for one in (one for report in reports for one in report.partitions):
         of_topic = positions.setdefault(one.topic, set())
-        if one.committed is not None:
-            of_topic.add((one.partition, one.committed.offset))
+        if one.position is not None:
+            of_topic.add((one.partition, one.position))
     for report in reports:
-        if not report.partitions:
-            for name in report.subscribed_topics:
-                positions.setdefault(name, set())
+        for name in report.subscribed_topics:
+            positions.setdefault(name, set())
     names = iter(positions)
     bounds: dict[str, Sequence[PartitionBounds]] = {}
 

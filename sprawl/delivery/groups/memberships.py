@@ -58,7 +58,8 @@ class Member(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A group member.
 
     A classic member has ``protocols``, which maps its assignors to their metadata, preferred first,
-    and an ``assignment``. The fields from ``subscription`` on belong to the consumer protocol.
+    and an ``assignment``. The fields from ``subscription`` on belong to the consumer protocol. A
+    classic member of a consumer group has those instead of the ``assignment``.
     """
 
     member_id: str
@@ -189,8 +190,9 @@ class Memberships:
     def _active_group(self, name: str) -> ActiveGroup | None:
         return None if self._coordinator is None else self._coordinator.active_group(name)
 
-    def load(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the snapshots among the records of newly acquired slots."""
+    def load(self, found: Mapping[bytes, bytes]) -> list[str]:
+        """Load the snapshots in newly acquired slots, and return the groups that have members."""
+        running = []
         by_group: dict[bytes, list[bytes]] = {}
         for key in sorted(filter(is_membership, found)):
             by_group.setdefault(key[:-1], []).append(found[key])
@@ -208,6 +210,9 @@ class Memberships:
             )
             if self._coordinator is not None:
                 self._coordinator.load(stored)
+            if stored.members:
+                running.append(stored.name)
+        return running
 
     def unload(self, name: str) -> None:
         """Drop a group from memory."""

@@ -183,6 +183,7 @@ class Groups:
         """The number of offset history records that this node has written."""
         self.changes_count = 0
         """Increases whenever records are written or loaded."""
+        self._changed_names: dict[str, None] = {}
         self._records = records
         self._topic_lookup = topics
         self._now_ns = now_ns
@@ -242,7 +243,7 @@ class Groups:
                 self._slots_with_groups.add(slot_of_membership(key))
         self._slots_with_groups.update(map(slot_of_group, self.pending.load(found)))
         self._slots_with_groups.update(map(slot_of_group, self.configs.load(found)))
-        self.memberships.load(found)
+        self._changed_names.update(dict.fromkeys(self.memberships.load(found)))
 
     def give_up(self, slots: Collection[int]) -> None:
         """Unload the groups and offsets of slots that moved to another node."""
@@ -251,6 +252,7 @@ class Groups:
         self._slots_with_groups.difference_update(slots)
         for name in self.names():
             if slot_of_group(name) in slots:
+                self._changed_names[name] = None
                 self._groups.discard(name)
                 self._partition_counts.pop(name, None)
                 self.memberships.unload(name)
@@ -281,6 +283,15 @@ class Groups:
                 return
             yield name
             start = f"{name}\0"
+
+    def take_changed_names(self) -> Iterable[str]:
+        """Return the groups that were written, unloaded or loaded with members since the last call."""
+        names, self._changed_names = self._changed_names, {}
+        return names
+
+    def offsets_count(self, name: str) -> int:
+        """Return the number of partitions in which a group has an offset."""
+        return sum(map(len, self._committed_partitions.get(name, {}).values()))
 
     def exists(self, name: str) -> bool:
         """Return True if ``name`` is among ``names``."""
@@ -401,6 +412,7 @@ class Groups:
         """Atomically append records to a group's slot."""
         slot = slot_of_group(name)
         self._records.write_all(slot, records)
+        self._changed_names[name] = None
         self.changes_count += 1
         self._slots_with_groups.add(slot)
 

@@ -89,9 +89,10 @@ class GroupOffset(Struct, forbid_unknown_fields=True):
 
 
 class OffsetReset(Struct, forbid_unknown_fields=True):
-    """Either `offsets`, or a position `to`: `earliest`, `latest`, `offset:N`, `time:T` or `-10m`.
+    """One of `offsets`, `shift_by` and `to`: `earliest`, `latest`, `offset:N`, `time:T` or `-10m`.
 
     `to` applies to every topic in which the group has an offset, or to `topic` and its `partitions`.
+    `shift_by` is added to each committed offset there.
     """
 
     to: Annotated[str, Meta(max_length=128)] | UnsetType = UNSET
@@ -100,6 +101,7 @@ class OffsetReset(Struct, forbid_unknown_fields=True):
         Annotated[list[_Partition], Meta(min_length=1, max_length=PARTITIONS_MAX)] | UnsetType
     ) = UNSET
     offsets: Annotated[list[GroupOffset], Meta(min_length=1)] | UnsetType = UNSET
+    shift_by: Annotated[int, Meta(ge=-OFFSET_MAX, le=OFFSET_MAX)] | UnsetType = UNSET
 
 
 class OffsetChange(TypedDict):

@@ -41,10 +41,11 @@ _Partition = tuple[str, int]
 
 
 class _Position(NamedTuple):
-    """An offset, or a timestamp in milliseconds."""
+    """An offset, a timestamp in milliseconds, or a distance from the committed offset."""
 
     value: int
     is_time: bool = False
+    is_relative: bool = False
 
 
 async def reset(call: Call) -> Response:
@@ -86,12 +87,17 @@ def _select_positions(call: Call, request: OffsetReset) -> dict[_Partition, _Pos
     name, groups = call.path["group"], call.broker.groups
     if request.offsets is not UNSET:
         if request != OffsetReset(offsets=request.offsets):
-            raise _invalid("offsets", "offsets cannot be combined with to, topic or partitions")
+            raise _invalid("offsets", "offsets cannot be combined with other fields")
         _require_resettable(call, {one.topic for one in request.offsets})
         return {(one.topic, one.partition): _Position(one.offset) for one in request.offsets}
-    if request.to is UNSET:
-        raise InvalidRequest("set to or offsets", code="missing_member", location="/to")
-    position = _parse_position(request.to.strip(), call.view.now_ns())
+    if request.shift_by is not UNSET:
+        if request.to is not UNSET:
+            raise _invalid("shift_by", "shift_by cannot be combined with to")
+        position = _Position(request.shift_by, is_relative=True)
+    elif request.to is UNSET:
+        raise InvalidRequest("set to, shift_by or offsets", code="missing_member", location="/to")
+    else:
+        position = _parse_position(request.to.strip(), call.view.now_ns())
     topics = [] if request.topic is UNSET else [request.topic]
     _require_resettable(call, topics)
     if not (topics or groups.exists(name)):
@@ -145,6 +151,14 @@ async def _plan_changes(
     for (topic, number), one in sorted(positions.items()):
         known = bounds[topic][number]
         offset = found[queries[topic, number]] if one.is_time else one.value
+        if one.is_relative:
+            if (topic, number) not in previous:
+                detail = (
+                    f"the group has no offset to shift in partition {number} of topic {topic}; "
+                    "select other partitions, or reset it to a position"
+                )
+                raise _invalid("shift_by", detail)
+            offset += previous[topic, number]
         changes.append(
             {
                 "topic": topic,

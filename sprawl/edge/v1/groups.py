@@ -83,7 +83,7 @@ async def get(call: Call) -> Response:
         "members": [_member(one) for one in report.members],
         "partitions": [
             _partition(one, status.bounds, lags_s.get((one.topic, one.partition), 0))
-            for one in report.partitions
+            for one in status.report.partitions
         ],
     }
     return json_response(details)

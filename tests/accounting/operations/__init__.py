@@ -27,7 +27,12 @@ from tests.accounting.operations.faults import (
     rejoin,
     restart,
 )
-from tests.accounting.operations.groups import consume_in_group, delete_group, reset_group
+from tests.accounting.operations.groups import (
+    consume_in_group,
+    delete_group,
+    migrate_group,
+    reset_group,
+)
 from tests.accounting.operations.hosts import skew_clock, wipe_node
 from tests.accounting.operations.jobs import (
     abandon_prefetched,

@@ -20,6 +20,10 @@ def reset_group(context: Context) -> None:
     (found,) = client.call("POST", f"{path}?dry_run=true", body)["offsets"]
     if not found["offset"] <= found["previous_offset"] == target.offset < found["end_offset"]:
         raise Violation(f"after a reset to {target}, the preview of {body} is {found}", "G7")
+    body = {"topic": topic.name, "partitions": [target.partition], "shift_by": 1}
+    (found,) = client.call("POST", f"{path}?dry_run=true", body)["offsets"]
+    if found["offset"] != target.offset + 1:
+        raise Violation(f"after a reset to {target}, the preview of {body} is {found}", "G7")
 
 
 @operation(3, Uses.USER | Uses.CONVERGED, in_rollback_test=False)
@@ -41,6 +45,36 @@ def consume_in_group(context: Context) -> None:
             consumer.commit_offset(topic, partition, offset)
             topic.group_offsets[partition] = offset
     consumer.leave_group(topic)
+
+
+@operation(1, Uses.USER | Uses.CONVERGED, in_rollback_test=False)
+def migrate_group(context: Context) -> None:
+    """Convert a running group to the consumer protocol and back. It must keep its offsets."""
+    topic = context.choose(context.model.live_topics)
+    classic, consumer = KafkaClient(context), KafkaClient(context)
+    topic.has_had_group = True
+    classic.join_group(topic)
+    consumer.join_with_consumer_protocol(topic)
+    if not classic.must_rejoin(topic):
+        raise Violation(f"the classic member of {topic.group} is not told of the conversion")
+
+    def is_divided() -> bool:
+        classic.join_group(topic)
+        consumer.join_with_consumer_protocol(topic)
+        if len(classic.assigned | consumer.assigned) == topic.partition_count:
+            return True
+        # A restore can bring back a member of an earlier step.
+        return context.client.call("GET", topic.group_path)["members_count"] > 2
+
+    context.wait_until(f"the members of {topic.group} have all partitions", is_divided)
+    context.log(f"{topic.group}: classic {classic.assigned}, consumer {consumer.assigned}")
+    if shared := classic.assigned & consumer.assigned:
+        raise Violation(f"two members of {topic.group} have the partitions {shared}")
+    consumer.leave_group(topic)
+    classic.join_group(topic)
+    if not (committed := classic.fetch_offsets(topic)).items() >= topic.group_offsets.items():
+        raise Violation(f"{topic.group} has {committed}, expected {topic.group_offsets}", "G7")
+    classic.leave_group(topic)
 
 
 def _check_records(topic: Topic, partition: int, start: int, records: dict[int, str]) -> None:

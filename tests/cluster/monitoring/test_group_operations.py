@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 import httpx
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition
 
 from sprawl.cli.ctl.app import main
 from sprawl.testing.ports import reserve_port
@@ -146,7 +146,8 @@ def test_reset_to_each_kind_of_position(sprawl, topic):
         sprawl.reset(topic, to=to, topic=topic).raise_for_status()
         assert sprawl.offsets(topic) == [offset] * 8, to
     for body, text in [
-        ({}, "set to or offsets"),
+        ({}, "set to, shift_by or offsets"),
+        ({"to": "latest", "shift_by": 1}, "cannot be combined"),
         ({"to": "time:2026-01-01T08:00"}, "with a zone"),
         ({"to": "-10"}, "is not a position"),
         ({"to": "latest", "partitions": [0, 8]}, "no partition 8"),
@@ -175,3 +176,46 @@ def test_sprawlctl_applies_the_offsets_of_its_preview(sprawl, topic, monkeypatch
     )
     assert main([*command, "latest", "--partition", "0"]) == 0
     assert sprawl.offsets(topic) == [5] + [1] * 7
+
+
+def test_sprawlctl_shifts_offsets_and_takes_a_relative_time(sprawl, topic, capsys):
+    command = ["group", "reset", topic, "-n", sprawl.nodes[0].url, "--yes"]
+    assert main([*command, "offset:2", "--topic", topic, "--partition", "0"]) == 0
+    assert main([*command, "--shift-by", "1"]) != 0
+    assert "no offset to shift in partition 1" in capsys.readouterr().err
+    assert main([*command, "-1h"]) == 0
+    for shift, offset in (("-2", 3), ("1", 4), ("-99", 0), ("99", 5)):
+        assert main([*command, "--shift-by", shift]) == 0
+        assert sprawl.offsets(topic) == [offset] * 8
+    for arguments in ([], ["latest", "--shift-by", "1"], ["-10"], ["--shift-by", "-1h"]):
+        assert main([*command, *arguments]) == 2
+
+
+def test_a_partition_that_is_stuck_on_its_first_record_has_lag(sprawl, topic):
+    member = sprawl.member(topic, topic)
+    eventually(lambda: len(member.values) == 40, member)
+    finished = [TopicPartition(topic, number, 5) for number in PARTITIONS[1:]]
+    member.consumer.commit(offsets=finished, asynchronous=False)
+    eventually(lambda: sprawl.warnings().get(topic) == "no_commits", member)
+    group = sprawl.group(topic)
+    assert [one["lag"] for one in group["partitions"]] == [5] + [0] * 7
+    assert group["lag"] == 5 and f"partition 0 of topic {topic}" in group["diagnosis"]["detail"]
+    assert "group show" not in ctl(sprawl.nodes[0], "group", "show", topic).stdout
+
+
+def test_a_group_that_starts_at_the_end_lags_only_by_later_records(sprawl, topic):
+    member = sprawl.member(topic, topic, auto_offset_reset="latest")
+    eventually(lambda: len(member.owned) == 8, member)
+    sprawl.publish(topic, "xy")
+    eventually(lambda: sprawl.group(topic)["lag"] == 2, member)
+
+
+def test_http_cannot_change_the_offsets_of_a_running_group(sprawl, topic):
+    body = {"group_id": topic, "topics": [topic], "members": ["a"]}
+    sprawl.call("POST", "/consumer-groups", json=body).raise_for_status()
+    member = sprawl.member(topic, topic)
+    eventually(lambda: member.owned, member)
+    for fields in ({}, {"generation": 1}):
+        body = {"group_id": topic, "topic": topic, "offset": 3, **fields}
+        assert sprawl.call("POST", "/offsets", json=body).status_code == 409
+    assert sprawl.offsets(topic) == [None] * 8

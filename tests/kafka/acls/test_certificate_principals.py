@@ -33,7 +33,7 @@ def test_acls_apply_to_the_mapped_subject(tmp_path, rules, user):
         context.load_cert_chain(*node.ca.issue("Intern"))
 
         def request(method, path):
-            return httpx.request(method, node.url + path, content="x", verify=context, timeout=60)
+            return httpx.request(method, node.url + path, verify=context, timeout=60)
 
         assert request("GET", "/v1/whoami").status_code == 401
         with connect(node) as wire:

@@ -9,6 +9,7 @@ from sprawl.broker.diagnosis.group_rules import GroupObservation
 from sprawl.broker.groups import lag
 from sprawl.broker.groups.monitor import GroupMonitor
 from sprawl.broker.groups.report import report_group
+from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, Commit
@@ -24,12 +25,13 @@ class Coordinator(Log):
         super().__init__()
         self.now_ns = self.append_ns = SECOND_NS
         self.queries, self.config, self.is_mirror = [], {}, False
-        self.newest_ns = None
+        self.partitions = [{}]
         self.groups = self.open()
         self.groups._now_ns = lambda: self.now_ns
         self.monitor = GroupMonitor(
             engine=self,
             partitions=None,
+            start_offsets=StartOffsets(self),
             times=self,
             subscription_names=(),
             now_ns=lambda: self.now_ns,
@@ -38,8 +40,18 @@ class Coordinator(Log):
 
     def topic_get(self, name):
         topic = super().topic_get(name) | {"config": self.config}
-        topic["partitions"][0]["newest_ns"] = self.newest_ns
-        return topic
+        return topic | {"partitions": [topic["partitions"][0] | one for one in self.partitions]}
+
+    def append(self, count, partition=0):
+        fields = {"high_offset": 1000 + count, "records": 990 + count, "newest_ns": self.now_ns}
+        self.partitions[partition] = fields
+
+    async def offsets(self, keys, _at_ns):
+        return dict.fromkeys(keys, Mock(at_time=1000))
+
+    async def lag(self):
+        (status,) = await self.monitor.measure([report_group(self.groups, "g")])
+        return status.lag
 
     def mirror_topic(self, _name):
         return self.is_mirror
@@ -121,7 +133,7 @@ async def test_remedy_for_a_stall_depends_on_the_members(node, has_members):
         node.commit(500)
         await node.after(30)
     (status,) = await node.monitor.measure([report_group(node.groups, "g")])
-    assert ("group show" if has_members else "has no members") in status.diagnosis.action
+    assert ("the member that" if has_members else "has no members") in status.diagnosis.action
 
 
 @pytest.mark.parametrize("code", ["no_consumer", "consumer_stalled"])
@@ -166,9 +178,70 @@ async def test_consumer_at_the_end_needs_no_offset_until_a_record_arrives(node):
     node.join()
     await node.after(0)
     assert await node.after(600) == "info no_commits"
-    node.newest_ns = node.now_ns
+    assert await node.lag() is None
+    node.append(3)
+    node.append_ns = node.now_ns
     assert await node.after(1) is None
     assert await node.after(60) == "warning no_commits"
+    assert await node.lag() == 3
+
+
+@pytest.mark.parametrize(
+    ("offset", "expected_lag", "expected"),
+    [(1000, 990, "warning no_commits"), (1005, 0, "info no_commits")],
+    ids=["earliest", "latest"],
+)
+async def test_older_records_count_if_the_group_reads_them_in_another_partition(
+    node, offset, expected_lag, expected
+):
+    node.partitions = [{}, {}]
+    node.join()
+    await node.after(0)
+    node.now_ns += SECOND_NS
+    node.append(offset - 1000)
+    node.commit(offset)
+    await node.after(0)
+    assert (await node.after(60), await node.lag()) == (expected, expected_lag)
+
+
+async def test_a_rebalance_does_not_move_the_start_of_a_partition_without_a_commit(node):
+    node.groups.memberships._now_ns = lambda: node.now_ns
+    node.groups.memberships.save(Membership("g"))
+    node.join()
+    node.now_ns += SECOND_NS
+    node.append(7)
+    for _ in range(3):
+        await node.after(30)
+        node.groups.memberships.save(Membership("g"))
+    assert (await node.after(0), await node.lag()) == ("warning no_commits", 7)
+
+
+async def test_a_gap_after_the_committed_offset_is_reported(node):
+    node.partitions = [{"high_offset": 1000 + 2**24}]
+    node.commit(1000)
+    assert (await node.after(0), await node.lag()) == ("info offset_gap", 0)
+
+
+async def test_a_pass_measures_a_bounded_number_of_groups_and_those_in_use(node, monkeypatch):
+    monkeypatch.setattr(lag, "_PASS_OFFSETS_MAX", 55)
+    monkeypatch.setattr(lag, "SUBSCRIPTION_SERIES_MAX", 2)
+    monkeypatch.setattr(lag, "report_group", report := Mock(wraps=report_group))
+
+    async def sample():
+        report.reset_mock()
+        await node.sampler.sample()
+        assert report.call_count <= 10
+        return sum(one.lag for one in node.sampler.values(bool).values())
+
+    for number in range(50):
+        node.commit(999, f"g{number:02}")
+    node.now_ns += 7_200 * SECOND_NS
+    assert [await sample() for _ in range(20)][-1] == 50
+    node.commit(900, "g25")
+    node.groups.delete("g26")
+    assert await sample() == 48 + 100
+    node.append(1)
+    assert [await sample() for _ in range(11)][-1] == 48 + 100 + 49
 
 
 async def test_offsets_without_readable_records_are_not_a_stall(node):

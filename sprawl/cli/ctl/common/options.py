@@ -139,6 +139,26 @@ class Range(ParamType[str]):
         return text
 
 
+class RangeCommand(click.Command):
+    """A command whose ``Range`` argument can be a relative time, such as ``-1h``, without ``--``."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Hide the minus sign of a negative argument from the option parser."""
+        takes_value = {
+            name
+            for one in self.params
+            if isinstance(one, click.Option) and not one.is_flag
+            for name in one.opts
+        }
+        end = args.index("--") if "--" in args else len(args)
+        # ``Range`` ignores the added space.
+        hidden = [
+            f" {word}" if re.match(r"-\.?\d", word) and previous not in takes_value else word
+            for previous, word in zip(["", *args], args[:end], strict=False)
+        ]
+        return super().parse_args(ctx, [*hidden, *args[end:]])
+
+
 class Nodes(ParamType[tuple[str, ...]]):
     """A comma-separated list of node URLs."""
 

@@ -8,7 +8,14 @@ import click
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.escapes import escape_line
-from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.options import (
+    Range,
+    RangeCommand,
+    confirm,
+    nodes_option,
+    output_option,
+    yes_options,
+)
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
     preview,
@@ -67,9 +74,15 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     run_with(nodes, work)
 
 
-@group.command("reset")
+@group.command("reset", cls=RangeCommand)
 @click.argument("name")
-@click.argument("to", type=Range())
+@click.argument("to", type=Range(), required=False)
+@click.option(
+    "--shift-by",
+    type=int,
+    metavar="N",
+    help="Add N to each committed offset, instead of TO. A negative N repeats messages.",
+)
 @click.option("--topic", help="Reset this topic, instead of all in which the group has an offset.")
 @click.option(
     "--partition",
@@ -83,7 +96,8 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @output_option
 def reset(
     name: str,
-    to: str,
+    to: str | None,
+    shift_by: int | None,
     topic: str | None,
     partitions: tuple[int, ...],
     yes: bool,
@@ -93,21 +107,25 @@ def reset(
 ) -> None:
     """Move a group's offsets to TO, after a preview. Stop its Kafka consumers first.
 
-    TO is earliest, latest, offset:N, -10m (after --) or 2026-01-01T00:00:00Z.
+    TO is earliest, latest, offset:N, -10m or 2026-01-01T00:00:00Z.
     """
+    if (to is None) == (shift_by is None):
+        raise click.UsageError("give either TO or --shift-by")
 
     async def work(client: Client) -> None:
         async def send(body: object, query: str = "") -> list[dict[str, object]]:
             request = client.post(f"{_path(name)}/offsets:reset{query}", body)
             return list_field(await require_endpoint(request, since="0.5.0"), "offsets")
 
-        given = {"to": to, "topic": topic, "partitions": partitions or None}
+        given = {"to": to, "shift_by": shift_by, "topic": topic, "partitions": partitions or None}
         body = {key: value for key, value in given.items() if value is not None}
-        changes = await send(body, "" if yes and not dry_run else "?dry_run=true")
+        # The client repeats a request whose response is lost, which would shift twice.
+        needs_preview = dry_run or not yes or shift_by is not None
+        changes = await send(body, "?dry_run=true" if needs_preview else "")
         out.rows(changes, output)
-        if yes or dry_run:
+        if dry_run or not needs_preview:
             return
-        if not confirm(f"Reset {name} to these offsets?"):
+        if not (yes or confirm(f"Reset {name} to these offsets?")):
             raise click.Abort
         # By now, a relative position could resolve to other offsets than the preview showed.
         fields = ("topic", "partition", "offset")

@@ -12,6 +12,7 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.options import (
     Range,
+    RangeCommand,
     nodes_option,
     output_option,
     yes_options,
@@ -241,7 +242,7 @@ def edit(
     )
 
 
-@subscription.command("seek")
+@subscription.command("seek", cls=RangeCommand)
 @click.argument("name")
 @click.argument("from_", metavar="FROM", type=Range())
 @yes_options
@@ -252,7 +253,7 @@ def seek(
 ) -> None:
     """Move a subscription to the position FROM.
 
-    FROM is earliest, latest, offset:N, -10m (after --), @2026-01-01T00:00:00Z or cursor:C. It warns
+    FROM is earliest, latest, offset:N, -10m, @2026-01-01T00:00:00Z or cursor:C. It warns
     if messages are skipped or delivered again, and asks first on a terminal.
     """
     _change(

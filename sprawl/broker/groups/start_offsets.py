@@ -1,0 +1,120 @@
+"""Estimate where the members of a Kafka group started in the partitions that have no commit.
+
+``auto.offset.reset`` is known only to the consumers. Whatever its value, they owe a commit for the
+records that were appended after they subscribed. Older records count only once the group has
+committed such records in another partition of the topic. The estimates are kept in memory, so that
+the rebalances of a consumer that crashes on its first record do not move them.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, PartitionReport
+from sprawl.broker.pacing import paced
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.delivery.groups.offsets import Committed
+from sprawl.errors import SprawlError
+
+_LOOKUPS_TIMEOUT_S: Final = 2
+
+
+@dataclass(slots=True)
+class _TopicStart:
+    topic_id: int
+    subscribed_ns: int
+    end_offsets: dict[int, int] = field(default_factory=dict)
+    """The end offset of each partition at ``subscribed_ns``."""
+    reads_older_records: bool = False
+
+    def observe(self, partitions: Sequence[PartitionBounds], commits: dict[int, Committed]) -> None:
+        for number, known in enumerate(partitions):
+            if (known.newest_ns or 0) <= self.subscribed_ns:
+                self.end_offsets.setdefault(number, known.end)
+            if (commit := commits.get(number)) and commit.at_ns > self.subscribed_ns:
+                is_older = known.start < commit.offset <= self.end_offsets.get(number, 0)
+                self.reads_older_records |= is_older
+
+
+class StartOffsets:
+    """The estimates for this node's groups."""
+
+    def __init__(self, partitions: Partitions | None) -> None:
+        self._partitions: Final = partitions
+        self._by_group: Final[dict[str, dict[str, _TopicStart]]] = {}
+
+    @property
+    def names(self) -> Iterable[str]:
+        """The groups that have an estimate."""
+        return self._by_group.keys()
+
+    def forget(self, name: str) -> None:
+        """Drop the estimates of a group."""
+        self._by_group.pop(name, None)
+
+    async def update(
+        self, reports: Sequence[GroupReport], bounds: Bounds, now_ns: int, *, reads_log: bool
+    ) -> None:
+        """Track the subscribed topics that lack a commit in some partition."""
+        async for report in paced(reports):
+            if report.has_kafka_members:
+                self._track_topics(report, bounds, now_ns)
+        tracked = [one.name for one in reports if reads_log and one.name in self._by_group]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LOOKUPS_TIMEOUT_S):
+                await asyncio.gather(*(self._look_up(name, bounds) for name in tracked))
+
+    def apply(self, report: GroupReport, bounds: Bounds | None = None) -> GroupReport:
+        """Set each known ``start_offset``. With ``bounds``, set only those that records follow."""
+        if not (starts := self._by_group.get(report.name)):
+            return report
+        rows = {(one.topic, one.partition): one for one in report.partitions}
+        # A stopped group that has never committed in a topic will not resume in it.
+        used = {one.topic for one in report.partitions if one.committed is not None}
+        for topic in starts.keys() & used.union(report.subscribed_topics):
+            start, known = starts[topic], () if bounds is None else bounds.get(topic, ())
+            for number, end_offset in start.end_offsets.items():
+                offset = 0 if start.reads_older_records else end_offset
+                row = rows.get((topic, number)) or PartitionReport(topic, number, None, None)
+                has_records = bounds is None or (
+                    number < len(known)
+                    and known[number].target.topic_id == start.topic_id
+                    and max(offset, known[number].start) < known[number].end
+                )
+                if row.committed is None and has_records:
+                    rows[topic, number] = replace(row, start_offset=offset)
+        return replace(report, partitions=[rows[key] for key in sorted(rows)])
+
+    def _track_topics(self, report: GroupReport, bounds: Bounds, now_ns: int) -> None:
+        commits: dict[str, dict[int, Committed]] = {}
+        for one in report.partitions:
+            if one.committed is not None:
+                commits.setdefault(one.topic, {})[one.partition] = one.committed
+        earlier, starts = self._by_group.pop(report.name, {}), {}
+        for topic in report.subscribed_topics:
+            start, committed = earlier.get(topic), commits.get(topic, {})
+            if (partitions := bounds.get(topic)) is not None:
+                if len(committed) >= len(partitions):
+                    continue
+                topic_id = partitions[0].target.topic_id
+                if start is None or start.topic_id != topic_id:
+                    start = _TopicStart(topic_id, report.rebalanced_ns or now_ns)
+                start.observe(partitions, committed)
+            if start is not None:
+                starts[topic] = start
+        if starts:
+            self._by_group[report.name] = starts
+
+    async def _look_up(self, name: str, bounds: Bounds) -> None:
+        """Search by time in the partitions that got records before the group was first measured."""
+        for topic, start in tuple(self._by_group.get(name, {}).items()):
+            numbers = range(len(bounds.get(topic, ())))
+            keys = [(start.topic_id, one) for one in numbers if one not in start.end_offsets]
+            if keys and self._partitions is not None:
+                with suppress(SprawlError):
+                    found = await self._partitions.offsets(keys, start.subscribed_ns)
+                    start.end_offsets.update((key[1], one.at_time) for key, one in found.items())
