@@ -148,15 +148,13 @@ def test_regex_follows_new_and_recreated_topics(node):
 
 
 @pytest.mark.long
-def test_confluent_consumer_reports_a_classic_group(node):
-    topic, group = node.topic(), unique("g")
+def test_confluent_consumer_reports_a_group_that_cannot_be_converted(node, client):
+    assert not client.ask(api.JOIN, member_id="", group_instance_id="i").error_code
     with node.clients:
-        classic = node.member(group, topic)
-        eventually(lambda: classic.owned, classic)
-        other = node.member(group, topic, **PROTOCOL)
+        other = node.member(client.fields["group_id"], node.topic(), **PROTOCOL)
         eventually(lambda: other.errors, other)
         assert not other.owned
-        eventually(lambda: "stop them all before starting one" in node.nodes[0].log)
+        eventually(lambda: "stop its members first" in node.nodes[0].log)
 
 
 @pytest.mark.long
