@@ -38,9 +38,6 @@ def _write_report(
         "at quorum": report.acks_quorum,
         "of these lost with the memory of most": report.lost,
         "leader_changes": report.leader_changes,
-        "seeds with subscriptions": report.subscribed,
-        "deliveries": report.deliveries,
-        "settled": report.settled,
         "failed": len(report.failures),
         "seconds": round(took_s),
     }

@@ -1,4 +1,4 @@
-"""Calls and one-way messages between simulated nodes on one channel.
+"""Calls between simulated nodes on one channel.
 
 A response travels only on the connection of its request. If that connection is lost, the handler
 still runs to completion.
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 # Frame type and request id.
 _HEAD: Final = struct.Struct("<BI")
-_REQUEST, _RESPONSE, _REJECTION, _UNKNOWN, _MESSAGE = range(5)
+_REQUEST, _RESPONSE, _REJECTION, _UNKNOWN = range(4)
 
 
 class Calls:
@@ -34,32 +34,23 @@ class Calls:
         self._host: Final = host
         self._loop: Final = loop
         self._spawn: Final = spawn
-        self.established_count = 0
         self._numbers: Final = count()
         self._pending: Final[dict[int, tuple[str, asyncio.Future[bytes]]]] = {}
         self._handler: Callable[[str, bytes], Awaitable[bytes]]
-        self._receiver: Callable[[str, bytes], None]
 
     def on_request(
         self, channel: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]
     ) -> None:
         self._channel, self._handler = channel, handler
 
-    def on_message(self, _channel: Channel, receiver: Callable[[str, bytes], None]) -> None:
-        self._receiver = receiver
-
     @property
     def node_ids(self) -> Collection[str]:
         return self._host.links.keys()
-
-    def send(self, peer: str, channel: Channel, body: bytes) -> bool:
-        return self._host.send(peer, channel, _HEAD.pack(_MESSAGE, 0) + body)
 
     def call(self, peer: str, channel: Channel, body: bytes, timeout_s: float) -> Awaitable[bytes]:
         number = next(self._numbers)
         if not self._host.send(peer, channel, _HEAD.pack(_REQUEST, number) + body):
             raise ConnectionFailed(f"there is no link to node {peer}")
-        self._host.world.outcomes["questions"] += 1
         response: asyncio.Future[bytes] = self._loop.create_future()
         self._pending[number] = peer, response
         self._loop.call_later(timeout_s, self._time_out, number)
@@ -70,8 +61,6 @@ class Calls:
         (kind, number), body = _HEAD.unpack_from(frame), frame[_HEAD.size :]
         if kind == _REQUEST:
             self._spawn(self._reply(peer, self._host.links[peer], number, body))
-        elif kind == _MESSAGE:
-            self._receiver(peer, body)
         elif kind == _RESPONSE:
             self._end(number, body)
         else:
@@ -80,7 +69,6 @@ class Calls:
 
     def lose(self, peer: str) -> None:
         """Fail all pending calls to a disconnected peer."""
-        self.established_count += 1
         for number in [number for number, (asked, _) in self._pending.items() if asked == peer]:
             self._end(number, ConnectionFailed("the link has ended", code="connection_lost"))
 

@@ -66,25 +66,6 @@ CORES: Final = {
         "replica_placement",
         "transfers",
     ),
-    "delivery": ("ownership", "record_feed", "registry"),
-    "delivery/rpc": ("messages", "router"),
-    "delivery/shards": ("lifecycle", "retention_holds", "service"),
-    "delivery/state": ("inactive_shards", "keyring", "reader", "records"),
-    "delivery/subscriptions": (
-        "acks",
-        "factory",
-        "live",
-        "loader",
-        "manager",
-        "metrics",
-        "progress_writer",
-        "remote_shards",
-        "scheduler",
-        "table",
-    ),
-    "cloud/commit": ("recorder",),
-    "cloud/plan": ("interfaces", "permits", "planner"),
-    "cloud/upload": ("worker",),
 }
 
 

@@ -7,13 +7,11 @@ sequence, with truncations applied, so that the oracle can compare nodes.
 import struct
 from collections.abc import Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from sprawl._native import (
     Engine,
-    Page,
     Replicas,
-    TransactionIndex,
     TtlIndex,
     build_window,
     decode_batches,
@@ -24,17 +22,13 @@ from sprawl._native import (
 )
 from sprawl.log.checkpoint.records import subscription_records
 from sprawl.model import slot_bits, slots_of
-from sprawl.native_types import ReadRequest
 from tests.models.envelope import FLAG_CONTROL, HEAD, REST, flags_of
-
-if TYPE_CHECKING:
-    from tests.sim.cloud import Shelf
 
 _ENVELOPE: Final = struct.Struct(HEAD.format + REST.format.removeprefix("<"))
 _CUT: Final = 5
 _LOCAL: Final = (6, 7)
 _BATCH: Final = 1
-_PARTITIONS, _SLOTS, _SNAPSHOT, _EXPIRIES, _KEYS, _PRODUCERS, _TRANSACTIONS = 1, 2, 4, 5, 6, 7, 8
+_PARTITIONS, _SLOTS, _SNAPSHOT, _EXPIRIES, _KEYS, _PRODUCERS = 1, 2, 4, 5, 6, 7
 
 
 class Window(NamedTuple):
@@ -62,8 +56,6 @@ class Disk:
         """Whether the log is marked as replicated."""
         self.slots: list[list[bytes]] = [[] for _ in range(slots_count)]
         """Each slot's entries by sequence, as recovery would find them."""
-        self._lsns: dict[tuple[int, int], int] = {}
-        """The latest log position of each (slot, sequence). Re-appending voids the earlier one."""
         self.places: dict[tuple[int, int, int], tuple[int, int]] = {}
         """(slot, sequence) by topic id, partition and offset. May include truncated entries."""
         self.install_state = b""
@@ -73,8 +65,6 @@ class Disk:
         """Entries that were dropped for a snapshot. Their acks may have counted."""
         self._installed_counts: dict[int, int] = {}
         self._topics: dict[bytes, bytes] = {}
-        self.shelf: Shelf | None = None
-        """The store used by the cloud tier, in runs that have one."""
 
     @property
     def sealed_lsn(self) -> int:
@@ -82,7 +72,6 @@ class Disk:
 
     def write(self, data: bytes) -> list[tuple[int, int]]:
         """Store a synced commit, and return its truncations as (slot, first removed sequence)."""
-        first_lsn = len(self.log)
         self.log += data
         cuts, at = [], 0
         while at < len(data):
@@ -98,7 +87,6 @@ class Disk:
                         f"sequence {sequence} of slot {slot} follows {len(held)}"
                     )
                     held.append(data[at : at + length])
-                self._lsns[slot, sequence] = first_lsn + at
                 if kind == _BATCH:
                     batch = at + _ENVELOPE.size
                     offset = int.from_bytes(data[batch : batch + 8])
@@ -140,23 +128,19 @@ class Disk:
         """Seal a log segment if at least ``bytes_min`` bytes are ready."""
         if (found := engine.window(bytes_min)) is not None:
             first_lsn, parts, end_lsn, keyed = found
-            self._keep(first_lsn, end_lsn, *seal_window(first_lsn, parts, keyed))
+            _, pairs = seal_window(first_lsn, parts, keyed)
+            self.windows.append(_window(first_lsn, end_lsn, pairs))
             for value in self.windows[-1].sections.get(_KEYS, ()):
                 engine.index_keys(first_lsn, value, engine.newest_ns())
             engine.window_sealed(end_lsn)
-
-    def _keep(self, first_lsn: int, end_lsn: int, header: Any, pairs: Any) -> None:
-        self.windows.append(_window(first_lsn, end_lsn, pairs))
-        if self.shelf is not None:
-            self.shelf.seal(header, pairs, bytes(self.log[first_lsn:end_lsn]))
 
     def begin(self) -> int:
         """Return where replay starts: after a replica's segments, or at an unreplicated log's end."""
         if not self.is_replica and self.log:
             end_lsn, first_lsn = len(self.log), self.sealed_lsn
             if first_lsn < end_lsn:
-                block = build_window(first_lsn, [bytes(self.log[first_lsn:])], True)
-                self._keep(first_lsn, end_lsn, *block)
+                _, pairs = build_window(first_lsn, [bytes(self.log[first_lsn:])], True)
+                self.windows.append(_window(first_lsn, end_lsn, pairs))
             self.unclean[end_lsn] = self.unclean.get(end_lsn, 0) + 1
         return self.sealed_lsn
 
@@ -182,7 +166,6 @@ class Disk:
             for value in window.sections.get(_SLOTS, ()):
                 engine.recovery.restore_sequences(value)
         assert engine.recovery.finish_restore(list(self.unclean.items()), []) is None
-        self.restore_transactions(engine)
         for window in self.windows:
             for value in window.sections.get(_KEYS, ()):
                 engine.index_keys(window.first_lsn, value, now_ns)
@@ -199,17 +182,6 @@ class Disk:
                 search.read(window.first_lsn, value)
         engine.finish_key_search(search, now_ns)
 
-    def restore_transactions(self, engine: Engine) -> None:
-        """Load the transaction checkpoint that sealing the segments would have stored."""
-        index = TransactionIndex(
-            [value for window in self.windows for value in window.sections.get(_TRANSACTIONS, ())]
-        )
-        for partition in index.partitions():
-            state, aborted = index.apply(partition, None)
-            engine.transactions.restore_state(*partition[1:], state)
-            for _, ranges in aborted:
-                engine.transactions.restore_aborted(*partition[1:], ranges)
-
     def read(self, slot: int, first: int, end: int, bytes_max: int) -> tuple[bytes, int] | None:
         """Return at least one entry and the next sequence, or None if a snapshot is needed."""
         if first < self._installed_counts.get(slot, 0) or end > len(self.slots[slot]):
@@ -222,20 +194,6 @@ class Disk:
             found += envelope
         return found, end
 
-    def page(self, want: ReadRequest, batches_max: int) -> Page:
-        """Return a page of a partition's batches that were evicted from memory."""
-        topic_id, partition, first, _, end, _ = want
-        found: list[bytes] = []
-        for envelope in chain.from_iterable(self.slots):
-            _, _, kind, _, _, _, part, _, _, topic, _, _, count, _ = _ENVELOPE.unpack_from(envelope)
-            if (kind, topic, part) == (_BATCH, topic_id, partition):
-                offset = int.from_bytes(envelope[_ENVELOPE.size : _ENVELOPE.size + 8])
-                if first < offset + count and offset < end:
-                    if len(found) == batches_max:
-                        return Page(want, offset, found, [])
-                    found.append(envelope)
-        return Page(want, end, found, [])
-
     def subscriptions(self) -> dict[bytes, bytes]:
         """Return the ``$sys.subscriptions`` records in sealed segments."""
         return {key: record for key, record in self._checkpoint().items() if key[:1] != b"w"}
@@ -244,23 +202,6 @@ class Disk:
         values = (value for window in self.windows for value in window.sections.get(_SNAPSHOT, ()))
         records = subscription_records(values)
         return {key: record for key, record in records.items() if record is not None}
-
-    def offsets(self, first_lsn: int, end_lsn: int) -> set[tuple[int, int, int]]:
-        """Return (topic id, partition, offset) for every valid message in a range of the log."""
-        found, at = set(), first_lsn
-        while at < end_lsn:
-            head = _ENVELOPE.unpack_from(self.log, at)
-            length, _, kind, slot, _, _, partition, _, sequence, topic_id, _, _, count, _ = head
-            if (
-                kind == _BATCH
-                and sequence < len(self.slots[slot])
-                and self._lsns[slot, sequence] == at
-            ):
-                batch = at + _ENVELOPE.size
-                offset = int.from_bytes(self.log[batch : batch + 8])
-                found |= {(topic_id, partition, each) for each in range(offset, offset + count)}
-            at += length
-        return found
 
     def messages(self) -> dict[int, dict[str, int]]:
         """Return the offset of each payload by topic id, asserting that none is duplicated."""

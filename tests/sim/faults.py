@@ -161,8 +161,6 @@ def _step_down(world: "World") -> None:
     """Restart the coordinator after it has started to step down."""
     coordinator = world.coordinator()
     if coordinator is not None:
-        if coordinator.delivery is not None:
-            coordinator.delivery.ownership.write_progress()
         coordinator.replicator.leadership.step_down()
         world.later(world.rng.uniform(0.1, 0.7), _stop, world, coordinator.name)
         world.later(world.rng.uniform(1, 3), world.restart, coordinator.name)
@@ -288,13 +286,13 @@ def _hold_proposals(world: "World") -> None:
 
 
 def _delete_entries(world: "World") -> None:
-    """Make lagging followers need snapshots. Simulated snapshots have no cloud index."""
-    world.deletes_entries = world.bucket is None
+    """Make lagging followers need snapshots."""
+    world.deletes_entries = True
 
 
 def corrupt_slots(world: "World") -> None:
     """Make a node replace its slots with snapshots, as if they were corrupt."""
-    if world.hosts and world.bucket is None and len(world.names) > 2:
+    if world.hosts and len(world.names) > 2:
         replicator = world.rng.choice(list(world.hosts.values())).replicator
         # Simulated removals skip the check that another node has complete copies.
         if replicator.context.assignments.is_fully_replicated:
@@ -304,7 +302,7 @@ def corrupt_slots(world: "World") -> None:
 def _lose_log(world: "World") -> None:
     """Replace a node's log with an empty one, if other nodes have all its entries."""
     names = [name for name, host in world.hosts.items() if host.replicator.is_redundant]
-    if names and len(world.names) == 3 and world.bucket is None:
+    if names and len(world.names) == 3:
         world.lose_log(world.rng.choice(names))
 
 

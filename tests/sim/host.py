@@ -7,11 +7,10 @@ no cluster logic of its own.
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import orjson
 
-from sprawl._native import Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control.commands import KEY_BYTES, Boot, Command, Mark, encode_request
@@ -29,11 +28,9 @@ from sprawl.cluster.replication.leadership.connectivity import (
 from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.features import Feature
 from sprawl.limits import REPLICA_MESSAGE_BYTES
-from tests.sim.cloud import Cloud
-from tests.sim.delivery import Delivery
 from tests.sim.disk import Disk
 from tests.sim.net import Link
-from tests.sim.slots import FewReplicas, FewSlots
+from tests.sim.slots import FewSlots
 from tests.sim.snapshots import run_step
 from tests.sim.surplus import Copies
 from tests.support.fakes.gossip_network import MS
@@ -121,18 +118,9 @@ class Host(ReplicaNode):
             now_ns=world.now_ns,
             timing=world.timing,
         )
-        self.cloud: Cloud | None = None
-        if world.bucket is not None and disk.shelf is not None:
-            self.cloud = Cloud(self, world.bucket, disk.shelf)
-        self.delivery: Final = None if world.consumers is None else Delivery(self)
         self.replicator.snapshots.restore(disk.install_state, is_lost=disk.is_lost)
         self.copies: Final = Copies(self)
         world.oracle.watch(self)
-
-    def new_log(self) -> Replicas:
-        if self.world.consumers is None:
-            return super().new_log()
-        return cast("Replicas", FewReplicas(self.engine))
 
     def node_ns(self) -> int:
         """Return the log's clock, which jumps at startup and to catch up with other nodes."""
@@ -154,8 +142,6 @@ class Host(ReplicaNode):
         ):
             own_ns = round(every_ns / (1 + self._drift))
             world.at(self, world.rng.randrange(every_ns), self._again, call, own_ns)
-        if self.cloud is not None and self.disk.is_replica:
-            self.cloud.start()
         if is_rejoining:
             self._boot()
         else:
@@ -168,8 +154,6 @@ class Host(ReplicaNode):
     def stop(self) -> None:
         """End the process. Pending requests get an unknown outcome."""
         self.fail_pending()
-        if self.delivery is not None:
-            self.delivery.stop()
         self.consensus.close()
 
     # --- Stand-in for `Control` ---
@@ -286,8 +270,6 @@ class Host(ReplicaNode):
                 m.node_id: decode_link_report(m.meta) for m in members if m.state == "alive"
             }
             draining = {name for name, one in self.state.members.items() if one.state == "draining"}
-            if self.delivery is not None:
-                self.delivery.learn(self.state.slot_index)
             self.replicator.update(
                 self.state.slot_index,
                 self.state.leader_id,
@@ -327,10 +309,6 @@ class Host(ReplicaNode):
 
     def down(self, peer: str) -> None:
         self.copies.calls.lose(peer)
-        if self.cloud is not None:
-            self.cloud.lose(peer)
-        if self.delivery is not None:
-            self.delivery.down(peer)
         self.replicator.peer_disconnected(peer)
         self.learn()
 
@@ -344,17 +322,8 @@ class Host(ReplicaNode):
         if channel == Channel.RAFT:
             self.consensus.receive(peer, body, self._monotone_ns())
             self._step_raft()
-        elif channel == Channel.CLOUD:
-            if self.cloud is not None:
-                self.cloud.handle_message(peer, body)
         elif channel == Channel.TABLE:
             self.copies.calls.handle_message(peer, body)
-        elif channel == Channel.FORWARD:
-            assert self.delivery is not None, "all nodes of a run have subscriptions, or none"
-            self.delivery.calls.handle_message(peer, body)
-        elif channel == Channel.READS:
-            assert self.delivery is not None, "only subscriptions read from other nodes"
-            self.delivery.read_calls.handle_message(peer, body)
         else:
             self.replicator.receive(peer, body)
             self._turn_after_input()
@@ -393,8 +362,6 @@ class Host(ReplicaNode):
     def route(self, table: FewSlots) -> None:
         self.table = table
         self.engine.set_slots(table.native)
-        if self.delivery is not None:
-            self.delivery.routes_changed()
         context = self.replicator.context
         if context.is_active and (context.is_metadata_current or not context.is_rejoining):
             self.unassigned |= {*range(len(table.entries()))} - context.assignments.stored
@@ -415,28 +382,7 @@ class Host(ReplicaNode):
     def run_snapshot_step(self, step: Step) -> None:
         run_step(self, step)
 
-    def become_coordinator(self) -> None:
-        super().become_coordinator()
-        if self.cloud is not None:
-            self.cloud.lead()
-
-    def resign_coordinator(self) -> None:
-        super().resign_coordinator()
-        if self.cloud is not None:
-            self.cloud.follow()
-
-    def serve_slots(self, slots: frozenset[int]) -> None:
-        super().serve_slots(slots)
-        if self.delivery is not None:
-            self.delivery.lead(slots)
-
-    def notify_progress(self, woken: list[int]) -> None:
-        if self.delivery is not None:
-            self.delivery.on_replicated(woken)
-
     def fail_pending(self) -> None:
-        if self.delivery is not None:
-            self.delivery.fail_pending_commits()
         while self.waiting:
             self.world.unknown(self.waiting.popleft().message)
 
@@ -447,8 +393,6 @@ class Host(ReplicaNode):
 
     def _tick(self) -> None:
         self._keep_time()
-        if self.delivery is not None:
-            self.delivery.tick()
         if self.replicator.context.is_active:
             self.replicator.tick()
             self.turn()
@@ -460,10 +404,6 @@ class Host(ReplicaNode):
         if peers and replicator.may_admit:
             for host in (self, *(self.world.hosts[peer] for peer in peers)):
                 host.disk.is_replica = True
-                if host.cloud is not None:
-                    host.cloud.start()
-            if self.cloud is not None:
-                self.cloud.lead()
             replicator.proposals.submit(admit(self.state, peers))
 
     # --- Stand-in for the disk tier ---
@@ -485,18 +425,12 @@ class Host(ReplicaNode):
     def turn(self) -> None:
         """End an event loop iteration: start a disk write, flush to peers and ack publishes."""
         self.replicator.report_progress()
-        woken, born, _ = self.engine.end_tick(self.node_ns())
-        delivery = self.delivery
-        if delivery is not None:
-            delivery.introduce(born)
-            delivery.progress(woken)
-            delivery.send_read_requests()
+        self.engine.end_tick(self.node_ns())
         if self.world.memory_bytes < COMMIT_BYTES:
             self.seal(self.world.memory_bytes // 8)
         self._commit()
         if self.replicator.context.is_active and not self._is_flushing:
-            send_commits = delivery is not None and delivery.ownership.holds_retention
-            self._is_flushing = self.replicator.flush(send_commits=send_commits)
+            self._is_flushing = self.replicator.flush()
             if self._is_flushing:
                 self.world.at(self, 0, self._flush_on)
         self._acknowledge()
@@ -516,9 +450,7 @@ class Host(ReplicaNode):
         end_lsn, mark, data = self.writing
         self.writing = None
         self.world.oracle.check_truncations(self, self.disk.write(data))
-        woken = self.engine.synced(end_lsn, mark)
-        if self.delivery is not None:
-            self.delivery.progress(woken)
+        self.engine.synced(end_lsn, mark)
         self.turn()
         self.world.oracle.check_log(self)
 
@@ -537,8 +469,6 @@ class Host(ReplicaNode):
             line["idempotency_key"] = message.key
             if self.engine.awaits_key_lookup(message.topic, message.key, self.node_ns()):
                 self.disk.look_up_keys(self.engine, self.node_ns())
-        if message.order_key:
-            line["key"] = message.order_key
         data, mark = self.engine.publish_json(
             message.topic, orjson.dumps(line), self.node_ns(), None
         )

@@ -17,7 +17,7 @@ from tests.sim.move_checks import MoveChecks
 
 if TYPE_CHECKING:
     from tests.sim.host import Host, Waiting
-    from tests.sim.world import Message, World
+    from tests.sim.world import World
 
 # The minimum wait before an unclean election: four seconds on a fast clock.
 PATIENCE_NS: Final = 38 * SECOND_NS // 10
@@ -38,7 +38,7 @@ class Oracle:
         """Each slot's entries that were below the high watermark on any node."""
         self.moves: Final = MoveChecks(world, self.committed)
         # The committed entry that contains each payload.
-        self._values: dict[bytes, bytes] = {}
+        self._values: set[bytes] = set()
         self.newest: dict[int, int] = defaultdict(int)
         """The latest epoch in which each slot acknowledged a publish."""
         self._quorum_acks: dict[int, list[Waiting]] = defaultdict(list)
@@ -199,7 +199,7 @@ class Oracle:
         """Check that no message is committed twice, however often it was retried."""
         for value in values_of(envelope):
             assert value not in self._values, f"{value.decode()} is stored twice"
-            self._values[value] = envelope
+            self._values.add(value)
 
     # --- Acknowledgements ---
 
@@ -269,29 +269,6 @@ class Oracle:
         reader = host.engine.reader(message.topic, place, "ndjson", None, now_ns)
         return value in (reader.pull(1 << 20, 1, now_ns) or b"")
 
-    def check_delivery(self, host: "Host", message: "Message", offset: int) -> None:
-        """Check that a delivered message is committed, or at least synced on a majority."""
-        if offset in self.offsets(message):
-            return
-        table, slot = host.table, message.slot
-        assert table is not None
-        disks = self._world.disks
-        having = {name for name in disks if _contains(disks[name].slots[slot], message, offset)}
-        replicas = {table.members[at] for at in table.entries()[slot][2]}
-        assert self._is_majority(having, replicas), (
-            f"{message} is delivered by {host.name}, and only {sorted(having)} of {sorted(replicas)} have it"
-        )
-
-    def offsets(self, message: "Message") -> list[int]:
-        """Return the offset at which a message was committed, as a list of at most one."""
-        value = message.value.encode()
-        return offsets_of(self._values[value], value) if value in self._values else []
-
-    def has_committed(self, slot: int, end: int, epoch: int) -> bool:
-        """Return whether a slot's log that ends at ``end`` in ``epoch`` was fully committed."""
-        committed = self.committed[slot]
-        return end <= len(committed) and epoch_of(committed[end - 1]) == epoch
-
     def _is_majority(self, having: set[str], replicas: set[str]) -> bool:
         # A node that was just removed may have been part of the majority.
         before = replicas | self._world.removed
@@ -311,8 +288,3 @@ class Oracle:
     def forget_log(self, name: str) -> None:
         """Reset the checked positions of a node whose log was replaced."""
         self._checked.pop(name, None)
-
-
-def _contains(envelopes: list[bytes], message: "Message", offset: int) -> bool:
-    value = message.value.encode()
-    return any(value in each and offset in offsets_of(each, value) for each in envelopes)

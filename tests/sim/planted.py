@@ -3,21 +3,14 @@
 ``plant`` changes the process permanently, so call it only in a dedicated process.
 """
 
-import asyncio
 import dataclasses
 import struct
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
 from msgspec import structs
 
-from sprawl.broker.disk_waits import DiskWaits
-from sprawl.cloud.cleanup.janitor import Janitor
-from sprawl.cloud.plan.permits import Permits
-from sprawl.cloud.plan.planner import Listed, UploadPlanner
-from sprawl.cloud.upload.coordinator_client import CoordinatorClient
-from sprawl.cloud.upload.worker import SegmentBuildHandlers
 from sprawl.cluster.control import state_machine
 from sprawl.cluster.control.commands import SlotChange
 from sprawl.cluster.control.consensus import Consensus
@@ -32,20 +25,6 @@ from sprawl.cluster.replication.messages import ACK_HEADER, LogPosition
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.replication.streams import PeerStreams
-from sprawl.delivery.record_feed import CommittedRecords, RecordFeed
-from sprawl.delivery.shards import lifecycle
-from sprawl.delivery.shards.retention_holds import RetentionHolds
-from sprawl.delivery.shards.service import LocalShards
-from sprawl.delivery.state import records
-from sprawl.delivery.state.inactive_shards import SavedProgress
-from sprawl.delivery.state.reader import RecordReader
-from sprawl.delivery.subscriptions import factory, progress_writer
-from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.loader import SubscriptionLoader
-from sprawl.delivery.subscriptions.remote_shards import RemoteShards
-from sprawl.model import slots_of
-from sprawl.worker.work import Response
-from tests.sim import cloud, consumers
 from tests.support.fakes import replication_nodes as nodes
 from tests.support.patching import patch_existing
 
@@ -316,212 +295,6 @@ def _removed_without_epoch() -> None:
     Machine._advance_epochs = lambda self: self._set_table(self.state.slots) or 0  # type: ignore[method-assign]
 
 
-def _moved_unverified() -> None:
-    """Uploaded objects are not verified."""
-    cloud.share = 1
-    SegmentBuildHandlers.check = lambda *_: Response({"is_equal": True})  # type: ignore[method-assign]
-
-
-def _bucket_left() -> None:
-    """A new coordinator does not delete orphaned objects."""
-    cloud.share = 1
-    cleared = Janitor.clean_up
-
-    async def buggy(self: Janitor) -> Listed:
-        return dataclasses.replace(await cleared(self), objects=())
-
-    Janitor.clean_up = buggy  # type: ignore[method-assign]
-
-
-def _grant_outlives() -> None:
-    """A deposed leader can still commit its upload, duplicating its successor's."""
-    cloud.share = 1
-    Permits._leads_all_slots = lambda *_: True  # type: ignore[method-assign]
-    CoordinatorClient.require_valid = lambda *_: None  # type: ignore[method-assign]
-
-
-def _windows_passed() -> None:
-    """A leader that gains slots does not revisit the log segments it has already uploaded."""
-    cloud.share = 1
-    assign = UploadPlanner._restart_for_new_slots
-
-    def going_on(self: UploadPlanner) -> None:
-        moved_lsn = self._uploaded_lsn
-        assign(self)
-        self._uploaded_lsn = moved_lsn
-
-    UploadPlanner._restart_for_new_slots = going_on  # type: ignore[method-assign]
-
-
-def _uploads_cleared() -> None:
-    """The coordinator deletes the objects of uploads in progress."""
-    cloud.share = 1
-    Permits.names = property(lambda _: set())  # type: ignore[assignment,method-assign]
-
-
-def _ack_before_commit() -> None:
-    """Subscription requests are confirmed before they are committed."""
-    consumers.every = 1
-    when_synced = DiskWaits.when_synced
-
-    def buggy(self: DiskWaits, mark: int, callback: Callable[[bool], None], **named: bool) -> None:
-        when_synced(self, mark, lambda _: None, **named)
-        callback(True)
-
-    DiskWaits.when_synced = buggy  # type: ignore[method-assign]
-
-
-def _ack_unwritten() -> None:
-    """Consumer acks are confirmed without waiting for the progress write."""
-    consumers.every = 1
-
-    def never(
-        _self: progress_writer.ProgressWriter, _live: LiveSubscription
-    ) -> "asyncio.Future[None]":
-        written = asyncio.get_running_loop().create_future()
-        written.set_result(None)
-        return written
-
-    progress_writer.ProgressWriter.write_soon = never  # type: ignore[assignment,method-assign]
-
-
-def _progress_not_restored() -> None:
-    """A subscription's new owner loads its configuration but not its progress."""
-    consumers.every = 1
-    take_over = SubscriptionLoader.take_over
-
-    def buggy(
-        self: SubscriptionLoader, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
-    ) -> list[str]:
-        rest = {
-            key: value
-            for key, value in found.items()
-            if not records.parse_unsharded_progress_key(key)
-        }
-        return take_over(self, slots, rest, **named)
-
-    SubscriptionLoader.take_over = buggy  # type: ignore[method-assign]
-
-
-def _served_from_windows() -> None:
-    """A new leader ignores committed subscription records that are not sealed yet."""
-    consumers.every = 1
-    RecordReader._unsealed_records = lambda _: {}  # type: ignore[assignment,method-assign]
-
-
-def _in_flight_settled() -> None:
-    """A node acks all in-flight messages when it releases a subscription."""
-    consumers.every = 1
-    give_up = SubscriptionLoader.give_up
-
-    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
-        for live in self._table.loaded_subscriptions:
-            if live.scope & slots_of(slots) if live.revision else live.slot in slots:
-                for consumer, _, _ in live.native.in_flight_by_consumer():
-                    live.native.ack_all(consumer)
-        return give_up(self, slots)
-
-    SubscriptionLoader.give_up = buggy  # type: ignore[method-assign]
-
-
-def _leases_unwritten() -> None:
-    """A node does not write its latest leases when it releases a subscription."""
-    consumers.every = 1
-    give_up, write = SubscriptionLoader.give_up, progress_writer.write_progress  # type: ignore[attr-defined]
-
-    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
-        self._writer.flush()
-        progress_writer.write_progress = lambda *_: None  # type: ignore[attr-defined]
-        names = give_up(self, slots)
-        progress_writer.write_progress = write  # type: ignore[attr-defined]
-        return names
-
-    SubscriptionLoader.give_up = buggy  # type: ignore[method-assign]
-
-
-def _order_not_restored() -> None:
-    """A reloaded subscription loses key ordering."""
-    consumers.every = 1
-    new_native_subscription = factory.new_native_subscription
-    made: set[int] = set()
-
-    def unordered(engine: Any, seal: Any, number: int, slot: Any, config: Any, *more: Any) -> Any:
-        if number in made:
-            config = dataclasses.replace(config, order="none")
-        made.add(number)
-        return new_native_subscription(engine, seal, number, slot, config, *more)
-
-    factory.new_native_subscription = unordered  # type: ignore[assignment]
-
-
-def _starts_win() -> None:
-    """Within one revision, the owner's start record overrides a shard's progress."""
-    consumers.every = 1
-    SavedProgress.rank = lambda self, name_slot: (self.revision, self.slot == name_slot)  # type: ignore[method-assign]
-
-
-def _revision_ignored() -> None:
-    """A shard's progress overrides a later revision that resets it."""
-    consumers.every = 1
-    SavedProgress.rank = lambda self, name_slot: (self.slot != name_slot, bool(self.revision))  # type: ignore[method-assign]
-
-
-def _part_answers_early() -> None:
-    """A shard confirms an ack or a seek before it is committed."""
-    consumers.every = 1
-
-    async def buggy(_self: LocalShards, *_: object) -> list[object]:
-        return []
-
-    LocalShards.await_commit = buggy  # type: ignore[assignment,method-assign]
-
-
-def _parts_unused() -> None:
-    """A slot that contains only shard progress is treated as empty."""
-    consumers.every = 1
-    go_on = RecordFeed._apply
-
-    def buggy(self: RecordFeed, committed: CommittedRecords) -> None:
-        for key, value in committed:
-            slot, rest = records.split_key(key)
-            is_new = slot not in self.used_slots
-            go_on(self, [(key, value)])
-            if is_new and slot is not None and rest[:1] in (b"q", b"l"):
-                self.used_slots.remove(slot)
-
-    RecordFeed._apply = buggy  # type: ignore[method-assign]
-
-
-def _leases_not_inherited() -> None:
-    """A partition's new leader redelivers in-flight messages immediately."""
-    consumers.every = 1
-    lifecycle._inherits_leases = lambda *_: False  # type: ignore[assignment]
-
-
-def _part_not_asked_again() -> None:
-    """The owner does not poll a shard again when a lease expires there."""
-    consumers.every = 1
-    RemoteShards._schedule_poll = lambda *_: None  # type: ignore[method-assign]
-
-
-def _shares_ignored() -> None:
-    """Messages in flight on other nodes do not count against a stream's credit."""
-    consumers.every = 1
-    RemoteShards.in_flight = lambda *_: (0, 0)  # type: ignore[method-assign]
-
-
-def _holders_left_behind() -> None:
-    """Retention holds do not follow the progress of shards."""
-    consumers.every = 1
-    follow = RetentionHolds.apply_progress
-
-    def buggy(self: RetentionHolds, kept: SavedProgress, **named: bool) -> None:
-        if not kept.revision:
-            follow(self, kept, **named)
-
-    RetentionHolds.apply_progress = buggy  # type: ignore[method-assign]
-
-
 BUGS: Final[dict[str, Callable[[], None]]] = {
     "answer-before-quorum": partial(_count_followers, False),
     "followers-count": partial(_count_followers, True),
@@ -543,26 +316,6 @@ BUGS: Final[dict[str, Callable[[], None]]] = {
     "withdrawal-skipped": _withdrawal_skipped,
     "forced-removal-unchecked": _forced_removal_unchecked,
     "removed-without-epoch": _removed_without_epoch,
-    "moved-unverified": _moved_unverified,
-    "bucket-left": _bucket_left,
-    "grant-outlives": _grant_outlives,
-    "windows-passed": _windows_passed,
-    "uploads-cleared": _uploads_cleared,
-    "ack-before-commit": _ack_before_commit,
-    "ack-unwritten": _ack_unwritten,
-    "progress-not-restored": _progress_not_restored,
-    "served-from-windows": _served_from_windows,
-    "in-flight-settled": _in_flight_settled,
-    "leases-unwritten": _leases_unwritten,
-    "order-not-restored": _order_not_restored,
-    "starts-win": _starts_win,
-    "revision-ignored": _revision_ignored,
-    "part-answers-early": _part_answers_early,
-    "parts-unused": _parts_unused,
-    "leases-not-inherited": _leases_not_inherited,
-    "part-not-asked-again": _part_not_asked_again,
-    "shares-ignored": _shares_ignored,
-    "holders-left-behind": _holders_left_behind,
 }
 
 
@@ -573,16 +326,9 @@ COMMON: Final = (
     "fencing-off",
     "journal-unsynced",
     "fetch-not-retried",
-    "starts-win",
 )
 
 
-def plant(name: str, *, is_control: bool = False) -> None:
-    """Inject a bug into this process. Raise KeyError for an unknown name.
-
-    With ``is_control``, keep only the simulator's settings that the bug changes.
-    """
-    changes = patch_existing(BUGS[name], globals())
-    for target, attribute, original in changes if is_control else ():
-        if target not in (cloud, consumers):
-            setattr(target, attribute, original)
+def plant(name: str) -> None:
+    """Inject a bug into this process. Raise KeyError for an unknown name."""
+    patch_existing(BUGS[name], globals())

@@ -2,10 +2,6 @@
 
 from typing import Final
 
-from sprawl.cloud.cleanup.janitor import Janitor
-from sprawl.cloud.commit.slot_leaders import SlotLeaders
-from sprawl.cloud.commit.slot_requests import ListSegments
-from sprawl.cloud.store.layout import object_name
 from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.replication.isolation import SlotIsolation
 from sprawl.cluster.replication.messages import LogPosition
@@ -78,21 +74,6 @@ def _stale_metadata_trusted() -> None:
     wrap_logs(BuggyLog)
 
 
-def _unknown_objects_deleted() -> None:
-    """The coordinator deletes the objects that none of its own slots references."""
-    require = SlotLeaders.require
-
-    async def ask_self(self, operation, epoch, *slots):
-        if isinstance(operation, ListSegments):
-            slots = (self._local_service.log.led_epochs(),)
-        return await require(self, operation, epoch, *slots)
-
-    async def unreferenced(_self, objects, named):
-        return tuple(info for info in objects if object_name(info.key) not in {"", *named})
-
-    SlotLeaders.require, Janitor._sweep_unreferenced = ask_self, unreferenced
-
-
 # Maps each bug to its patch, its scenario and a pattern for the expected failure.
 SCRIPTED_BUGS: Final = {
     "acks-coupled": (_acks_coupled, "slot_without_quorum", "healthy slot is blocked"),
@@ -102,6 +83,5 @@ SCRIPTED_BUGS: Final = {
     "drop-unconfirmed": (_drop_unconfirmed, "lagging_replica", "leaves 2 copies"),
     "installing-votes": (_installing_votes, "election_during_snapshot", "committed entries"),
     "install-forgotten": (_install_forgotten, "election_during_snapshot", "committed entries"),
-    "unknown-objects-deleted": (_unknown_objects_deleted, "bucket_cleanup", "bucket"),
     "stale-metadata-trusted": (_stale_metadata_trusted, "stale_metadata", "trusts stale metadata"),
 }

@@ -38,8 +38,6 @@ Result = TypeVar("Result")
 TWICE_EVERY: Final = 80
 # One in this many seeds also runs a two-node cluster, which has its own rules.
 PAIR_EVERY: Final = 16
-# When measuring coverage, one in this many runs has subscriptions, and as many a cloud tier.
-_COUNTED_EVERY: Final = 11
 # The next seed to run, shared by all workers. Set to the end after too many failures.
 _next: "Synchronized[int]"
 _coverage: "Coverage | None" = None
@@ -59,10 +57,6 @@ class Report:
     lost: int = 0
     unknown: int = 0
     leader_changes: int = 0
-    subscribed: int = 0
-    """Seeds with subscriptions."""
-    deliveries: int = 0
-    settled: int = 0
     dropped: int = 0
     virtual_s: float = 0
     cpu_s: float = 0
@@ -97,19 +91,17 @@ def _folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def _begin_run(
-    next_seed: "Synchronized[int]", bug: str, is_control: bool, lines: Path | None, nodes: int
-) -> None:
+def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None, nodes: int) -> None:
     global _next  # noqa: PLW0603 # per-process state
     _next = next_seed
-    begin(bug, lines, is_control=is_control)
+    begin(bug, lines)
     if nodes:
         from tests.sim import world
 
         world.clusters[:] = [ascii_lowercase[:nodes]]
 
 
-def begin(bug: str = "", lines: Path | None = None, *, is_control: bool = False) -> None:
+def begin(bug: str = "", lines: Path | None = None) -> None:
     """Patch this process for running simulations."""
     global _coverage, _library  # noqa: PLW0603 # per-process state
     if lines is not None:
@@ -122,11 +114,6 @@ def begin(bug: str = "", lines: Path | None = None, *, is_control: bool = False)
     from tests.sim import slots
 
     slots.few()
-    if lines is not None:
-        from tests.sim import cloud, consumers
-
-        # Coverage uses few seeds, so enable these features more often.
-        cloud.share, consumers.every = 1 / _COUNTED_EVERY, _COUNTED_EVERY
     _library = _Library()
     engine.own_copy = _library.own_copy
     # Silence the expected warnings about crashes and elections.
@@ -136,7 +123,7 @@ def begin(bug: str = "", lines: Path | None = None, *, is_control: bool = False)
     if bug:
         from tests.sim.planted import plant
 
-        plant(bug, is_control=is_control)
+        plant(bug)
 
 
 class _Library:
@@ -178,7 +165,6 @@ def run_scenario(
 
     A panic raises AssertionError, like any other violation.
     """
-    from sprawl.log.store.reader_table import ReaderTable
     from tests.sim.loop import is_panic
     from tests.sim.world import World
 
@@ -192,9 +178,6 @@ def run_scenario(
             raise
         finally:
             _library.release_all()
-            for shelf in world.shelves:
-                # The table is in shared memory and would otherwise leak.
-                ReaderTable(shelf.store.path).remove()
 
 
 def run_seed(seed: int) -> tuple[Report, str]:
@@ -212,9 +195,6 @@ def run_seed(seed: int) -> tuple[Report, str]:
         result.lost,
         result.unknown,
         result.leader_changes,
-        int(result.deliveries > 0),
-        result.deliveries,
-        result.settled,
         result.dropped,
         result.virtual_s,
         faults=Counter(result.faults),
@@ -279,7 +259,6 @@ def run(
     processes: int = 0,
     seconds: float = 1e9,
     bug: str = "",
-    is_control: bool = False,
     failures_max: int = 3,
     lines: Path | None = None,
     nodes: int = 0,
@@ -287,8 +266,7 @@ def run(
     """Run ``count`` seeds from ``first``, stopping early on the time or failure limit.
 
     Each worker runs at least one seed if any is left. Coverage data is written to the directory
-    ``lines``, and ``nodes`` fixes the cluster size. ``is_control`` uses the settings of ``bug``
-    without injecting it.
+    ``lines``, and ``nodes`` fixes the cluster size.
     """
     processes = min(count, processes or os.cpu_count() or 1)
     end_s = time.monotonic() + seconds
@@ -301,7 +279,7 @@ def run(
             processes,
             context,
             initializer=_begin_run,
-            initargs=(context.Value("q", first), bug, is_control, lines, nodes),
+            initargs=(context.Value("q", first), bug, lines, nodes),
         ) as pool:
             runs = [pool.submit(_run, first + count, end_s, failures_max) for _ in range(processes)]
             for each in runs:
@@ -327,6 +305,6 @@ def find_bug(bug: str, first: int, count: int) -> int | None:
     error = trace.rstrip().rpartition("\n")[2]
     is_stale = error.startswith(("TypeError", "AttributeError", "NameError"))
     assert not is_stale, f"{bug} no longer fits the code:{format_failures(report, bug)}"
-    control = run(seed, 1, bug=bug, is_control=True)
+    control = run(seed, 1)
     assert not control.failures, f"seed {seed} also fails without {bug}:\n{control.failures[seed]}"
     return seed

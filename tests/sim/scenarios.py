@@ -162,20 +162,6 @@ def restart_without_one_host(world: World) -> None:
     _settle(world)
 
 
-def bucket_cleanup(world: World) -> None:
-    """A new coordinator cleans up the bucket, and keeps the objects of other nodes' slots."""
-    world.bucket.fault_rate = 0
-    _form(world)
-    world.burst(40)
-    world.heal_all()
-    world.move_all(world.bucket)
-    uploaded = world.bucket.messages()
-    world.crash(world.coordinator().name, has_power=True)
-    world.play(15)
-    _settle(world)
-    assert world.bucket.messages() == uploaded, "messages were deleted from the bucket"
-
-
 def stale_metadata(world: World) -> None:
     """A node that missed a topic's creation does not report that the topic is absent."""
     _form(world)

@@ -6,12 +6,12 @@ them.
 
 import struct
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
 import xxhash
 
-from sprawl._native import Engine, Replicas, SlotTable, slot_of
-from sprawl.cluster import placement, tiering_rpc
+from sprawl._native import SlotTable, slot_of
+from sprawl.cluster import placement
 from sprawl.cluster.control import consensus, state_machine
 from sprawl.cluster.replication import serving
 from sprawl.cluster.replication.leadership import policy
@@ -22,7 +22,6 @@ COUNT: Final = 64
 Entry = tuple[int | None, int, list[int], int]
 _HEAD: Final = struct.Struct("<BxHHxxQ")
 _NO_LEADER: Final = 0xFFFF
-_OTHERS: Final = [(slot, 0) for slot in range(COUNT, SLOTS_COUNT)]
 
 
 class FewSlots:
@@ -101,31 +100,6 @@ class FewSlots:
         return SlotTable.decode(data + xxhash.xxh3_64_intdigest(data).to_bytes(8, "little"))
 
 
-class FewReplicas:
-    """A proxy for the native log that hides the extra slots."""
-
-    def __init__(self, engine: Engine) -> None:
-        self.__dict__["_log"] = Replicas(engine)
-
-    def __getattr__(self, name: str) -> Any:
-        found = getattr(self._log, name)
-        if callable(found):
-            # Cache the bound method.
-            self.__dict__[name] = found
-        return found
-
-    def __setattr__(self, name: str, value: object) -> None:
-        setattr(self._log, name, value)
-
-    def positions(self, slots: Sequence[int] = range(COUNT)) -> Any:
-        return self._log.positions(slots)
-
-
-def hold_others(engine: Engine, now_ns: int) -> None:
-    """Track the extra slots as leaderless. The log reports subscriptions only if it tracks all."""
-    Replicas(engine).rest(_OTHERS, now_ns)
-
-
 # The latest table for each table epoch. Nodes share tables, and runs start with the same ones.
 _newest: Final[dict[int, FewSlots]] = {}
 
@@ -146,7 +120,6 @@ def few() -> None:
         placement,
         serving,
         replica_storage,
-        tiering_rpc,
     ):
         module.SLOTS_COUNT = COUNT  # type: ignore[attr-defined]
     consensus.SlotTable = _table  # type: ignore[attr-defined,misc,assignment]

@@ -62,18 +62,13 @@ class Copies:
 
     async def drop_surplus(self, slots: Collection[int], is_allowed: Callable[[], bool]) -> None:
         host, ordered = self._host, sorted(slots)
-
-        def may_drop() -> bool:
-            is_in_use = host.delivery and host.delivery.ownership.has_unsharded_subscriptions
-            return not is_in_use and is_allowed()
-
-        if may_drop():
+        if is_allowed():
             host.log.prepare_drop(ordered)
             positions = host.log.positions(ordered)
             for _ in seal_log(host):
                 host.turn()
                 await asyncio.sleep(host.world.rng.uniform(0.001, 0.05))
-            if may_drop() and host.log.positions(ordered) == positions:
+            if is_allowed() and host.log.positions(ordered) == positions:
                 host.world.oracle.moves.check_drop(host, ordered)
                 host.disk.remember(ordered)
                 drop_sealed(host, ordered)

@@ -54,7 +54,7 @@ SHAPES: Final = {"bridge": bridge, "pair": pair, "last link": last_link}
 
 
 def _run_partition(seed: int, shape: str, has_stuck: bool, node_ids: str = "abcde") -> None:
-    from tests.sim import cloud, world
+    from tests.sim import world
 
     is_five = len(node_ids) == 5
 
@@ -109,7 +109,7 @@ def _run_partition(seed: int, shape: str, has_stuck: bool, node_ids: str = "abcd
         five.heal_all()
         five.check_end()
 
-    world.clusters, cloud.share = [node_ids], 0.0
+    world.clusters = [node_ids]
     run_scenario(seed, scenario)
 
 
@@ -128,7 +128,7 @@ def test_stalled_node_leads_if_it_alone_connects_the_other_two() -> None:
 
 
 def _run_learner_partition(seed: int) -> None:
-    from tests.sim import cloud, world
+    from tests.sim import world
 
     def scenario(four: world.World) -> None:
         four.awaited.clear()
@@ -147,7 +147,7 @@ def _run_learner_partition(seed: int) -> None:
         four.heal_all()
         four.check_end()
 
-    world.clusters, cloud.share = ["abcd"], 0.0
+    world.clusters = ["abcd"]
     run_scenario(seed, scenario)
 
 

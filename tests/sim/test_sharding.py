@@ -5,7 +5,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
-from tests.sim import cloud, scenarios, slots
+from tests.sim import scenarios, slots
 from tests.sim.planted_sharding import SCRIPTED_BUGS
 from tests.sim.runner import begin, run_scenario
 
@@ -16,7 +16,6 @@ NODES = {
     "lagging_replica": "abcd",
     "election_during_snapshot": "abc",
     "restart_without_one_host": "abc",
-    "bucket_cleanup": "abcde",
     "stale_metadata": "abcde",
     "shrinking_process_group": "ab",
     "removal_during_decommission": "abcd",
@@ -25,7 +24,6 @@ NODES = {
 
 def _run(scenario, names, bug="", slots_count=slots.COUNT):
     slots.COUNT = slots_count
-    cloud.share = float(scenario == "bucket_cleanup")
     begin()
     if bug:
         SCRIPTED_BUGS[bug][0]()

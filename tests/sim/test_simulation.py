@@ -20,7 +20,6 @@ def test_guarantees_hold_under_random_faults() -> None:
     assert not report.failures, format_failures(report)
     assert report.seeds == SEEDS_COUNT
     assert report.pairs and report.dropped
-    assert report.deliveries >= report.settled >= 100 * report.subscribed > 0
     assert report.publishes >= 300 * report.seeds
     assert report.virtual_s >= 30 * report.seeds
 
@@ -33,7 +32,7 @@ def test_planted_bug_is_detected() -> None:
 
 def _plant_all() -> None:
     for name in BUGS:
-        plant(name, is_control=True)
+        plant(name)
     for patch, *_ in planted_sharding.SCRIPTED_BUGS.values():
         patch_existing(patch, vars(planted_sharding))
 

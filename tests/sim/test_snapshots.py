@@ -9,7 +9,7 @@ from tests.sim.runner import begin, run_scenario
 
 
 def _count_snapshots(seed: int) -> int:
-    from tests.sim import cloud, faults
+    from tests.sim import faults
 
     def schedule(world) -> None:
         world.deletes_entries = True
@@ -21,7 +21,6 @@ def _count_snapshots(seed: int) -> int:
         world.run(schedule)
         return world.snapshots_count
 
-    cloud.share = 0.0
     return run_scenario(seed, scenario)
 
 

@@ -124,7 +124,7 @@ def paused_followers(cluster, _seed):
 
 
 def _run(fault, seed):
-    from tests.sim import cloud, world
+    from tests.sim import world
 
     def scenario(cluster):
         cluster.awaited.clear()
@@ -142,7 +142,7 @@ def _run(fault, seed):
         cluster.heal_all()
         cluster.check_end()
 
-    world.clusters, cloud.share = ["abcd" if seed & 2 else "abc"], 0.0
+    world.clusters = ["abcd" if seed & 2 else "abc"]
     run_scenario(seed, scenario)
 
 

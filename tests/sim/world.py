@@ -19,7 +19,6 @@ from typing import Final, NamedTuple
 from sprawl import limits
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.clock import SECOND_NS
-from sprawl.cloud.plan import planner
 from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import (
     SECRET_BYTES,
@@ -35,9 +34,7 @@ from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.placement import placement_of, replication_factor
 from sprawl.cluster.replication.leadership import transfers
 from sprawl.features import Feature
-from tests.sim import cloud, consumers, load, slots
-from tests.sim.cloud import Bucket, Shelf
-from tests.sim.consumers import Consumers
+from tests.sim import load, slots
 from tests.sim.disk import Disk
 from tests.sim.host import Host, Waiting
 from tests.sim.net import Net
@@ -54,8 +51,6 @@ FIRST_FAULT_S: Final = 20
 END_S: Final = 30
 # The deadline for recovery after all faults have healed.
 HEALED_S: Final = 40
-# The deadline for uploading everything to the bucket.
-MOVED_S: Final = 60
 # A healed cluster must keep one slot table for this long.
 _STABLE_S: Final = 4
 _DEDUP_WINDOW_S: Final = 600
@@ -82,8 +77,6 @@ class Message:
     slot: int
     value: str
     key: str
-    order_key: str = ""
-    """Subscriptions deliver a topic's messages with the same ordering key one at a time."""
     offset: int | None = None
     """The offset in the acknowledgement."""
     may_be_stored: bool = False
@@ -115,9 +108,6 @@ class Result(NamedTuple):
     """Messages acked at `quorum` and lost in an unclean election."""
     unknown: int
     leader_changes: int
-    deliveries: int
-    settled: int
-    """Messages with a confirmed consumer ack."""
     dropped: int
     """Surplus copies of slots that were dropped."""
     faults: tuple[str, ...]
@@ -135,8 +125,6 @@ class World(Net):
     def __init__(self, seed: int, folder: Path, names: Sequence[str] = "") -> None:
         super().__init__(Random(seed), folder, PACE)
         self.now_ns = _EPOCH_NS
-        self.shelves: Final[list[Shelf]] = []
-        """Every store created during the run, for cleanup."""
         names = names or self.rng.choice(clusters)
         self.names: Final = tuple(names)
         self.labels = draw_labels(self.rng, names)
@@ -157,30 +145,22 @@ class World(Net):
         self.stuck: set[str] = set()
         """Nodes that report being stalled."""
         self.timing: Final = TIMING
-        self.bucket: Final = (
-            Bucket(self.rng, lambda: self.now_ns) if self.rng.random() < cloud.share else None
-        )
-        """The object store, in runs with a cloud tier."""
-        self.drops_surplus: Final = len(names) > 3 and self.bucket is None
-        """Whether nodes drop the slots that left them. The cloud tier's store has no floors here."""
-        self.moved_count = 0
-        """The number of log segments deleted locally after upload."""
+        # This draw keeps the schedules of the seeds that tests rely on.
+        self.rng.random()
+        self.drops_surplus: Final = len(names) > 3
+        """Whether nodes drop the slots that left them."""
         self.deletes_entries = False
         """Whether leaders may claim that the entries which a follower needs are gone."""
         self.snapshots_count = 0
-        self.disks: Final = {name: self._new_disk(name) for name in names}
+        self.disks: Final = {name: Disk(slots.COUNT) for name in names}
         self.oracle: Final = Oracle(self, slots.COUNT)
         self.messages: list[Message] = []
-        self.consumers: Final = (
-            Consumers(self, dict(_topics())) if seed % consumers.every == 0 else None
-        )
-        """The consumers, in runs with subscriptions."""
         self.outcomes: Counter[str] = Counter()
         self.faults: list[str] = []
         # Whether a crash or partition has really happened. A scheduled fault may find no target.
         self._had_severe_fault = False
         # In half of the runs, the whole log stays in memory.
-        self.window_bytes: Final = self.rng.choice((1 << 40, 2_000)) if not self.bucket else 2_000
+        self.window_bytes: Final = self.rng.choice((1 << 40, 2_000))
         # In a quarter of the runs, each process has a clock offset.
         self.clock_s: Final = self.rng.choice((*9 * (0,), 2, 250, 86_400))
         """The maximum clock offset."""
@@ -189,8 +169,6 @@ class World(Net):
         self._drift_max: Final = self._drifts.choice((*6 * (0,), 0.001, 0.05))
         # In an eighth of the runs, the log does not fit in memory.
         self.memory_bytes = self.rng.choice((*7 * (16 << 20,), 16 << 10))
-        # Shorten these delays to fit in a run.
-        planner.JANITOR_LATE_S, planner.CLOUD_RETRY_S_MAX = 5, 4  # type: ignore[attr-defined]
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
         # Members advertise an older level, so lower the requirement in half of the runs.
         consensus.Feature = SimpleNamespace(QUIESCENCE=Feature.SHARDING + seed % 2)  # type: ignore[attr-defined,assignment,misc]
@@ -206,11 +184,9 @@ class World(Net):
         limits.REPLICA_STALLED_TICKS = 5  # type: ignore[misc]
         limits.REPLICA_BACKOFF_TICKS_MAX = 12  # type: ignore[misc]
         limits.REPLICA_ABSENT_TICKS = 10  # type: ignore[misc]
-        # Suppresses crashes during uploads while a graceful shutdown is being checked.
+        # Suppresses the kills after an ack while a graceful shutdown is being checked.
         self._is_spared = False
         self.kills_count = 0
-        # Whether the next forwarded append of a transaction is answered but never replicated.
-        self.loses_next_append = False
         """How many more leaders to kill right after an ack at `quorum`."""
         limits.REPLICA_CATCH_UP_TICKS = 3  # type: ignore[misc]
         limits.REPLICA_DISCONNECTED_TICKS = 7  # type: ignore[misc]
@@ -219,13 +195,6 @@ class World(Net):
         limits.REPLICA_FAILOVER_TICKS = 3  # type: ignore[misc]
         self._values = count(1)
         self._is_healing = False
-
-    def _new_disk(self, name: str) -> Disk:
-        disk = Disk(slots.COUNT)
-        if self.bucket is not None:
-            disk.shelf = Shelf(self.folder / f"{name}-shelf-{len(self.shelves) + 1}")
-            self.shelves.append(disk.shelf)
-        return disk
 
     @property
     def hosts(self) -> dict[str, Host]:
@@ -324,7 +293,7 @@ class World(Net):
     def lose_log(self, name: str) -> None:
         """Restart a node with an empty log, as if its log were corrupt."""
         self.crash(name, has_power=True)
-        disk = self._new_disk(name)
+        disk = Disk(slots.COUNT)
         disk.boot_count, disk.is_replica = self.disks[name].boot_count, True
         disk.is_lost = True
         self.disks[name].remember(range(slots.COUNT))
@@ -381,8 +350,6 @@ class World(Net):
         if len(self.names) > 3 or self.rng.random() < 0.8:
             self._agree(first_host, SetFeatureLevel(Feature.QUORUM))
         self.burst(3)
-        if self.consumers is not None:
-            self.consumers.begin()
         present = sorted(set(others) - self.awaited)
         self._agree(first_host, *(Join(self.member(name, 1)) for name in present))
         for name in present:
@@ -452,8 +419,6 @@ class World(Net):
         if coordinator is not None and coordinator.replicator.leadership.may_balance:
             topics = self.rng.sample(_topics(), self.rng.randint(2, TOPICS_COUNT))
             moved = [slot for _, slot in topics]
-            if self.consumers is not None:
-                moved = sorted({*moved, *self.consumers.some_slots()})
             if self.rng.random() < 0.8:
                 coordinator.replicator.leadership.move(moved, self.rng.choice(self.names))
             else:
@@ -468,16 +433,13 @@ class World(Net):
 
     def _new_messages(self, number: int) -> list[Message]:
         found = []
-        topics = _topics() if self.consumers is None else self.consumers.some_topics()
         for _ in range(number):
-            topic, slot = self.rng.choice(topics)
+            topic, slot = self.rng.choice(_topics())
             value = str(next(self._values))
             # A clock offset beyond the deduplication window would expire idempotency keys.
             is_keyed = self.rng.random() < 0.6 and 2 * self.clock_s < _DEDUP_WINDOW_S
             key = f"k{value}" if is_keyed else ""
             found.append(Message(topic, slot, f"<{value}>", key))
-            if self.consumers is not None:
-                self.consumers.expect(found[-1])
         self.messages += found
         return found
 
@@ -582,16 +544,8 @@ class World(Net):
             self.faults.append("kill")
         self.play(END_S - (self.now_ns - begin_ns) / SECOND_NS)
         self.heal_all()
-        if self.consumers is not None:
-            self.consumers.drain()
-            self.heal_all()
         self.check_stable()
-        if self.bucket is not None and any(disk.is_replica for disk in self.disks.values()):
-            # If one of two nodes is removed before replication starts, no cloud tier ever runs.
-            self.move_all(self.bucket)
         self.check_end()
-        if self.consumers is not None:
-            self.consumers.ledger.check_end()
         for host in list(self.hosts.values()):
             host.consensus.close()
         slots_count = len({slot for slot, _ in self.oracle.served})
@@ -606,8 +560,6 @@ class World(Net):
             sum(message.is_lost for message in self.messages),
             sum(message.offset is None for message in self.messages),
             changes,
-            self.outcomes["given"],
-            self.outcomes["settled"],
             self.outcomes["dropped"],
             tuple(self.faults),
             (self.now_ns - begin_ns) / SECOND_NS,
@@ -620,8 +572,6 @@ class World(Net):
         self.kills_count = 0
         for name in sorted(self.stuck):
             self.set_stuck(name, False)
-        if self.bucket is not None:
-            self.bucket.fault_rate = 0
         for name in self.names:
             self.restart(name)
         for host in self.hosts.values():
@@ -629,21 +579,6 @@ class World(Net):
         assert self.play_until(self._is_quiet, HEALED_S + len(self.names)), (
             f"not healed: {self._open()}"
         )
-
-    def move_all(self, bucket: Bucket) -> None:
-        """Wait until the bucket has every message exactly once."""
-
-        def is_moved() -> bool:
-            coordinator = self.coordinator()
-            if coordinator is None:
-                return False
-            for host in self.storage_nodes():
-                host.seal(1)
-            disks = [host.disk for host in self.storage_nodes()]
-            sealed = (place for disk in disks for place in disk.offsets(0, disk.sealed_lsn))
-            return bucket.messages() == dict.fromkeys(sealed, 1)
-
-        assert self.play_until(is_moved, MOVED_S), "not every message is in the bucket once"
 
     def unfinished_move(self) -> str:
         """Describe a way in which the slots are not yet placed as they should be, or return ""."""
