@@ -241,5 +241,8 @@ def receive_replies(context: Context) -> None:
         had_election = client.epoch() != reply.slot_epoch and model.handovers == reply.handovers
         is_expired = time.time() > reply.sent_s + 25
         may_be_lost = had_election or is_expired or model.crashes != reply.crashes
+        if found["reply"] is None and not may_be_lost:
+            # The previous leader may be about to forward it.
+            found = client.call("POST", reply.path, {"secret": reply.secret, "wait_s": 2})
         if found["reply"] != {"json": reply.request.payload} and not may_be_lost:
             raise Violation(f"the requester of {reply.request} got {found}", "state")

@@ -70,7 +70,7 @@ def _check_user(context: Context, before: VisibleState) -> None:
     converge(lambda: differences(before, read_visible_state(client, model), "state"))
     for subscription in [one for one in model.subscriptions if one.has_unknown_leases]:
         # A seek ends the leases that the model cannot settle, except those of redriven copies.
-        if any(one.is_copy for one in subscription.active) or model.live_topics != model.topics:
+        if any(one.is_copy for one in subscription.active):
             return
         seek(context, subscription)
     for follow_up in context.random.sample([publish, resend, settle, seek, lower_retention], 4):

@@ -241,7 +241,7 @@ def _is_needed(subscriptions: list[Subscription], message: Message) -> bool:
 
 
 def _reclaim(context: Context) -> None:
-    for node in context.deployment.running:
+    for node in [context.client.node] if context.client.node else context.deployment.running:
         response = context.admin.request("POST", "/store/compact", node=node)
         if response.is_error and response.json()["code"] != "operation_in_progress":
             raise Violation(f"POST /store/compact failed: {response.text}")
