@@ -1816,6 +1816,12 @@ class Engine:
     def mirror_topic_ids(self) -> list[int]:
         """Return the ids of all topics that were created as mirrors, including promoted ones."""
 
+    def promoted_topics(self) -> list[tuple[str, str, str]]:
+        """Return the name, source cluster id and source topic id of each promoted topic.
+
+        Deleted topics are included until they are purged.
+        """
+
     def mirror_topic(self, name: str) -> tuple[str, int, int, str, str] | None:
         """Return a mirror's name, id, partition count, source cluster id and source topic id.
 

@@ -8,6 +8,7 @@ from typing import Final, Literal
 
 from sprawl import limits
 from sprawl.configs.setting import Object, Setting, bounded, integer
+from sprawl.features import Feature
 
 # The largest integer that every JSON implementation represents exactly is 2**53 - 1.
 _AMOUNT: Final = integer(0, 2**53 - 1)
@@ -71,6 +72,10 @@ TOPIC_SETTINGS: Final = (
     Setting("mirror.cluster_id", bounded(str, 255), "", "Id of the source cluster"),
     Setting("mirror.topic_id", bounded(str, 255), "", "Id of the source topic"),
     Setting("mirror.promoted", bool, False, "Whether the topic accepts publishes"),
+    Setting("promoted_at_s", integer(0, 2**33), 0,
+            "Unix time of the promotion, which starts a grace period for expired records",
+            unit="seconds", tagged=Feature.TAGGED_SETTINGS, omitted_from=_HTTP_ONLY,
+            link="reference/mirror.md#expired-records"),
 
     Setting("kafka", Object("KafkaConfig"), None,
             "Topic settings that follow Kafka's configuration. Null removes a limit or a hint",

@@ -105,6 +105,15 @@ def encode_response(
     return encode_frame(_response_schema(key, version), {"correlation_id": correlation_id}, values)
 
 
+def decode_response(key: int, version: int, data: bytes) -> Any:
+    """Decode a response that follows its correlation id. Raises ProtocolError."""
+    try:
+        # Every item has at least one byte, so a wrong array length allocates nothing.
+        return Reader(data, len(data)).read_body(_layout_of(_response_schema(key, version)))
+    except (OverflowError, ValueError) as error:
+        raise ProtocolError(str(error)) from None
+
+
 def encode_frame(schema: Any, header: Mapping[str, Any], body: Mapping[str, Any] | bytes) -> bytes:
     """Encode a message with its length prefix. The body may be encoded already."""
     data = _layout_of(schema.__header_schema__).encode(header)

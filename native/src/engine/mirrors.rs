@@ -23,6 +23,14 @@ impl Engine {
         self.lock().edge.log.topics().mirrors().map(|topic| topic.id).collect()
     }
 
+    fn promoted_topics(&self) -> Vec<(String, String, String)> {
+        let describe = |topic: &Topic| {
+            let mirror = topic.config.as_deref()?.mirror.as_deref().filter(|mirror| mirror.is_promoted)?;
+            Some((topic.name_str().into(), mirror.cluster_id.clone(), mirror.topic_id.clone()))
+        };
+        self.lock().edge.log.topics().mirrors_with_deleted().filter_map(describe).collect()
+    }
+
     fn mirror_topic(&self, name: &str) -> Option<PyMirror> {
         let log = &mut self.lock().edge.log;
         let index = log.topic(name.as_bytes())?;

@@ -88,12 +88,17 @@ async def preview_deleted_topic_purge(
 
 async def preview_topic_promote(broker: BrokerServices, name: str) -> Effects:
     """Return the effects of making a mirror writable."""
-    topic = broker.engine.topic_get(name)
-    mirror = None if topic is None else topic["config"].get("mirror")
-    if not isinstance(mirror, dict) or mirror.get("promoted"):
+    if (topic := broker.engine.topic_get(name)) is None or not broker.engine.mirror_topic(name):
         return Effects()
     text = f"topic {name} stops accepting records from its source permanently"
-    return Effects([Subject("topic", name).effect("stop", text)])
+    effects = Effects([Subject("topic", name).effect("stop", text)])
+    config = topic["config"]
+    if config.get("time_basis") == "record" and (age_s := Retention.of(config).age_s):
+        has_grace = broker.engine.supports(Feature.TAGGED_SETTINGS)
+        when = "after a grace period of up to seven days" if has_grace else "at once"
+        text = f"topic {name} deletes the records with timestamps older than {age_s:,} s {when}"
+        effects.add(Subject("topic", name).effect("delete", text))
+    return effects
 
 
 def log_effects(topic: str, effects: Effects) -> None:

@@ -48,7 +48,7 @@ async def store_mirrored_offsets(
 ) -> list[MirrorOffsetResult]:
     """Append offsets on the group's coordinator. The caller must wait until they are durable.
 
-    Raises Conflict if the group has members, and Unavailable if a partition has no leader.
+    Raises Conflict if the group has members for the topics, and Unavailable if a partition has no leader.
     """
     if is_name_too_long(group):
         detail = f"the group name exceeds {GROUP_NAME_LENGTH_MAX} bytes"
@@ -62,7 +62,10 @@ async def store_mirrored_offsets(
     clamped = await delivery.positions.clamp([(*key, offset) for key, offset in wanted.items()])
     limits = {(topic, partition): offset for topic, partition, offset in clamped}
     delivery.require_local_slot(group_subscription_name(group))
-    groups.require_no_members(group)
+    # A group can move topic by topic, so only members that may read these topics prevent the copy.
+    subscribed = groups.memberships.topics(group)
+    if not subscribed or any(one.topic in subscribed for one in offsets):
+        groups.require_no_members(group)
     commits: dict[str, dict[int, Commit]] = {}
     results: list[MirrorOffsetResult] = []
     for one in offsets:
@@ -76,7 +79,10 @@ async def store_mirrored_offsets(
         else:
             offset = min(offset, limits[topic, partition])
             result = "stored" if offset == one.offset else "clamped"
-            commits.setdefault(topic, {})[partition] = Commit(offset, one.metadata, MIRRORED_EPOCH)
+            # A copier repeats unchanged offsets, to compare them.
+            if known is None or (known.offset, known.metadata) != (offset, one.metadata):
+                commit = Commit(offset, one.metadata, MIRRORED_EPOCH)
+                commits.setdefault(topic, {})[partition] = commit
         results.append({"topic": topic, "partition": partition, "offset": offset, "result": result})
     groups.store_offsets(group, commits)
     return results

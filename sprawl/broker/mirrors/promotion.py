@@ -9,7 +9,9 @@ from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import find_topic
+from sprawl.clock import SECOND_NS
 from sprawl.errors import Conflict, Unavailable
+from sprawl.features import Feature
 
 _WAIT_S: Final = 5
 _POLL_S: Final = 0.05
@@ -24,7 +26,7 @@ def find_mirror(engine: Engine, name: str) -> dict[str, object]:
 
 
 async def promote_topic(
-    engine: Engine, topics: TopicAdmin, router: OperationRouter, name: str
+    engine: Engine, topics: TopicAdmin, router: OperationRouter, name: str, now_ns: int
 ) -> None:
     """Promote a topic, and wait until every partition leader rejects imports.
 
@@ -32,7 +34,10 @@ async def promote_topic(
     has not confirmed the promotion. Repeating the call is safe.
     """
     promoted = find_mirror(engine, name) | {"promoted": True}
-    await topics.put(name, {"mirror": promoted}, "update")
+    changes: dict[str, object] = {"mirror": promoted}
+    if engine.mirror_topic(name) is not None and engine.supports(Feature.TAGGED_SETTINGS):
+        changes["promoted_at_s"] = now_ns // SECOND_NS
+    await topics.put(name, changes, "update")
     partitions = (await router.run(DescribeTopic(name))).partitions
     deadline_s = time.monotonic() + _WAIT_S
     for number in {one.leader: one.partition for one in partitions}.values():

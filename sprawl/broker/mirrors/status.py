@@ -37,13 +37,19 @@ _STALLED_STATES: Final = ("stopped", "disconnected")
 
 
 class MirrorPartitionReport(Struct, forbid_unknown_fields=True, gc=False):
-    """A copier's progress. `contact_age_s` is the time since the source last responded."""
+    """A copier's progress. `contact_age_s` is the time since the source last responded.
+
+    `current_for_s` is how long the copier's last comparison of the topic, its group offsets and the
+    ACLs stays valid. It is 0 if a comparison has failed or is overdue, and `note` then says which.
+    """
 
     partition: PartitionNumber
     source_end_offset: Offset | None = None
     end_offset: Offset | None = None
     contact_age_s: Annotated[float, Meta(ge=0, le=TTL_S_MAX)] | None = None
     error: Annotated[str, Meta(max_length=COLD_BODY_BYTES_MAX)] | None = None
+    current_for_s: Annotated[float, Meta(ge=0, le=TTL_S_MAX)] | None = None
+    note: Annotated[str, Meta(max_length=COLD_BODY_BYTES_MAX)] | None = None
 
 
 class MirrorPartition(TypedDict):
@@ -57,6 +63,7 @@ class MirrorPartition(TypedDict):
     report_age_s: float | None
     contact_age_s: float | None
     error: str | None
+    note: str | None
 
 
 class MirrorSource(TypedDict):
@@ -100,7 +107,8 @@ class MirrorMonitor:
         stored, now_s = self._reports.setdefault(found[1], {}), self._monotonic_s()
         for one in reports:
             error = one.error[:MIRROR_ERROR_LENGTH_MAX] if one.error else None
-            stored[one.partition] = structs.replace(one, error=error), now_s
+            note = one.note[:MIRROR_ERROR_LENGTH_MAX] if one.note else None
+            stored[one.partition] = structs.replace(one, error=error, note=note), now_s
         return True
 
     def describe(self, topic: str) -> MirrorStatus | None:
@@ -166,6 +174,7 @@ def _unreported_partition(number: int, waited_s: float) -> MirrorPartition:
         "report_age_s": None,
         "contact_age_s": None,
         "error": None,
+        "note": None,
     }
 
 
@@ -174,14 +183,19 @@ def _reported_partition(
 ) -> MirrorPartition:
     contact_age_s = None if report.contact_age_s is None else round(report.contact_age_s + age_s, 3)
     state: MirrorState = "pending"
-    lag = None
+    lag, note = None, report.note
     if age_s > MIRROR_REPORT_TIMEOUT_S:
         state = "stopped"
     elif (waited_s if contact_age_s is None else contact_age_s) > MIRROR_REPORT_TIMEOUT_S:
         state = "disconnected"
     elif report.source_end_offset is not None and report.end_offset is not None:
         lag = max(0, report.source_end_offset - report.end_offset)
-        state = "copying" if lag else "current"
+        if lag:
+            state = "copying"
+        elif report.current_for_s is None or age_s < report.current_for_s:
+            state = "current"
+        elif report.current_for_s:
+            note = "the copier has not reported a recent comparison"
     return {
         "partition": report.partition,
         "state": "failed" if report.error else state,
@@ -191,6 +205,7 @@ def _reported_partition(
         "report_age_s": round(age_s, 3),
         "contact_age_s": contact_age_s,
         "error": report.error,
+        "note": note,
     }
 
 

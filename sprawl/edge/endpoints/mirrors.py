@@ -23,6 +23,18 @@ def endpoints() -> Iterator[Endpoint]:
         since="0.5.0",
     )
     yield Endpoint(
+        method="GET",
+        path="/v1/mirrors:promoted",
+        name="list_promoted_topics",
+        summary="List promoted topics, including deleted ones that are not purged yet.",
+        permission="authenticated",
+        handler=mirrors.promoted_page,
+        parameters=PAGE,
+        responses={200: schemas.PromotedPage},
+        errors=("invalid_parameter",),
+        since="0.6.0",
+    )
+    yield Endpoint(
         method="POST",
         path="/v1/mirrors:report",
         name="report_mirrors",

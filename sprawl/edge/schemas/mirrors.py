@@ -5,7 +5,7 @@ from typing import Annotated, Final, TypedDict
 from msgspec import Meta, Struct
 
 from sprawl.broker.mirrors.group_offsets import MirrorOffset, MirrorOffsetResult
-from sprawl.broker.mirrors.status import MirrorPartitionReport, MirrorStatus
+from sprawl.broker.mirrors.status import MirrorPartitionReport, MirrorSource, MirrorStatus
 from sprawl.limits import PARTITIONS_MAX, TOPIC_BYTES_MAX
 
 _ITEMS_MAX: Final = 32_768
@@ -34,6 +34,20 @@ class MirrorPage(TypedDict):
     """Mirror topics that are not promoted, in name order."""
 
     mirrors: list[MirrorStatus]
+    next_page_token: str | None
+
+
+class PromotedTopic(TypedDict):
+    """A topic that was promoted, and the source that it was copied from."""
+
+    topic: str
+    source: MirrorSource
+
+
+class PromotedPage(TypedDict):
+    """Promoted topics in name order, including deleted ones that are not purged yet."""
+
+    topics: list[PromotedTopic]
     next_page_token: str | None
 
 

@@ -12,7 +12,7 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import integer
-from sprawl.edge.schemas.mirrors import MirrorOffsets, MirrorPage, MirrorReport
+from sprawl.edge.schemas.mirrors import MirrorOffsets, MirrorPage, MirrorReport, PromotedPage
 from sprawl.limits import TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
 from sprawl.security import rights
 from sprawl.security.acls import Operation
@@ -39,6 +39,24 @@ async def page(call: Call) -> Response:
         if (status := call.broker.mirrors.describe(name)) is not None:
             listed.append(status)
             partitions_count += len(status["partitions"])
+    return json_response(document)
+
+
+async def promoted_page(call: Call) -> Response:
+    """Return one page of the promoted topics that the caller may see."""
+    limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
+    after = call.query.get("page_token", "")
+    document: PromotedPage = {"topics": [], "next_page_token": None}
+    listed = document["topics"]
+    found = sorted(one for one in call.engine.promoted_topics() if one[0] > after)
+    async for name, cluster_id, topic_id in paced(found):
+        if not all(rights.may_use_topic(call.principal, name, one) for one in _LIST_OPERATIONS):
+            continue
+        # Deleted topics can share a name, and the token must not separate them.
+        if len(listed) >= limit and name != listed[-1]["topic"]:
+            document["next_page_token"] = listed[-1]["topic"]
+            break
+        listed.append({"topic": name, "source": {"cluster_id": cluster_id, "topic_id": topic_id}})
     return json_response(document)
 
 

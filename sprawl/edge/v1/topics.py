@@ -139,7 +139,10 @@ async def promote(call: Call) -> Response:
     find_mirror(call.engine, name)
     effects = await preview_topic_promote(call.broker, name)
     if not is_dry_run(call):
-        await promote_topic(call.engine, call.broker.topics, call.broker.operations, name)
+        broker = call.broker
+        await promote_topic(
+            call.engine, broker.topics, broker.operations, name, broker.view.now_ns()
+        )
     details = await _current_details(call, find_topic(call.engine, name))
     return effects_response(call, effects, details)
 

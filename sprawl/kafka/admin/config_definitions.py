@@ -11,6 +11,8 @@ from sprawl.kafka.rejection import Rejected
 
 INT_MAX: Final = 2**31 - 1
 LONG_MAX: Final = 2**63 - 1
+SETTINGS_CONFIG: Final = "sprawl.settings"
+"""A read-only config with a topic's HTTP settings as JSON. It is described only on request."""
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}")
 _DECIMAL: Final = re.compile(r"[+-]?([0-9]{1,32}(\.[0-9]{0,32})?|\.[0-9]{1,32})([eE][+-]?[0-9]+)?")

@@ -3,12 +3,15 @@
 from collections.abc import Mapping
 from typing import Final
 
+import msgspec
+
 from sprawl import limits
 from sprawl.cluster.addresses import format_address
 from sprawl.kafka.admin.config_definitions import (
     DEFINITIONS,
     GROUP_DEFINITIONS,
     INT_MAX,
+    SETTINGS_CONFIG,
     ConfigType,
     Definition,
 )
@@ -33,6 +36,14 @@ def topic_entries(
 ) -> list[Fields]:
     """Describe every topic config. ``inherited`` has the configured defaults that apply."""
     return _resource_entries(_topic_definitions(replicas), inherited, overrides, _TOPIC_SOURCE)
+
+
+def settings_entry(settings: Fields) -> Fields:
+    """Describe the settings that have no Kafka config, for a mirror's copier."""
+    text = msgspec.json.encode({name: one for name, one in settings.items() if name != "kafka"})
+    return _entry(
+        SETTINGS_CONFIG, ConfigType.STRING, (SETTINGS_CONFIG, text.decode(), _TOPIC_SOURCE)
+    )
 
 
 def group_entries(overrides: Mapping[str, str]) -> list[Fields]:

@@ -10,12 +10,18 @@ from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.admin.config_definitions import (
     DEFINITIONS,
     GROUP_DEFINITIONS,
+    SETTINGS_CONFIG,
     ConfigType,
     list_items,
     parse_config,
     parse_group_config,
 )
-from sprawl.kafka.admin.config_entries import broker_entries, group_entries, topic_entries
+from sprawl.kafka.admin.config_entries import (
+    broker_entries,
+    group_entries,
+    settings_entry,
+    topic_entries,
+)
 from sprawl.kafka.admin.group_configs import (
     change_group_configs,
     group_overrides,
@@ -134,6 +140,8 @@ async def _describe(call: Call, resource: _Resource, wanted: Collection[str] | N
         settings = await TopicClient(call, resource.resource_name).config()
         replicas = requested_factor(settings) or settings["replicas"]
         entries = topic_entries(*split_configs(call, settings), replicas)
+        if wanted and SETTINGS_CONFIG in wanted:
+            entries.append(settings_entry(settings))
     elif resource.resource_type == _RESOURCE_TYPE_GROUP:
         entries = group_entries(await group_overrides(call, resource.resource_name))
     elif denial := _describe_denial(call):

@@ -62,3 +62,15 @@ async def test_a_new_coordinator_notices_that_no_copier_reports():
     node.now_s += 61
     assert node.status() == ("stopped", None)
     assert (await node.metrics())["t"].stalled_partitions == 2
+
+
+def test_a_partition_is_current_only_while_its_comparison_is_valid():
+    node = Coordinator()
+    for partition in range(2):
+        node.report(partition, 9, 9, 0, None, 10)
+    assert node.status() == ("current", 0)
+    node.now_s = 10
+    assert node.status() == ("pending", 0)
+    node.report(0, 9, 9, 0, None, 0, "ACLs: timed out")
+    first = node.monitor.describe("t")["partitions"][0]
+    assert (first["state"], first["note"]) == ("pending", "ACLs: timed out")

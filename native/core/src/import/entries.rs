@@ -20,6 +20,8 @@ pub struct ImportEntry {
     pub offsets: u32,
     /// The number of them that have a record.
     pub records: u32,
+    /// The TTL of every record, or `None` for the topic's.
+    pub ttl_s: Option<u32>,
 }
 
 pub(super) struct EntryWriter {
@@ -32,12 +34,14 @@ pub(super) struct EntryWriter {
     gaps: usize,
     /// Whether a record of the open batch may have a delay header.
     may_have_delay: bool,
+    /// The own TTL of every record of the open batch. An entry expires as a whole.
+    ttl_s: Option<u32>,
 }
 
 impl EntryWriter {
     pub fn new(base: u64, codec: Codec, uses_append_time: bool) -> Self {
         let (entries, builder) = (Vec::new(), Builder::new());
-        Self { entries, codec, uses_append_time, builder, base, gaps: 0, may_have_delay: false }
+        Self { entries, codec, uses_append_time, builder, base, gaps: 0, may_have_delay: false, ttl_s: None }
     }
 
     /// Returns the lowest offset that the next record may have.
@@ -58,8 +62,9 @@ impl EntryWriter {
             size += 2 + name.len() + length(value);
             may_have_delay |= name.is_empty();
         }
-        if !self.fits_batch(offset, record.timestamp_ms, size) {
+        if record.ttl_s != self.ttl_s || !self.fits_batch(offset, record.timestamp_ms, size) {
             self.advance_to(offset)?;
+            self.ttl_s = record.ttl_s;
         } else if offset > self.next_offset() {
             self.builder.skip((offset - self.next_offset()) as u32);
             self.gaps += 1;
@@ -94,7 +99,13 @@ impl EntryWriter {
         while self.base < offset {
             let count = i32::try_from(offset - self.base).unwrap_or(i32::MAX);
             let (flags, offsets) = (FLAG_IMPORTED | FLAG_TRANSACTIONAL | FLAG_CONTROL, count as u32);
-            self.entries.push(ImportEntry { batch: batch::encode_gap(count), flags, offsets, records: 0 });
+            self.entries.push(ImportEntry {
+                batch: batch::encode_gap(count),
+                flags,
+                offsets,
+                records: 0,
+                ttl_s: None,
+            });
             self.base += u64::from(offsets);
         }
         Ok(())
@@ -112,9 +123,10 @@ impl EntryWriter {
         }
         self.entries.push(ImportEntry {
             batch,
-            flags: FLAG_IMPORTED | if self.may_have_delay { 0 } else { FLAG_PLAIN },
+            flags: FLAG_IMPORTED | if self.may_have_delay || self.ttl_s.is_some() { 0 } else { FLAG_PLAIN },
             offsets: self.builder.next_delta(),
             records: self.builder.count(),
+            ttl_s: self.ttl_s,
         });
         (self.base, self.gaps, self.may_have_delay) = (self.next_offset(), 0, false);
         self.builder.clear();

@@ -2,14 +2,17 @@
 
 mod entries;
 mod msgpack;
+pub mod times;
 
 pub use entries::ImportEntry;
 
 use crate::batch::{Codec, Record};
 use crate::limits::{IMPORT_OFFSETS_MAX, IMPORT_RECORDS_MAX};
+use crate::log::Config;
 use crate::problem::{Code, Problem};
 use entries::EntryWriter;
 use msgpack::Reader;
+use times::Times;
 
 /// The highest end offset. It leaves room for the publishes that follow a promotion.
 const END_OFFSET_MAX: u64 = 1 << 60;
@@ -31,11 +34,11 @@ fn invalid(detail: String) -> Problem {
 }
 
 impl Import {
-    /// Parses a request body. With `uses_append_time`, the records of each batch share a timestamp.
+    /// Parses a request body for a topic with the settings `config`.
     ///
     /// # Errors
     /// `invalid_batch`, `too_large`, or `unsupported_media_type` for an unknown codec.
-    pub fn parse(body: &[u8], uses_append_time: bool) -> Result<Self, Problem> {
+    pub fn parse(body: &[u8], config: &Config, now_ns: i64) -> Result<Self, Problem> {
         let mut reader = Reader::new(body);
         reader.tuple(5, "the request")?;
         let mut import = Self {
@@ -51,7 +54,7 @@ impl Import {
             let detail = format!("{count} records exceed import_records_max {IMPORT_RECORDS_MAX}");
             return Err(Problem::new(Code::TooLarge, detail));
         }
-        let mut writer = EntryWriter::new(import.expected_end, codec, uses_append_time);
+        let mut writer = EntryWriter::new(import.expected_end, codec, config.uses_append_time());
         for _ in 0..count {
             reader.tuple(5, "a record")?;
             let offset = reader.integer("offset")?;
@@ -59,7 +62,7 @@ impl Import {
             if !(next..end).contains(&offset) {
                 return Err(invalid(format!("offset {offset} must be at least {next} and below {end}")));
             }
-            copy_record(&mut reader, offset, &mut writer)
+            copy_record(&mut reader, offset, config, now_ns, &mut writer)
                 .map_err(|it| Problem::new(it.code, format!("record at offset {offset}: {}", it.detail)))?;
         }
         reader.finish()?;
@@ -85,8 +88,14 @@ impl Import {
 }
 
 /// Reads the fields after a record's offset, and adds the record to `writer`.
-fn copy_record(reader: &mut Reader<'_>, offset: u64, writer: &mut EntryWriter) -> Result<(), Problem> {
-    let record = Record {
+fn copy_record(
+    reader: &mut Reader<'_>,
+    offset: u64,
+    config: &Config,
+    now_ns: i64,
+    writer: &mut EntryWriter,
+) -> Result<(), Problem> {
+    let mut record = Record {
         timestamp_ms: reader.integer("timestamp")?,
         key: reader.nullable_bytes("key")?,
         value: reader.nullable_bytes("value")?,
@@ -94,10 +103,19 @@ fn copy_record(reader: &mut Reader<'_>, offset: u64, writer: &mut EntryWriter) -
     };
     let count = if reader.skip_nil() { 0 } else { reader.array("headers")? };
     let mut validated = reader.clone();
-    for _ in 0..count {
-        read_header(reader)?;
+    let mut times = None;
+    for index in 0..count {
+        let (name, value) = read_header(reader)?;
+        if index == 0 {
+            times = Times::parse(name, value);
+        }
     }
-    let headers = (0..count).map_while(move |_| read_header(&mut validated).ok());
+    if !config.may_have_compacted() {
+        record.ttl_s = times.and_then(|times| times.ttl_s(now_ns, config.ttl_s > 0));
+    }
+    let delay = times.and_then(Times::delay_value);
+    let others = (0..count).map_while(move |_| read_header(&mut validated).ok()).skip(times.is_some().into());
+    let headers = delay.as_deref().map(|value| (&b""[..], Some(value))).into_iter().chain(others);
     writer.push(offset, &record, headers).map_err(|error| Problem::new(error.code, error.reason))
 }
 

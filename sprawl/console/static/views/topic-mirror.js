@@ -14,7 +14,7 @@ import { link } from "../lib/router.js";
  * @import { Resource } from "../lib/types.js"
  * @typedef {keyof typeof STATES} State
  * @typedef {{partition: number, state: State, source_end_offset: number | null, end_offset: number | null,
- *   lag: number | null, contact_age_s: number | null, error: string | null}} Partition
+ *   lag: number | null, contact_age_s: number | null, error: string | null, note?: string | null}} Partition
  * @typedef {{topic: string, source: {cluster_id: string}, state: State, partitions: Partition[]}} Mirror
  */
 
@@ -25,7 +25,7 @@ const STATES = {
   failed: { tone: "bad", label: "Failed" },
   stopped: { tone: "bad", label: "Copier stopped" },
   disconnected: { tone: "bad", label: "Source unreachable" },
-  pending: { tone: "", label: "Waiting for a report" },
+  pending: { tone: "", label: "Not compared" },
   copying: { tone: "good", label: "Copying" },
   current: { tone: "good", label: "Current" },
 };
@@ -38,7 +38,7 @@ const COLUMNS = [
   ["Copied to", (one) => String(one.end_offset ?? NONE), "number mono"],
   ["Source end", (one) => String(one.source_end_offset ?? NONE), "number mono"],
   ["Last contact", (one) => (one.contact_age_s === null ? NONE : `${duration(one.contact_age_s)} ago`), "number"],
-  ["Error", (one) => one.error ?? NONE, "name"],
+  ["Details", (one) => one.error ?? one.note ?? NONE, "name"],
 ];
 
 /** @param {{topic: {name: string}}} props */

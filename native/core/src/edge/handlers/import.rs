@@ -30,7 +30,7 @@ impl Edge {
             let detail = format!("topic {topic} does not exist; create it with the setting mirror");
             return Err(Problem::new(Code::TopicNotFound, detail));
         };
-        let import = Import::parse(body, self.log.topics().get(index).config().uses_append_time())?;
+        let import = Import::parse(body, &self.log.topics().get(index).config(), exchange.now_ns)?;
         self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
             edge.log.import(index, partition, &import, exchange.now_ns)
         })?;

@@ -21,6 +21,7 @@ use crate::edge::read::read_plan::{PlannedPage, ReadPlan};
 use crate::edge::read::reader::Reader;
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
+use crate::import::times::COPIER_RACK;
 use crate::limits::{FETCH_WAIT_S_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::{Isolation, Start};
 use hashbrown::HashMap;
@@ -440,6 +441,7 @@ impl Fetch {
             bytes_max,
             omits_records: self.omits_records(),
             record_bytes: 0,
+            is_copier: self.rack == COPIER_RACK,
             now_ns,
         };
         let (topics_at, mut topic_count) = (out.encoded.reserve_length(), 0);
@@ -507,6 +509,7 @@ struct PartitionWriter<'a> {
     omits_records: bool,
     /// The bytes of all batches written so far.
     record_bytes: usize,
+    is_copier: bool,
     now_ns: i64,
 }
 
@@ -596,6 +599,7 @@ impl PartitionWriter<'_> {
                 page: partition.page.as_ref(),
                 bytes_max: partition.bytes_max.min(self.bytes_max.saturating_sub(self.record_bytes)),
                 is_first: self.record_bytes == 0,
+                is_copier: self.is_copier,
                 now_ns: self.now_ns,
             };
             let Written { end, next: after } =

@@ -16,6 +16,7 @@ use crate::edge::read::reader::Reader;
 use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
 use crate::envelope::ENVELOPE_LEN;
+use crate::import::times::needs_times;
 use crate::limits::KAFKA_TURN_BYTES_MAX;
 use crate::log::{Batch, Isolation, Start};
 use std::ops::{ControlFlow, Range};
@@ -34,6 +35,8 @@ pub(super) struct RecordsRequest<'a> {
     pub bytes_max: usize,
     /// Whether the response has no batch yet. Its first one may exceed `bytes_max`.
     pub is_first: bool,
+    /// Whether the consumer is a mirror's copier, which needs due times and expiry times.
+    pub is_copier: bool,
     pub now_ns: i64,
 }
 
@@ -53,9 +56,13 @@ pub(super) fn write_records(
 ) -> Result<Written, ErrorCode> {
     let position = request.position;
     let config = edge.log.topics().get(position.topic).config.as_ref();
+    // The mirror may still have a default TTL that the topic has just lost.
+    let longest_ttl_s =
+        || edge.log.topics().ttl_history(position.topic).iter().map(|it| it.1).max().unwrap_or(0);
     let mut writer = RecordsWriter {
         request,
         uses_append_time: config.is_some_and(|it| it.uses_append_time()),
+        mirrored_ttl_s: request.is_copier.then(longest_ttl_s),
         epochs: Epochs::of(&edge.log, position),
         skipped_by_client: edge.log.resolve(position.handle, Start::Earliest)..position.next,
         start: out.size(),
@@ -75,6 +82,8 @@ pub(super) fn write_records(
 struct RecordsWriter<'a> {
     request: RecordsRequest<'a>,
     uses_append_time: bool,
+    /// See [`Reader::mirrored_ttl_s`].
+    mirrored_ttl_s: Option<u64>,
     epochs: Epochs,
     /// See [`Reader::skipped_by_client`].
     skipped_by_client: Range<u64>,
@@ -169,7 +178,8 @@ impl RecordsWriter<'_> {
             && self.skipped_by_client.contains(&batch.base)
             && !header.is_compacted();
         let has_expired = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.request.now_ns;
-        if has_expired || !(batch.base == self.next || starts_earlier) {
+        let adds_times = self.mirrored_ttl_s.is_some_and(|ttl_s| needs_times(&batch.envelope, ttl_s));
+        if has_expired || adds_times || !(batch.base == self.next || starts_earlier) {
             return ControlFlow::Break(Stop::NeedsReader);
         }
         if !self.push(&header, batch.bytes, batch.envelope.is_plain(), share) {
@@ -190,6 +200,7 @@ impl RecordsWriter<'_> {
         }
         let mut reader = batch_reader(ReadPosition { next: self.next, ..position }, isolation);
         reader.skipped_by_client = self.skipped_by_client.clone();
+        reader.mirrored_ttl_s = self.mirrored_ttl_s;
         if let Some(page) = page {
             reader.feed(log, Arc::clone(page));
         }

@@ -17,6 +17,7 @@ use crate::batch::{self, Builder, RecordRef};
 use crate::cursor;
 use crate::envelope::ENVELOPE_LEN;
 use crate::http::response::write_number;
+use crate::import::times::{needs_times, push_with_times};
 use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Extent;
 use crate::log::{expiry_ns, given_ttl_s};
@@ -151,6 +152,8 @@ pub struct Reader {
     pub reports_gaps: bool,
     /// Whether the offsets that a restore skipped are reported as `lost_tail` instead of `damaged`.
     pub crosses_restore_jumps: bool,
+    /// The topic's longest recent TTL, if a binary read is for a mirror and must add [`crate::import::times`].
+    pub mirrored_ttl_s: Option<u64>,
     /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
     pub names_no_offset: bool,
     /// Offsets before the start of a binary read that the client skips itself. A batch that begins
@@ -191,6 +194,7 @@ impl Reader {
             left: None,
             reports_gaps: false,
             crosses_restore_jumps: false,
+            mirrored_ttl_s: None,
             names_no_offset: false,
             skipped_by_client: 0..0,
             isolation: Isolation::ReadCommitted,
@@ -813,7 +817,9 @@ impl Pull<'_, '_> {
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.now_ns;
         let filtered = !self.reader.filter.is_empty();
         let count = u64::from(batch.envelope.stored_count(batch.bytes));
+        let adds_times = self.reader.mirrored_ttl_s.is_some_and(|ttl_s| needs_times(&batch.envelope, ttl_s));
         let whole = !expires
+            && !adds_times
             && !filtered
             && (batch.base >= next || self.may_start_before(next, batch))
             && pulled.messages + count <= self.messages_max;
@@ -827,7 +833,7 @@ impl Pull<'_, '_> {
         } else {
             let topic = self.reader.positions[self.at].topic;
             let of_topic = || log.topics().ttl_s(topic, batch.envelope.append_ns);
-            let ttl = expires.then(|| given_ttl_s(&batch.envelope, batch.bytes, of_topic));
+            let ttl = (expires || adds_times).then(|| given_ttl_s(&batch.envelope, batch.bytes, of_topic));
             if !self.records(batch, origin, ttl, scratch, out, pulled) {
                 return false;
             }
@@ -895,12 +901,22 @@ impl Pull<'_, '_> {
                     let delta = u64::from(builder.next_delta());
                     builder.skip(u32::try_from(offset - first - delta).unwrap_or_default());
                 }
-                if builder.push_copy(&record).is_err() {
+                let push = |builder: &mut Builder| match self.reader.mirrored_ttl_s {
+                    None => builder.push_copy(&record),
+                    Some(ttl_s) => {
+                        let append_ns = batch.envelope.append_ns;
+                        let expiry_ns = expiry_ns(record.ttl_s, expires.unwrap_or(0), append_ns);
+                        push_with_times(builder, &record, append_ns, expiry_ns, ttl_s > 0)
+                    }
+                };
+                if push(builder).is_err() {
                     // Decompressed records or distant timestamps may not fit in one batch.
                     let full = std::mem::take(builder);
                     full.finish_into(out, i64::try_from(first).unwrap_or_default(), epoch, None);
                     first = offset;
-                    builder.push_copy(&record).expect("one record of a verified batch fits a batch");
+                    push(builder)
+                        .or_else(|_| builder.push_copy(&record))
+                        .expect("one record of a verified batch fits a batch");
                 }
             } else {
                 self.reader.label_message(self.at, offset, out);

@@ -36,6 +36,7 @@ impl Log {
         // A mirror follows the start offset of its source, which may keep records for longer.
         if !self.uses_record_time(partition.topic)
             || topic.active_mirror().is_some()
+            || config.is_in_promotion_grace(clock.now_ns())
             || config.retention_age_s == 0
             || config.cleanup_policy == CleanupPolicy::Compact
             || partition.start_offset() >= self.removable_end(handle).min(self.delay_hold(handle))

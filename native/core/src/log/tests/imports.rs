@@ -25,11 +25,11 @@ fn a_publish_fences_a_leader_that_missed_the_promotion() {
     let mut log = log();
     log.put_topic(b"t", &mirror(false), 0).unwrap();
     let topic = log.topic(b"t").unwrap();
-    log.import(topic, 0, &Import::parse(&body(0), false).unwrap(), 0).unwrap();
+    log.import(topic, 0, &Import::parse(&body(0), &Config::default(), 0).unwrap(), 0).unwrap();
     log.put_topic(b"t", &mirror(true), 0).unwrap();
     assert_eq!(put(&mut log, "t", 1, 0).unwrap().offset, 4);
     log.storage.topics.get_mut(topic).config = Some(mirror(false).into());
-    let late = Import::parse(&body(5), false).unwrap();
+    let late = Import::parse(&body(5), &Config::default(), 0).unwrap();
     assert_eq!(log.import(topic, 0, &late, 0).unwrap_err().code, Code::NotMirror);
 }
 
@@ -45,7 +45,7 @@ proptest! {
     fn a_corrupted_body_is_rejected_or_covers_its_offsets(at: prop::sample::Index, byte: u8) {
         let mut body = body(0);
         *at.get_mut(&mut body) = byte;
-        if let Ok(import) = Import::parse(&body, false) {
+        if let Ok(import) = Import::parse(&body, &Config::default(), 0) {
             let covered: u64 = import.entries.iter().map(|entry| u64::from(entry.offsets)).sum();
             prop_assert_eq!(import.expected_end + covered, import.end_offset);
         }

@@ -1,7 +1,12 @@
 //! The setting that makes a topic a read-only copy of a topic in another cluster.
 
-use super::{Topic, Topics};
+use super::tagged::TaggedValue;
+use super::{Config, Topic, Topics};
+use crate::log::clock::seconds;
 use crate::problem::{Code, Problem};
+
+/// The longest grace period after a promotion. It is Kafka's default `segment.ms`.
+const GRACE_S_MAX: u64 = 7 * 86_400;
 
 /// The source of a mirror topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +66,17 @@ impl Mirror {
     }
 }
 
+impl Config {
+    /// Returns whether a promotion is so recent that the source might still keep the expired records.
+    pub(crate) fn is_in_promotion_grace(&self, now_ns: i64) -> bool {
+        let Some(TaggedValue::Integer(at_s)) = self.tagged.as_ref().and_then(|it| it.0.get("promoted_at_s"))
+        else {
+            return false;
+        };
+        now_ns < seconds(at_s.unsigned_abs().saturating_add(self.retention_age_s.min(GRACE_S_MAX)))
+    }
+}
+
 impl Topic {
     /// Returns the topic's source if it is a mirror that has not been promoted.
     #[inline]
@@ -88,6 +104,11 @@ impl Topic {
 impl Topics {
     /// Iterates over the live topics that were created as mirrors.
     pub fn mirrors(&self) -> impl Iterator<Item = &Topic> {
-        self.mirrors.iter().map(|index| self.get(*index)).filter(|topic| topic.deleted_ns == 0)
+        self.mirrors_with_deleted().filter(|topic| topic.deleted_ns == 0)
+    }
+
+    /// Like [`Topics::mirrors`], but with the deleted topics that have not been purged.
+    pub fn mirrors_with_deleted(&self) -> impl Iterator<Item = &Topic> {
+        self.mirrors.iter().map(|index| self.get(*index))
     }
 }
