@@ -1,139 +1,163 @@
-"""Copy ACLs without granting anything that the source denies."""
+"""Copy ACLs without granting anything that the source denies.
 
-from typing import Final
+Each pass reads both clusters, and changes nothing unless it has both lists.
+"""
 
-from confluent_kafka.admin import (
-    AclBinding,
-    AclBindingFilter,
-    AclOperation,
-    AclPermissionType,
-    ResourcePatternType,
-    ResourceType,
-)
+import time
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
 
-from sprawl.errors import NotAllowed
-from sprawl.mirror.kafka_cluster import TIMEOUT_S, KafkaCluster, collect_results
-from sprawl.mirror.plan import plan_row
+from sprawl.errors import NotAllowed, NotAvailable, SprawlError
+from sprawl.mirror.acls import ALL_USERS, Acl, create_acls, delete_acls, list_acls
+from sprawl.mirror.freshness import Comparison
+from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.problems import Problems
-from sprawl.mirror.target import Fields
-
-# librdkafka calls the cluster resource BROKER.
-_RESOURCE_TYPES: Final = ("TOPIC", "GROUP", "BROKER", "TRANSACTIONAL_ID")
-_ALL_USERS: Final = "User:*"
+from sprawl.mirror.target import Target
+from sprawl.security.acls import PatternType, ResourceType
 
 
+@dataclass(kw_only=True)
 class AclSync:
-    """Creates the source's bindings in the target, and deletes those that leave the source."""
+    """Makes the bindings of the target's ``listener`` equal to the source's.
 
-    def __init__(self, source: KafkaCluster, target: KafkaCluster, problems: Problems) -> None:
-        self._source, self._target, self._problems = source, target, problems
-        self._copied: set[AclBinding] = set()
+    The target may have bindings of its own. Unless ``prunes`` is set, a binding is therefore deleted
+    only if this process has seen it in the source. The bindings of promoted topics are left alone.
+    """
+
+    source: KafkaCluster
+    listener: KafkaCluster
+    target: Target
+    problems: Problems
+    prunes: bool = False
+    comparison: Comparison = field(default_factory=lambda: Comparison("ACLs"))
+    _seen: dict[str, set[Acl]] = field(default_factory=dict)
 
     async def sync(self) -> None:
-        """Apply the changes since the previous call. Raise SprawlError."""
-        bindings = await _list_bindings(self._source)
-        errors = _find_unsupported(bindings)
-        denials = set(filter(_is_denial, bindings))
-        errors |= await self._create(denials - errors.keys())
-        errors |= _find_unsafe(bindings, errors)
-        obsolete = self._copied - (bindings - errors.keys())
-        await self._delete({one for one in obsolete if not _is_denial(one)})
-        await self._delete(set(filter(_is_denial, obsolete)))
-        errors |= await self._create(bindings - errors.keys())
-        for binding, error in errors.items():
-            self._problems.warn(f"ACL {_describe(binding)} is not copied: {error}")
+        """Compare the clusters, and apply the differences. Raise SprawlError."""
+        started_s = time.monotonic()
+        wanted = await list_acls(self.source)
+        await self.source.fetch_metadata(())
+        # If another cluster has taken the source's address, its lack of a binding means nothing.
+        seen = self._seen.setdefault(cluster_id := self.source.cluster_id, set())
+        seen |= wanted
+        stored = await list_acls(self.listener)
+        promoted = {name for name, _ in await self.target.list_promoted(cluster_id)}
+        frozen = select_for_topics(wanted | stored, promoted, stored)
 
-    async def _create(self, bindings: set[AclBinding]) -> dict[AclBinding, str]:
-        if not (missing := list(bindings - self._copied)):
-            return {}
-        self._target.admin.poll(0)
-        futures = self._target.admin.create_acls(missing, request_timeout=TIMEOUT_S)
-        errors = {one: error for one, error in (await collect_results(futures)).items() if error}
-        self._copied |= bindings - errors.keys()
-        return errors
-
-    async def _delete(self, bindings: set[AclBinding]) -> None:
-        if not bindings:
-            return
-        filters = [
-            AclBindingFilter(
-                *(one.restype, one.name, one.resource_pattern_type, one.principal, one.host),
-                *(one.operation, one.permission_type),
-            )
-            for one in bindings
-        ]
-        futures = self._target.admin.delete_acls(filters, request_timeout=TIMEOUT_S)
-        for binding, result in (await collect_results(futures)).items():
-            if isinstance(result, str):
-                raise NotAllowed(f"cannot delete ACL {_describe(binding)}: {result}")
-        self._copied -= bindings
-
-
-async def plan_acls(source: KafkaCluster) -> list[Fields]:
-    """Return a row of the plan for each binding."""
-    bindings = await _list_bindings(source)
-    errors = _find_unsupported(bindings)
-    errors |= _find_unsafe(bindings, errors)
-    return [
-        plan_row(_describe(one), "acl", "reject" if one in errors else "copy", errors.get(one))
-        for one in sorted(bindings, key=_describe)
-    ]
-
-
-async def _list_bindings(cluster: KafkaCluster) -> set[AclBinding]:
-    anything = (None, ResourcePatternType.ANY, None, None, AclOperation.ANY, AclPermissionType.ANY)
-    futures = {
-        kind: cluster.admin.describe_acls(
-            AclBindingFilter(ResourceType[kind], *anything), request_timeout=TIMEOUT_S
+        errors = find_unsupported(wanted)
+        errors |= dict.fromkeys(
+            (wanted - stored) & frozen, "it applies to a promoted topic or its user"
         )
-        for kind in _RESOURCE_TYPES
-    }
-    bindings: set[AclBinding] = set()
-    for found in (await collect_results(futures)).values():
-        if isinstance(found, str):
-            raise NotAllowed(f"cannot read the source's ACLs: {found}")
-        bindings.update(found)
-    return bindings
+        # Denials are added first and removed last, so that no step grants more than either state.
+        missing = wanted - stored - errors.keys()
+        errors |= await create_acls(self.listener, [one for one in missing if one.is_denial])
+        unsafe = find_unsafe(wanted, errors)
+        # A denial for a promoted topic must not take away access that a user already has.
+        revoked = find_unsafe(stored & wanted, errors.keys() - frozen).keys() - frozen
+        errors |= {one: why for one, why in unsafe.items() if one in revoked or one not in stored}
+        extra = stored - wanted - frozen
+        prunes = self.prunes and await self.target.has_mirror_of(cluster_id)
+        obsolete = revoked | (extra if prunes else extra & seen)
+        await delete_acls(self.listener, [one for one in obsolete if not one.is_denial])
+        await delete_acls(self.listener, [one for one in obsolete if one.is_denial])
+        allowed = [one for one in missing - errors.keys() if not one.is_denial]
+        errors |= await create_acls(self.listener, allowed)
+        seen &= wanted | (stored - obsolete)
+
+        for acl, error in errors.items():
+            self.problems.warn(f"ACL {acl} is not copied: {error}")
+        for acl in extra - obsolete:
+            self.problems.warn(f"ACL {acl} is only in the target; --prune-acls would delete it")
+        counts = {"not copied": len(errors), "only in the target": len(extra - obsolete)}
+        notes = [f"{count:,} {what}" for what, count in counts.items() if count]
+        self.comparison.succeed(started_s, f"ACLs: {', '.join(notes)}" if notes else None)
 
 
-def _find_unsupported(bindings: set[AclBinding]) -> dict[AclBinding, str]:
+@dataclass
+class AclDifferences:
+    """The differences that must fail a command, and those that it only reports."""
+
+    errors: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+async def compare_acls(
+    source: KafkaCluster, listener: KafkaCluster, topics: Collection[str] | None, *, is_strict: bool
+) -> AclDifferences:
+    """Compare the bindings for some topics and their users, or all for None.
+
+    Unless ``is_strict``, only a missing denial is an error, because the target may use other rights.
+    """
+    wanted: set[Acl] = set()
+    try:
+        wanted = await list_acls(source)
+        stored = await list_acls(listener) if wanted or is_strict else set()
+    except SprawlError as error:
+        if is_strict or not isinstance(error, NotAllowed | NotAvailable):
+            return AclDifferences(errors=[error.detail])
+        has_no_authorizer = isinstance(error, NotAvailable) and not wanted
+        return AclDifferences(warnings=[] if has_no_authorizer else [error.detail])
+    both = wanted | stored
+    relevant = both if topics is None else select_for_topics(both, topics, both)
+    differences = AclDifferences()
+    for acl in sorted((wanted - stored) & relevant):
+        is_error = is_strict or acl.is_denial
+        (differences.errors if is_error else differences.warnings).append(
+            f"ACL {acl} is missing in the target"
+        )
+    differences.warnings += [
+        f"ACL {one} is only in the target" for one in sorted((stored - wanted) & relevant)
+    ]
+    return differences
+
+
+def select_for_topics(acls: set[Acl], topics: Collection[str], grants: set[Acl]) -> set[Acl]:
+    """Return the bindings that the applications of some topics depend on.
+
+    These are the bindings of the topics, and those of their users for other kinds of resource, such
+    as groups. ``grants`` determines the users.
+    """
+
+    def is_for_topics(acl: Acl) -> bool:
+        if acl.resource_type != ResourceType.TOPIC:
+            return False
+        if acl.resource_pattern_type == PatternType.LITERAL and acl.resource_name != "*":
+            return acl.resource_name in topics
+        return any(map(acl.matches, topics))
+
+    users = {one.principal for one in grants if not one.is_denial and is_for_topics(one)}
+
+    def is_for_users(acl: Acl) -> bool:
+        is_user = acl.principal in users or ALL_USERS in users or acl.principal == ALL_USERS
+        return bool(users) and is_user and acl.resource_type != ResourceType.TOPIC
+
+    return {one for one in acls if is_for_topics(one) or is_for_users(one)}
+
+
+def find_unsupported(acls: set[Acl]) -> dict[Acl, str]:
+    """Return the bindings that Sprawl cannot store."""
     return {
         one: "Sprawl supports only User principals and the host *"
-        for one in bindings
+        for one in acls
         if one.host != "*" or not one.principal.startswith("User:")
     }
 
 
-def _find_unsafe(bindings: set[AclBinding], errors: dict[AclBinding, str]) -> dict[AclBinding, str]:
-    """Return the ALLOW bindings that a DENY binding in ``errors`` may restrict."""
+def find_unsafe(acls: set[Acl], omitted: Iterable[Acl]) -> dict[Acl, str]:
+    """Return the ALLOW bindings that an omitted DENY binding may restrict."""
     return {
-        one: f"it may be restricted by {_describe(denial)}, which is not copied"
-        for denial in filter(_is_denial, errors)
-        for one in bindings
-        if not _is_denial(one) and _may_overlap(one, denial)
+        one: f"it may be restricted by {denial}, which is not copied"
+        for denial in sorted(omitted)
+        if denial.is_denial
+        for one in acls
+        if not one.is_denial and _may_overlap(one, denial)
     }
 
 
-def _may_overlap(allowed: AclBinding, denied: AclBinding) -> bool:
-    def covers(one: AclBinding, other: AclBinding) -> bool:
-        if one.resource_pattern_type == ResourcePatternType.PREFIXED:
-            return bool(other.name.startswith(one.name))
-        return one.name in {"*", other.name}
-
-    users = {allowed.principal, denied.principal} - {_ALL_USERS}
+def _may_overlap(allowed: Acl, denied: Acl) -> bool:
+    users = {allowed.principal, denied.principal} - {ALL_USERS}
     return (
         (len(users) < 2 or not denied.principal.startswith("User:"))
-        and allowed.restype == denied.restype
-        and (covers(allowed, denied) or covers(denied, allowed))
+        and allowed.resource_type == denied.resource_type
+        and (allowed.matches(denied.resource_name) or denied.matches(allowed.resource_name))
     )
-
-
-def _is_denial(binding: AclBinding) -> bool:
-    return bool(binding.permission_type == AclPermissionType.DENY)
-
-
-def _describe(one: AclBinding) -> str:
-    kind = "cluster" if one.restype == ResourceType.BROKER else one.restype.name.lower()
-    name = one.name + ("*" if one.resource_pattern_type == ResourcePatternType.PREFIXED else "")
-    host = "" if one.host == "*" else f" from {one.host}"
-    return f"{one.principal} {one.permission_type.name} {one.operation.name} {kind} {name}{host}"

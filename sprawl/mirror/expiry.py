@@ -9,17 +9,20 @@ from collections.abc import Mapping
 from contextlib import closing
 from threading import Event
 
-from sprawl.mirror.kafka_cluster import Group, KafkaCluster
+from sprawl.mirror.groups import Group
+from sprawl.mirror.kafka_cluster import KafkaCluster, Offsets
 from sprawl.mirror.reader import Reader
 from sprawl.mirror.selection import Partition
 from sprawl.mirror.topic_plan import TopicPlan
 
 
 async def find_expired(
-    source: KafkaCluster, plans: list[TopicPlan], offsets: Mapping[Partition, range | str]
+    source: KafkaCluster, plans: list[TopicPlan], offsets: Mapping[Partition, Offsets | str]
 ) -> dict[Partition, range]:
     """Return the source's offsets that the target has deleted, or will. Raise SprawlError."""
-    ranges = {one: found for one, found in offsets.items() if isinstance(found, range) and found}
+    ranges = {
+        at: it.readable for at, it in offsets.items() if isinstance(it, Offsets) and it.readable
+    }
     now_ms = time.time_ns() // 1_000_000
     cutoffs = {
         partition: now_ms - plan.age_limit_ms
@@ -46,7 +49,10 @@ async def find_expired(
 def describe_expired(plan: TopicPlan, expired: Mapping[Partition, range]) -> list[str]:
     """Return a warning if a topic has expired offsets, which an external checkpoint may need."""
     count = sum(len(expired.get(one, ())) for one in plan.topic.partitions)
-    return [f"{count} offsets exceed its retention, and promotion drops them"] if count else []
+    text = (
+        f"{count} offsets exceed its retention, and are deleted within seven days of the promotion"
+    )
+    return [text] if count else []
 
 
 async def find_lagging_groups(
@@ -54,10 +60,10 @@ async def find_lagging_groups(
 ) -> dict[str, str]:
     """Describe each group that has not read all expired records. Raise SprawlError."""
     positions = [
-        (group.name, partition, offset)
+        (group.name, partition, commit.offset)
         for group in groups
-        for partition, (offset, _) in sorted(group.offsets.items())
-        if offset in expired.get(partition, ())
+        for partition, commit in sorted(group.offsets.items())
+        if commit.offset in expired.get(partition, ())
     ]
     is_cancelled = Event()
 

@@ -1,50 +1,183 @@
-"""Copy the committed offsets of consumer groups."""
+"""Copy the committed offsets of consumer groups.
 
+The target compares the offsets that it receives with its own, and stores those that differ. Each
+pass sends the groups that have changed, and the others that were compared longest ago.
+"""
+
+import time
 from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError
-from sprawl.mirror.kafka_cluster import Group
+from sprawl.mirror.freshness import Comparison
+from sprawl.mirror.groups import Commit, Group, GroupReader
+from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.problems import Problems
-from sprawl.mirror.selection import Partition
+from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target
+from sprawl.mirror.topic_identity import require_identity
+from sprawl.mirror.topic_sync import FULL_COMPARISON_PASSES, MirroredTopic
+
+_UNCHANGED_GROUPS_MIN: Final = 100
+_SUBJECT: Final = "group offsets"
 
 
+class _Confirmed(NamedTuple):
+    at_s: float
+    offsets: dict[Partition, Commit]
+
+
+@dataclass(kw_only=True)
 class GroupSync:
-    """Sends the offsets that have changed since the previous call."""
+    """The offsets in this process's partitions.
 
-    def __init__(self, target: Target, problems: Problems) -> None:
-        self._target, self._problems = target, problems
-        self._topic_ids: Mapping[str, str] = {}
-        self._copied: dict[str, dict[Partition, tuple[int, str]]] = {}
+    ``clamped`` has the partitions in which a group's offset waits for records, with the lowest
+    offset that the target has stored instead.
+    """
 
-    async def sync(self, groups: list[Group], topic_ids: Mapping[str, str]) -> None:
-        """Copy offsets. ``topic_ids`` shows when a topic of the target has lost them all."""
-        for name in self._copied.keys() - {group.name for group in groups}:
-            del self._copied[name]
-            self._problems.update(f"group {name}", None)
-        if not self._topic_ids.items() <= topic_ids.items():
-            self._copied.clear()
-        self._topic_ids = topic_ids
-        await map_concurrently(self._copy, groups)
+    source: KafkaCluster
+    target: Target
+    selection: Selection
+    problems: Problems
+    clamped: dict[Partition, int] = field(default_factory=dict)
+    _comparisons: dict[str, Comparison] = field(default_factory=dict)
+    _confirmed: dict[str, _Confirmed] = field(default_factory=dict)
+    _names: set[str] = field(default_factory=set)
 
-    async def _copy(self, group: Group) -> None:
-        subject, error = f"group {group.name}", group.error
-        if group.warning:
-            self._problems.warn(f"{subject}: {group.warning}")
-        copied = self._copied.setdefault(group.name, {})
-        changed = dict(group.offsets.items() - copied.items())
+    def comparison_of(self, target_id: str) -> Comparison:
+        """Return the comparison for the topic that has this id in the target."""
+        return self._comparisons.get(target_id) or Comparison(_SUBJECT)
+
+    async def sync(self, topics: Mapping[str, MirroredTopic]) -> None:
+        """Read the source's offsets, and copy them. Raise SprawlError if some may be missing."""
+        started_s = time.monotonic()
+        if not {one.target_id for one in topics.values()} <= self._comparisons.keys():
+            self._confirmed.clear()
         try:
-            results = await self._target.put_group_offsets(group.name, changed)
-        except SprawlError as rejection:
-            results = {}
-            if rejection.code == "group_not_empty":
-                self._problems.warn(f"{subject} is not copied while it has members in the target")
+            listing = await GroupReader(self.source, self.selection, topics).read(self._names)
+            for name, topic in (await self.source.describe_topics(topics)).items():
+                require_identity(topic, topics[name].identity)
+        except SprawlError as error:
+            self._record(topics, started_s, dict.fromkeys(topics, error.detail), {})
+            raise
+        for warning in listing.warnings:
+            self.problems.warn(warning)
+        errors = await self.copy(listing.groups, topics)
+        names = {one.name for one in listing.groups if one.offsets or one.error}
+        if listing.error:
+            errors |= dict.fromkeys(topics, listing.error)
+        else:
+            for name in self._names - names:
+                self._confirmed.pop(name, None)
+                self.problems.update(f"group {name}", None)
+            self._names.clear()
+        self._names |= names
+        notes = {
+            partition.topic: f"share group {group.name} is not copied"
+            for group in listing.groups
+            if group.kind == "share"
+            for partition in group.offsets
+        }
+        self._record(topics, started_s, errors, notes)
+        listing.require_complete()
+
+    async def copy(
+        self, groups: list[Group], topics: Mapping[str, MirroredTopic]
+    ) -> dict[str, str]:
+        """Send offsets to the target. Return an error for each topic whose offsets may differ."""
+        errors: dict[str, str] = {}
+        changed: list[tuple[str, dict[Partition, Commit]]] = []
+        unchanged = changed.copy()
+        for group in groups:
+            offsets = {
+                at: it for at, it in group.offsets.items() if self.selection.has_partition(at)
+            }
+            subject = f"group {group.name}"
+            if group.warning:
+                self.problems.warn(f"{subject}: {group.warning}")
+            if group.error:
+                errors |= dict.fromkeys(topics, f"{subject}: {group.obstacle}")
+                self.problems.update(subject, group.obstacle)
+            elif group.obstacle:
+                self.problems.warn(f"{subject} is not copied: {group.obstacle}")
+            elif not offsets:
+                self.problems.update(subject, None)
             else:
-                error = rejection.detail
-        for partition, result in results.items():
-            if result == "committed_locally":
-                self._problems.warn(f"{subject} keeps the offsets that it committed in the target")
-            if result in {"stored", "committed_locally"}:
-                copied[partition] = changed[partition]
-        self._problems.update(subject, error)
+                is_same = (
+                    group.name in self._confirmed and self._confirmed[group.name].offsets == offsets
+                )
+                (unchanged if is_same else changed).append((group.name, offsets))
+        unchanged.sort(key=lambda one: self._confirmed[one[0]].at_s)
+        count = max(_UNCHANGED_GROUPS_MIN, len(unchanged) // FULL_COMPARISON_PASSES + 1)
+        clamped: dict[Partition, int] = {}
+
+        async def send(item: tuple[str, dict[Partition, Commit]]) -> None:
+            name, offsets = item
+            self._confirmed.pop(name, None)
+            try:
+                limits = await self._put(name, offsets)
+            except SprawlError as error:
+                errors.update((one.topic, f"group {name}: {error.detail}") for one in offsets)
+                self.problems.update(f"group {name}", error.detail)
+                return
+            self.problems.update(f"group {name}", None)
+            if not limits:
+                self._confirmed[name] = _Confirmed(time.monotonic(), offsets)
+            for partition, offset in limits.items():
+                # An offset beyond the last known end is newer than the records' comparison too.
+                if offset < topics[partition.topic].source_ends.get(partition.number, 0):
+                    clamped[partition] = min(offset, clamped.get(partition, offset))
+
+        await map_concurrently(send, changed + unchanged[:count])
+        for name, _ in unchanged[count:]:
+            self.problems.update(f"group {name}", None)
+        self.clamped = clamped
+        return errors
+
+    async def _put(self, name: str, offsets: dict[Partition, Commit]) -> dict[Partition, int]:
+        """Store a group's offsets. Return those that the target has limited to its end offsets."""
+        try:
+            results = await self.target.put_group_offsets(
+                name, {at: (one.offset, one.metadata) for at, one in offsets.items()}
+            )
+        except SprawlError as error:
+            if error.code != "group_not_empty":
+                raise
+            limits: dict[Partition, int] = {}
+            if len(topics := sorted({one.topic for one in offsets})) == 1:
+                self.problems.warn(
+                    f"group {name} is not copied for topic {topics[0]} while it has members in the target"
+                )
+                return limits
+            # The members may read only some of the topics.
+            for topic in topics:
+                limits |= await self._put(
+                    name, {at: it for at, it in offsets.items() if at.topic == topic}
+                )
+            return limits
+        if any(one["result"] == "committed_locally" for one in results.values()):
+            self.problems.warn(f"group {name} keeps the offsets that it committed in the target")
+        # A partition that the target does not have yet is sent again.
+        return {
+            at: one["offset"] if one["result"] == "clamped" else 0
+            for at, one in results.items()
+            if one["result"] in {"clamped", "not_mirror"}
+        }
+
+    def _record(
+        self,
+        topics: Mapping[str, MirroredTopic],
+        started_s: float,
+        errors: Mapping[str, str],
+        notes: Mapping[str, str],
+    ) -> None:
+        self._comparisons = {
+            it.target_id: self.comparison_of(it.target_id) for it in topics.values()
+        }
+        for name, topic in topics.items():
+            if name in errors:
+                self._comparisons[topic.target_id].fail(errors[name])
+            else:
+                self._comparisons[topic.target_id].succeed(started_s, notes.get(name))

@@ -1,50 +1,41 @@
-"""Describe a cluster over the Kafka protocol, with confluent-kafka."""
+"""Describe the topics of a cluster over the Kafka protocol.
+
+An error or an incomplete response is never returned as an empty result.
+"""
 
 import asyncio
+import base64
+import time
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
-from concurrent.futures import Future
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
-from confluent_kafka import (
-    Consumer,
-    ConsumerGroupState,
-    ConsumerGroupTopicPartitions,
-    IsolationLevel,
-    KafkaError,
-    KafkaException,
-    TopicCollection,
-    TopicPartition,
-)
-from confluent_kafka.admin import AdminClient, ConfigResource, ConfigSource, OffsetSpec
+import msgspec
 
-from sprawl.errors import InvalidRequest, NotAllowed, Unavailable
-from sprawl.limits import KIB, MIB
-from sprawl.mirror.commit_metadata import read_metadata
+from sprawl.errors import NotAllowed, SprawlError, Unavailable
+from sprawl.kafka.admin.config_definitions import DEFINITIONS, SETTINGS_CONFIG
+from sprawl.kafka.topic_ids import topic_id_of
+from sprawl.mirror.admin_client import apis
+from sprawl.mirror.admin_client.client import AdminClient
+from sprawl.mirror.admin_client.connection import Address
 from sprawl.mirror.selection import Partition, Selection
 
-_Key = TypeVar("_Key")
+_Item = TypeVar("_Item")
 
-TIMEOUT_S: Final = 15
-_CONCURRENT_GROUPS_MAX: Final = 100
-_CONSUMER_CONFIG: Final = {
-    # The library requires a group id. The consumer neither joins the group nor commits.
-    "group.id": "sprawl-mirror",
-    "enable.auto.commit": False,
-    "enable.auto.offset.store": False,
-    "isolation.level": "read_committed",
-    "auto.offset.reset": "error",
-    "enable.partition.eof": True,
-    "check.crcs": True,
-    "socket.keepalive.enable": True,
-    # These bound the prefetched records, each of which also costs about 300 bytes.
-    "fetch.max.bytes": 4 * MIB,
-    "queued.min.messages": 40_000,
-    "queued.max.messages.kbytes": 8 * KIB,
-    # By default, a full queue stops fetching for a second.
-    "fetch.queue.backoff.ms": 5,
-}
+OFFSETS_TOPIC: Final = "__consumer_offsets"
+_TOPIC_RESOURCE: Final = 2
+_TOPIC_CONFIG_SOURCE: Final = 1
+_TOPICS_PER_REQUEST: Final = 200
+_EARLIEST, _LATEST = -2, -1
+_RETRY_BACKOFF_S: Final = 0.25
+
+
+class Identity(NamedTuple):
+    """Distinguishes topics with the same name. Before Kafka 2.8, ``topic_id`` is empty."""
+
+    cluster_id: str
+    topic_id: str
 
 
 @dataclass
@@ -52,8 +43,9 @@ class Topic:
     """A topic, or the error that prevents describing it. ``leaders`` has None during an election."""
 
     name: str
-    topic_id: str = ""
-    leaders: list[int | None] = field(default_factory=list)
+    identity: Identity
+    leaders: list[Address | None] = field(default_factory=list)
+    is_sprawl: bool = False
     error: str | None = None
 
     @property
@@ -63,217 +55,226 @@ class Topic:
 
 @dataclass
 class Configs:
-    """A topic's effective configs, and the names of those that are set on the topic itself."""
+    """A topic's effective configs, and the names of those that are set on the topic itself.
+
+    ``settings`` has the HTTP settings of a topic in Sprawl 0.6.0 or later.
+    """
 
     values: dict[str, str]
     overrides: set[str]
+    settings: dict[str, Any] | None = None
 
 
-@dataclass
-class Group:
-    """A consumer group's offsets with their metadata, or the error that prevents reading them."""
+class Offsets(NamedTuple):
+    """A partition's log start offset, last stable offset and high watermark."""
 
-    name: str
-    offsets: dict[Partition, tuple[int, str]] = field(default_factory=dict)
-    warning: str | None = None
-    error: str | None = None
+    start: int
+    stable_end: int
+    end: int
+
+    @property
+    def readable(self) -> range:
+        return range(self.start, self.stable_end)
 
 
 class KafkaCluster:
-    """An admin client. Methods return the error of a single item as a string, in its place."""
+    """A source, or the target's listener. The error of a single item is a string in its place.
+
+    ``patience_s`` is the time for which a request is repeated during a failover.
+    """
 
     def __init__(self, config: Mapping[str, str], role: str = "source") -> None:
         self.cluster_id = ""
-        self.description = f"the {role} at {config['bootstrap.servers']}"
-        self._errors: list[KafkaError] = []
-        log_level = 7 if "debug" in config else 0
-        self._config = {"client.id": "sprawl-mirror", "log_level": log_level, **config}
+        self.has_offsets_topic = False
+        self.patience_s = 10.0
+        self.role: Final = role
+        self.description: Final = f"the {role} at {config['bootstrap.servers']}"
+        self.config: Final = {"client.id": "sprawl-mirror", **config}
         try:
-            self.admin: Final = AdminClient(self._config | {"error_cb": self._errors.append})
-        except KafkaException as error:
-            raise InvalidRequest(f"invalid properties for the {role}: {_text_of(error)}") from None
+            self.client: Final = AdminClient(self.config)
+        except SprawlError as error:
+            raise apis.in_context(error, f"invalid properties for the {role}") from None
 
-    def create_consumer(self, fetch_wait_ms: int) -> Consumer:
-        """Create a consumer of committed records that reports the end of each partition."""
-        return Consumer(self._config | _CONSUMER_CONFIG | {"fetch.wait.max.ms": fetch_wait_ms})
+    def close(self) -> None:
+        """Close the connections."""
+        self.client.close()
+
+    async def repeat(
+        self, attempt: Callable[[], Awaitable[_Item]], is_final: Callable[[_Item], bool]
+    ) -> _Item:
+        """Return the first final result, or the last one within ``patience_s``."""
+        deadline_s = time.monotonic() + self.patience_s
+        while not is_final(result := await attempt()) and time.monotonic() < deadline_s:  # noqa: ASYNC110
+            await asyncio.sleep(_RETRY_BACKOFF_S)
+        return result
+
+    async def fetch_metadata(self, names: Collection[str] | None) -> Any:
+        """Return a Metadata response for some topics, or all for None. Raise SprawlError."""
+        try:
+            metadata = await self.client.fetch_metadata(names)
+        except SprawlError as error:
+            action = "log in to" if isinstance(error, NotAllowed) else "reach"
+            raise apis.in_context(error, f"cannot {action} {self.description}") from None
+        self.cluster_id = metadata.cluster_id or "unknown"
+        return metadata
 
     async def list_topics(self, selection: Selection) -> list[Topic]:
-        """Describe the selected topics, in name order. Raise SprawlError without a connection."""
-        metadata = await self._fetch_metadata()
-        self.cluster_id = metadata.cluster_id or "unknown"
-        if not (names := sorted(filter(selection.has_topic, metadata.topics))):
-            return []
-        futures = self.admin.describe_topics(TopicCollection(names), request_timeout=TIMEOUT_S)
-        topics = []
-        for name, found in (await collect_results(futures)).items():
-            if isinstance(found, str):
-                topics.append(Topic(name, error=found))
-            elif not found.is_internal:
-                partitions = sorted(found.partitions, key=lambda one: one.id)
-                leaders = [one.leader and one.leader.id for one in partitions]
-                # Kafka's tools print ids in URL-safe Base64. Before Kafka 2.8, every id is zero.
-                topic_id = str(found.topic_id).replace("+", "-").replace("/", "_")
-                topics.append(Topic(name, topic_id if topic_id.strip("A") else "", leaders))
-        return topics
+        """Describe the selected topics, in name order. Raise SprawlError."""
+        listed = (await self.fetch_metadata(None)).topics
+        self.has_offsets_topic = any(one.name == OFFSETS_TOPIC for one in listed)
+        selected = (one for one in listed if not one.is_internal and selection.has_topic(one.name))
+        return sorted(map(self._to_topic, selected), key=lambda topic: topic.name)
 
-    async def describe_configs(self, topics: Iterable[Topic]) -> dict[str, Configs | str]:
-        """Return the configs of each topic."""
-        if not (resources := [ConfigResource("topic", topic.name) for topic in topics]):
-            return {}
-        futures = self.admin.describe_configs(resources, request_timeout=TIMEOUT_S)
-        configs: dict[str, Configs | str] = {}
-        for resource, found in (await collect_results(futures)).items():
-            if isinstance(found, str):
-                configs[resource.name] = f"cannot read its configs: {found}"
-                continue
-            values = {name: one.value for name, one in found.items() if one.value is not None}
-            dynamic = ConfigSource.DYNAMIC_TOPIC_CONFIG
-            overrides = {name for name in values if found[name].source in (dynamic, dynamic.value)}
-            configs[resource.name] = Configs(values, overrides)
+    async def describe_topics(self, names: Collection[str]) -> dict[str, Topic]:
+        """Describe topics by name. Raise SprawlError."""
+        found = {one.name: self._to_topic(one) for one in (await self.fetch_metadata(names)).topics}
+        unknown = Identity(self.cluster_id, "")
+        return {name: found.get(name, Topic(name, unknown, error="not listed")) for name in names}
+
+    async def describe_configs(self, topics: Sequence[Topic]) -> dict[str, Configs | str]:
+        """Return the configs of each topic. Raise SprawlError."""
+        configs: dict[str, Configs | str] = dict.fromkeys(
+            (topic.name for topic in topics), "cannot read its configs: the response omits them"
+        )
+        for part in split(topics, _TOPICS_PER_REQUEST):
+            resources = [
+                {
+                    "resource_type": _TOPIC_RESOURCE,
+                    "resource_name": one.name,
+                    "configuration_keys": [*DEFINITIONS, SETTINGS_CONFIG]
+                    if one.is_sprawl
+                    else None,
+                }
+                for one in part
+            ]
+            response = await self.client.ask_any(apis.DESCRIBE_CONFIGS, {"resources": resources})
+            configs |= {one.resource_name: _to_configs(one) for one in response.results}
         return configs
 
-    async def list_offsets(
-        self, topics: Iterable[Topic], *, is_stable: bool = True
-    ) -> dict[Partition, range | str]:
-        """Return each partition's offsets, up to its last stable offset or its high watermark."""
-        by_leader: dict[int | None, list[Partition]] = defaultdict(list)
-        for topic in topics:
-            for partition, leader in zip(topic.partitions, topic.leaders, strict=True):
-                by_leader[leader].append(partition)
-        offsets: dict[Partition, range | str] = dict.fromkeys(
-            by_leader.pop(None, ()), f"it has no leader in {self.description}"
-        )
-        # One call per leader, so that an unreachable broker fails only its own partitions.
-        calls = (self.list_ranges(one, is_stable=is_stable) for one in by_leader.values())
-        for found in await asyncio.gather(*calls):
-            offsets |= found
+    async def list_offsets(self, topics: Iterable[Topic]) -> dict[Partition, Offsets | str]:
+        """Return each partition's offsets. Raise SprawlError."""
+        leaders = _leaders_of(topics)
+        offsets: dict[Partition, Offsets | str] = {}
+
+        async def attempt() -> list[Partition]:
+            if failed := [one for one, found in offsets.items() if isinstance(found, str)]:
+                latest = await self.describe_topics({one.topic for one in failed})
+                leaders.update(_leaders_of(latest.values()))
+            # One task per leader, so that an unreachable broker fails only its own partitions.
+            by_leader = _group_by_leader(failed or leaders, leaders)
+            for found in await asyncio.gather(*(self._list_on(*one) for one in by_leader.items())):
+                offsets.update(found)
+            return [one for one, found in offsets.items() if isinstance(found, str)]
+
+        await self.repeat(attempt, lambda failed: not failed)
         return offsets
 
-    async def list_ranges(
-        self, partitions: list[Partition], *, is_stable: bool = True
-    ) -> dict[Partition, range | str]:
-        """Return the offsets of some partitions, like ``list_offsets``."""
-        level = IsolationLevel.READ_COMMITTED if is_stable else IsolationLevel.READ_UNCOMMITTED
-
-        async def query(spec: OffsetSpec) -> dict[Partition, Any]:
-            wanted = {TopicPartition(*partition): spec for partition in partitions}
-            found = await collect_results(
-                self.admin.list_offsets(wanted, isolation_level=level, request_timeout=TIMEOUT_S)
-            )
-            return {Partition(one.topic, one.partition): result for one, result in found.items()}
-
-        starts, ends = await query(OffsetSpec.earliest()), await query(OffsetSpec.latest())
-        ranges: dict[Partition, range | str] = {}
-        for partition in partitions:
-            start, end = starts[partition], ends[partition]
-            if errors := [one for one in (start, end) if isinstance(one, str)]:
-                ranges[partition] = f"cannot list its offsets in {self.description}: {errors[0]}"
-            else:
-                ranges[partition] = range(start.offset, end.offset)
-        return ranges
+    async def offsets_of(self, partition: Partition) -> Offsets:
+        """Return one partition's offsets. Raise SprawlError."""
+        topic = (await self.describe_topics([partition.topic]))[partition.topic]
+        found = (await self.list_offsets([topic])).get(partition)
+        if not isinstance(found, Offsets):
+            raise Unavailable(found or f"{self.description} does not list {partition}")
+        return found
 
     async def search_timestamps(self, wanted: Mapping[Partition, int]) -> dict[Partition, int]:
         """Return the first offset with at least each timestamp, if any. Raise SprawlError."""
-        specs = {TopicPartition(*one): OffsetSpec.for_timestamp(ms) for one, ms in wanted.items()}
-        futures = self.admin.list_offsets(specs, request_timeout=TIMEOUT_S) if specs else {}
+        topics = await self.describe_topics({one.topic for one in wanted})
         offsets = {}
-        for one, found in (await collect_results(futures)).items():
-            partition = Partition(one.topic, one.partition)
-            if isinstance(found, str):
-                raise Unavailable(f"cannot search {partition} in {self.description}: {found}")
-            if found.offset >= 0:
-                offsets[partition] = found.offset
+        for leader, partitions in _group_by_leader(wanted, _leaders_of(topics.values())).items():
+            results = await self._query(leader, {one: wanted[one] for one in partitions})
+            for partition, found in results.items():
+                if isinstance(found, str):
+                    raise Unavailable(f"cannot search {partition} in {self.description}: {found}")
+                if found >= 0:
+                    offsets[partition] = found
         return offsets
 
-    async def list_groups(self, topics: Collection[str], *, is_stable: bool = False) -> list[Group]:
-        """Return every consumer group, with its offsets in ``topics``. Raise SprawlError.
+    async def _list_on(
+        self, leader: Address | None, partitions: list[Partition]
+    ) -> dict[Partition, Offsets | str]:
+        columns: list[dict[Partition, int | str]] = []
+        # The last stable offset is read last, so only an open transaction keeps it below the end.
+        for timestamp, is_stable in ((_EARLIEST, False), (_LATEST, False), (_LATEST, True)):
+            if columns and all(isinstance(one, str) for one in columns[-1].values()):
+                break
+            wanted = dict.fromkeys(partitions, timestamp)
+            columns.append(await self._query(leader, wanted, is_stable=is_stable))
+        offsets: dict[Partition, Offsets | str] = {}
+        for partition in partitions:
+            match values := [column[partition] for column in columns]:
+                case [int(start), int(end), int(stable_end)] if min(start, end, stable_end) >= 0:
+                    offsets[partition] = Offsets(start, stable_end, max(end, stable_end))
+                case _:
+                    reason = next((one for one in values if isinstance(one, str)), "no offset")
+                    offsets[partition] = f"cannot list its offsets in {self.description}: {reason}"
+        return offsets
 
-        With ``is_stable``, an offset in an open transaction is an error.
-        """
-        listing = await _result_of(self.admin.list_consumer_groups(request_timeout=TIMEOUT_S))
-        if isinstance(listing, str) or listing.errors:
-            reason = listing if isinstance(listing, str) else listing.errors[0].str()
-            raise Unavailable(f"cannot list the groups of {self.description}: {reason}")
-        limit = asyncio.Semaphore(_CONCURRENT_GROUPS_MAX)
-
-        async def fetch(name: str) -> Group:
-            async with limit:
-                futures = self.admin.list_consumer_group_offsets(
-                    [ConsumerGroupTopicPartitions(name)],
-                    require_stable=is_stable,
-                    request_timeout=TIMEOUT_S,
-                )
-                if isinstance(found := await _result_of(futures[name]), str):
-                    return Group(name, error=found)
-            group = Group(name)
-            for one in found.topic_partitions or ():
-                if one.topic in topics and one.error:
-                    group.error = one.error.str()
-                elif one.topic in topics and one.offset >= 0:
-                    partition = Partition(one.topic, one.partition)
-                    if (metadata := read_metadata(one)) is None:
-                        group.warning = "its offsets are copied without their commit metadata"
-                    group.offsets[partition] = one.offset, metadata or ""
-            return group
-
-        names = sorted({one.group_id for one in listing.valid if one.group_id})
-        return await asyncio.gather(*map(fetch, names))
-
-    async def find_active_groups(self, groups: list[Group], topics: Collection[str]) -> list[str]:
-        """Return the groups whose members read one of ``topics``, or may after a rebalance."""
-        if not groups:
-            return []
-        names = [group.name for group in groups]
-        futures = self.admin.describe_consumer_groups(names, request_timeout=TIMEOUT_S)
-        descriptions = await collect_results(futures)
-
-        def is_active(group: Group) -> bool:
-            if isinstance(found := descriptions[group.name], str):
-                if group.offsets:
-                    raise Unavailable(f"cannot describe group {group.name}: {found}")
-                return False
-            if found.members and group.offsets and found.state != ConsumerGroupState.STABLE:
-                return True
-            assignments = (member.assignment for member in found.members if member.assignment)
-            return any(one.topic in topics for its in assignments for one in its.topic_partitions)
-
-        return [group.name for group in groups if is_active(group)]
-
-    async def _fetch_metadata(self) -> Any:
-        # Unlike list_topics(), this request does not block, so a rejected login is reported at once.
-        self.admin.poll(0)
-        # librdkafka reports a cause only every 30 s, but _ALL_BROKERS_DOWN after every attempt.
-        self._errors[:] = [one for one in self._errors if one.name() != "_ALL_BROKERS_DOWN"][-2:]
-        connected = self.admin.describe_cluster(request_timeout=TIMEOUT_S)
-        while not connected.done():
-            await asyncio.sleep(0.02)
-            self.admin.poll(0)
-            for one in self._errors:
-                if not self.cluster_id and one.name() in {"_AUTHENTICATION", "_SSL"}:
-                    raise NotAllowed(f"cannot log in to {self.description}: {one.str()}")
+    async def _query(
+        self, leader: Address | None, wanted: Mapping[Partition, int], *, is_stable: bool = False
+    ) -> dict[Partition, int | str]:
+        if leader is None:
+            return dict.fromkeys(wanted, "it has no leader")
+        by_topic = defaultdict(list)
+        for (topic, number), timestamp in wanted.items():
+            by_topic[topic].append({"partition_index": number, "timestamp": timestamp})
+        topics = [{"name": name, "partitions": items} for name, items in by_topic.items()]
+        fields = {"replica_id": -1, "isolation_level": int(is_stable), "topics": topics}
         try:
-            connected.result()
-            metadata = await asyncio.to_thread(self.admin.list_topics, timeout=TIMEOUT_S)
-        except KafkaException as error:
-            causes = [one.str() for one in self._errors if one.name() != "_ALL_BROKERS_DOWN"]
-            reason = causes[-1] if causes else _text_of(error)
-            raise Unavailable(f"cannot reach {self.description}: {reason}") from None
-        self._errors.clear()
-        return metadata
+            response = await self.client.ask(leader, apis.LIST_OFFSETS, fields)
+        except SprawlError as error:
+            return dict.fromkeys(wanted, error.detail)
+        found = {
+            Partition(topic.name, one.partition_index): _detail_of(one) or one.offset
+            for topic in response.topics
+            for one in topic.partitions
+        }
+        return {one: found.get(one, "the response omits it") for one in wanted}
+
+    def _to_topic(self, listed: Any) -> Topic:
+        uuid = getattr(listed, "topic_id", None)
+        # This is the form in which Kafka's tools print ids.
+        topic_id = base64.urlsafe_b64encode(uuid.bytes).decode().rstrip("=") if uuid else ""
+        partitions = sorted(listed.partitions, key=lambda one: one.partition_index)
+        leaders = [self.client.brokers.get(one.leader_id) for one in partitions]
+        error = _detail_of(listed) or (None if leaders else "it has no partitions yet")
+        identity = Identity(self.cluster_id, topic_id)
+        return Topic(listed.name, identity, leaders, topic_id_of(uuid) is not None, error)
 
 
-async def collect_results(futures: Mapping[_Key, Future[Any]]) -> dict[_Key, Any]:
-    """Wait for the items of an admin request. The result of a failed item is a string."""
-    return {key: await _result_of(future) for key, future in futures.items()}
+def split(items: Sequence[_Item], size: int) -> Iterator[Sequence[_Item]]:
+    """Yield consecutive parts of at most ``size`` items."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
-async def _result_of(future: Future[Any]) -> Any:
+def _detail_of(result: Any) -> str | None:
+    return error.detail if (error := apis.error_of(result)) else None
+
+
+def _to_configs(result: Any) -> Configs | str:
+    if error := _detail_of(result) or (None if result.configs else "the response is empty"):
+        return f"cannot read its configs: {error}"
+    values = {one.name: one.value for one in result.configs if one.value is not None}
     try:
-        return future.result() if future.done() else await asyncio.wrap_future(future)
-    except KafkaException as error:
-        return _text_of(error)
+        settings = msgspec.json.decode(values.pop(SETTINGS_CONFIG, "null"), type=dict | None)
+    except msgspec.DecodeError:
+        return f"cannot read its configs: {SETTINGS_CONFIG} is not a JSON object"
+    own = {one.name for one in result.configs if one.config_source == _TOPIC_CONFIG_SOURCE}
+    return Configs(values, own & values.keys(), settings)
 
 
-def _text_of(error: KafkaException) -> str:
-    cause = error.args[0]
-    return str(cause.str() if isinstance(cause, KafkaError) else cause)
+def _leaders_of(topics: Iterable[Topic]) -> dict[Partition, Address | None]:
+    return {
+        partition: leader
+        for topic in topics
+        for partition, leader in zip(topic.partitions, topic.leaders, strict=True)
+    }
+
+
+def _group_by_leader(
+    partitions: Iterable[Partition], leaders: Mapping[Partition, Address | None]
+) -> dict[Address | None, list[Partition]]:
+    by_leader = defaultdict(list)
+    for partition in partitions:
+        by_leader[leaders.get(partition)].append(partition)
+    return by_leader

@@ -6,24 +6,28 @@ at the target's end offset continues the copy.
 """
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final
 
-from confluent_kafka import Consumer, Message, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 
 from sprawl.errors import SprawlError, StorageFull, TooLarge
 from sprawl.limits import BODY_BYTES_MAX, KIB, MIB
 from sprawl.mirror import records
-from sprawl.mirror.kafka_cluster import KafkaCluster
+from sprawl.mirror.consumer import create_consumer, describe_error
+from sprawl.mirror.kafka_cluster import Identity, KafkaCluster
+from sprawl.mirror.last_record import LastRecord
 from sprawl.mirror.records import Chunk
 from sprawl.mirror.selection import Partition
 from sprawl.mirror.target import Target
+from sprawl.mirror.topic_identity import IdentityCheck
 
+COPY_AGAIN: Final = "delete the target's topic to copy it again"
 _BUFFER_BYTES_MAX: Final = 16 * MIB
 _REQUESTS_MAX: Final = 64
 _POLL_S: Final = 0.05
@@ -32,6 +36,7 @@ _FETCH_WAIT_MS: Final = 100
 _REJECTED_BACKOFF_S: Final = 60
 # The target has changed, and reading its topic again shows how.
 _TARGET_CHANGED: Final = frozenset({"expectation_failed", "not_mirror", "topic_not_found"})
+_INVALID_RECORD: Final = frozenset({"too_large", "invalid_batch"})
 
 
 @dataclass(eq=False)
@@ -40,13 +45,20 @@ class Transfer:
 
     ``start_offset`` and ``end_offset`` are the target's. ``position`` is the next offset to consume.
     ``error`` is that of the previous attempt until this one makes progress.
+
+    Nothing is sent until the source has shown that it still has ``last_record``, the target's.
+    With ``allows_removal``, compaction or a TTL may have removed that record from the source.
     """
 
     partition: Partition
+    identity: Identity
     start_offset: int
     end_offset: int
     source_start_offset: int
     error: str | None = None
+    last_record: LastRecord | None = None
+    allows_removal: bool = False
+    skipped_offsets: frozenset[int] = frozenset()
     is_stopped: bool = False
     is_out_of_range: bool = False
     is_sending: bool = False
@@ -55,6 +67,13 @@ class Transfer:
 
     def __post_init__(self) -> None:
         self.position = self.first_offset = max(self.end_offset, self.source_start_offset)
+        # The source's offsets up to which the topic's id is confirmed.
+        self.confirmed = range(0)
+
+    @property
+    def fetch_offset(self) -> int:
+        """The next offset that the consumer must return."""
+        return self.last_record.offset if self.last_record else self.position
 
 
 class Pipeline:
@@ -69,26 +88,55 @@ class Pipeline:
         self._has_released = asyncio.Event()
         self._requests = asyncio.Semaphore(_REQUESTS_MAX)
         self._senders = asyncio.TaskGroup()
+        self._identities = IdentityCheck(source)
+        self._needs_new_consumer = False
+        self._active_s = time.monotonic()
+
+    @property
+    def idle_s(self) -> float:
+        """The time for which the consumer has had buffer space, but has returned nothing."""
+        return 0 if self._buffered_bytes > _BUFFER_BYTES_MAX else time.monotonic() - self._active_s
 
     async def run(self) -> None:
         """Consume and send until cancelled."""
-        consumer = self._source.create_consumer(_FETCH_WAIT_MS)
-        loop, poll_size = asyncio.get_running_loop(), records.next_poll_size([])
-        with closing(consumer), ThreadPoolExecutor(1) as thread:
+        with ThreadPoolExecutor(1) as thread:
             async with self._senders:
                 while True:
-                    while self._buffered_bytes > _BUFFER_BYTES_MAX:
-                        self._has_released.clear()
-                        await self._has_released.wait()
-                    # librdkafka does not allow assignments to change during consume().
-                    self._update_assignment(consumer)
-                    polled = await loop.run_in_executor(
-                        thread, consumer.consume, poll_size, _POLL_S
+                    consumer = create_consumer(
+                        self._source.config,
+                        _FETCH_WAIT_MS,
+                        wants_times=not self._target.is_outdated,
                     )
-                    poll_size = records.next_poll_size(polled)
-                    for partition, messages in records.split_messages(polled):
-                        self._receive(partition, messages)
-                    polled.clear()
+                    error = None
+                    try:
+                        await self._consume(consumer, thread)
+                    except KafkaException as failure:
+                        error = f"cannot read the source: {describe_error(failure)}"
+                    finally:
+                        thread.submit(consumer.close)
+                    for transfer in self._assigned.values():
+                        self.stop(transfer, error or transfer.error)
+                    self._assigned.clear()
+
+    def replace_consumer(self) -> None:
+        """Stop all transfers, and discard what librdkafka has cached about the source."""
+        self._needs_new_consumer = True
+
+    async def _consume(self, consumer: Consumer, thread: ThreadPoolExecutor) -> None:
+        loop, poll_size = asyncio.get_running_loop(), records.next_poll_size([])
+        self._needs_new_consumer, self._active_s = False, time.monotonic()
+        while not self._needs_new_consumer:
+            while self._buffered_bytes > _BUFFER_BYTES_MAX:
+                self._has_released.clear()
+                await self._has_released.wait()
+                self._active_s = time.monotonic()
+            # librdkafka does not allow assignments to change during consume().
+            self._update_assignment(consumer)
+            polled = await loop.run_in_executor(thread, consumer.consume, poll_size, _POLL_S)
+            poll_size = records.next_poll_size(polled)
+            for partition, messages in records.split_messages(polled):
+                self._receive(partition, messages)
+            polled.clear()
 
     def start(self, transfer: Transfer) -> None:
         """Start a transfer. The partition's previous one must be stopped."""
@@ -105,20 +153,22 @@ class Pipeline:
     def set_start_offset(self, transfer: Transfer, offset: int) -> None:
         """Copy the source's log start offset, even if no record follows."""
         transfer.source_start_offset = offset
-        if min(offset, transfer.end_offset) > transfer.start_offset and not transfer.is_sending:
+        is_idle = not (transfer.is_sending or transfer.last_record)
+        if min(offset, transfer.end_offset) > transfer.start_offset and is_idle:
             self._enqueue(transfer, [Chunk(transfer.position)])
 
     def _update_assignment(self, consumer: Consumer) -> None:
         changed, self._changed = self._changed, []
         stopped = {one.partition for one in changed if self._assigned.get(one.partition) is one}
+        started = [one for one in changed if not one.is_stopped]
+        self._assigned |= {one.partition: one for one in started}
         if stopped:
             consumer.incremental_unassign([TopicPartition(*one) for one in stopped])
-            for partition in stopped:
+            for partition in stopped - {one.partition for one in started}:
                 del self._assigned[partition]
-        if started := [one for one in changed if not one.is_stopped]:
-            positions = [TopicPartition(*one.partition, one.position) for one in started]
+        if started:
+            positions = [TopicPartition(*one.partition, one.fetch_offset) for one in started]
             consumer.incremental_assign(positions)
-            self._assigned |= {one.partition: one for one in started}
 
     def _receive(self, partition: Partition, messages: list[Message]) -> None:
         error = messages[0].error()
@@ -131,18 +181,50 @@ class Pipeline:
         elif transfer.is_stopped:
             return
         elif not error:
+            self._active_s = time.monotonic()
             try:
-                self._enqueue(transfer, records.encode_chunks(records.to_records(messages)))
+                self._receive_records(transfer, messages)
             except SprawlError as invalid:
                 self._handle_rejection(transfer, invalid)
         elif error.name() != "_PARTITION_EOF":
             transfer.is_out_of_range = error.name() in {"_AUTO_OFFSET_RESET", "_LOG_TRUNCATION"}
             self.stop(transfer, f"cannot read the source: {error.str()}")
+        elif transfer.last_record and not self._check_last_record(transfer, []):
+            return
         elif (end_offset := messages[0].offset()) <= transfer.end_offset:
             transfer.error = None
         elif end_offset > transfer.position or not transfer.is_sending:
             # The partition is empty, or ends with transaction markers or aborted records.
             self._enqueue(transfer, [Chunk(end_offset)])
+
+    def _receive_records(self, transfer: Transfer, messages: list[Message]) -> None:
+        if transfer.last_record and not self._check_last_record(transfer, messages):
+            return
+        end_offset, skipped = messages[-1].offset() + 1, transfer.skipped_offsets
+        if messages[0].offset() < transfer.position:
+            messages = [one for one in messages if one.offset() >= transfer.position]
+        if skipped and max(skipped) >= transfer.position:
+            messages = [one for one in messages if one.offset() not in skipped]
+        if messages:
+            self._enqueue(transfer, records.encode_chunks(records.to_records(messages)))
+        if end_offset > transfer.position:
+            self._enqueue(transfer, [Chunk(end_offset)])
+
+    def _check_last_record(self, transfer: Transfer, messages: list[Message]) -> bool:
+        """Stop the transfer for good if the source has reused the offsets that were copied."""
+        last, transfer.last_record = transfer.last_record, None
+        assert last is not None
+        if messages and messages[0].offset() == last.offset:
+            is_same = last.equals(
+                messages[0].timestamp()[1], messages[0].key(), messages[0].value()
+            )
+        else:
+            is_same = transfer.allows_removal
+        if not is_same:
+            transfer.retry_at_s = math.inf
+            difference = f"offset {last.offset} differs, so the source was truncated or restored"
+            self.stop(transfer, f"{difference}; {COPY_AGAIN}")
+        return is_same
 
     def _enqueue(self, transfer: Transfer, chunks: list[Chunk]) -> None:
         transfer.chunks += chunks
@@ -168,9 +250,11 @@ class Pipeline:
         end_offset = chunks[-1].end_offset
         if (size := len(chunks[0].data)) > BODY_BYTES_MAX - KIB:
             raise TooLarge(f"the record at offset {end_offset - 1} has {size} bytes, above 10 MiB")
-        start_offset = min(
-            transfer.source_start_offset, transfer.end_offset or transfer.first_offset
-        )
+        latest = range(transfer.source_start_offset, transfer.position)
+        if end_offset > transfer.confirmed.stop or latest.start != transfer.confirmed.start:
+            await self._identities.confirm(transfer.partition.topic, transfer.identity)
+            transfer.confirmed = latest
+        start_offset = min(latest.start, transfer.end_offset or transfer.first_offset)
         body = records.encode_request(transfer.end_offset, start_offset, self._codec, chunks)
         await self._target.import_records(transfer.partition, body)
         transfer.start_offset, transfer.end_offset = start_offset, end_offset
@@ -183,7 +267,11 @@ class Pipeline:
         if error.code in _TARGET_CHANGED:
             self.stop(transfer)
             return
-        self.stop(transfer, error.detail)
+        detail = error.detail
+        if error.code in _INVALID_RECORD and "record at offset" in detail:
+            topic, number = transfer.partition
+            detail += f"; omit it with --skip-record {topic}:{number}:OFFSET"
+        self.stop(transfer, detail)
         if not error.retryable or isinstance(error, StorageFull):
             transfer.retry_at_s = time.monotonic() + _REJECTED_BACKOFF_S
 

@@ -9,6 +9,7 @@ from confluent_kafka import Message, TopicPartition
 
 from sprawl.errors import Expired, Unavailable
 from sprawl.mirror import records
+from sprawl.mirror.consumer import create_consumer
 from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.selection import Partition
 
@@ -21,7 +22,7 @@ class Reader:
 
     def __init__(self, cluster: KafkaCluster, is_cancelled: Event) -> None:
         self._cluster, self._is_cancelled = cluster, is_cancelled
-        self._consumer = cluster.create_consumer(_POLL_MS)
+        self._consumer = create_consumer(cluster.config, _POLL_MS)
 
     def close(self) -> None:
         """Close the consumer."""
@@ -29,9 +30,7 @@ class Reader:
 
     async def list_range(self, partition: Partition) -> range:
         """Return a partition's offsets. Raise SprawlError."""
-        if isinstance(found := (await self._cluster.list_ranges([partition]))[partition], str):
-            raise Unavailable(found)
-        return found
+        return (await self._cluster.offsets_of(partition)).readable
 
     def read(self, partition: Partition, offset: int) -> Iterator[records.Record]:
         """Yield the committed records from an offset on. Blocks, and raises SprawlError."""

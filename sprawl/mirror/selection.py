@@ -2,7 +2,7 @@
 
 import re
 import zlib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple, Self
 
 
@@ -18,17 +18,29 @@ class Partition(NamedTuple):
 
 @dataclass(frozen=True)
 class Selection:
-    """Regular expressions for whole topic names, and this process's share of their partitions."""
+    """Regular expressions for whole names, and this process's share of the partitions.
+
+    ``skipped`` has the records that the operator has chosen not to copy.
+    """
 
     topics: tuple[re.Pattern[str], ...] = ()
     excluded: tuple[re.Pattern[str], ...] = ()
     shard: int = 0
     shards_count: int = 1
+    excluded_groups: tuple[re.Pattern[str], ...] = ()
+    skipped: tuple[tuple[Partition, int], ...] = ()
 
-    @classmethod
-    def of_names(cls, names: list[str]) -> Self:
-        """Select exactly these topics."""
-        return cls((re.compile("|".join(map(re.escape, names))),))
+    def with_names(self, names: list[str]) -> Self:
+        """Select exactly these topics, and keep the other choices."""
+        return replace(self, topics=(re.compile("|".join(map(re.escape, names))),), excluded=())
+
+    def has_group(self, name: str) -> bool:
+        """Return whether a group is selected."""
+        return bool(name) and not any(one.fullmatch(name) for one in self.excluded_groups)
+
+    def skipped_offsets(self, partition: Partition) -> frozenset[int]:
+        """Return the offsets of a partition that are not copied."""
+        return frozenset(offset for one, offset in self.skipped if one == partition)
 
     def has_topic(self, name: str) -> bool:
         """Return whether a topic is selected. A name that starts with ``__`` must be spelled out."""

@@ -1,7 +1,9 @@
 """The HTTP requests that a mirror sends to the target cluster."""
 
+import asyncio
 import random
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping
 from itertools import groupby
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
@@ -14,8 +16,9 @@ from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.client.topics import TopicDetails
 from sprawl.client.urls import path_segment
-from sprawl.errors import NotFound
+from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError, Unavailable
 from sprawl.limits import COLD_BODY_BYTES_MAX
+from sprawl.mirror.last_record import LastRecord
 from sprawl.mirror.selection import Partition
 
 Fields = dict[str, Any]
@@ -24,6 +27,10 @@ _Item = TypeVar("_Item")
 _IMPORT_HEADERS: Final = (("Content-Type", "application/vnd.sprawl.import+msgpack"),)
 # Long enough for a failover.
 _RETRY: Final = Retry(tries_max=100, timeout_s=30, backoff_ms_max=1000)
+# A report that arrives late would pass for a recent comparison, so a new one replaces it.
+_REPORT_TIMEOUT_S: Final = 5
+# The search for a partition's last record passes at most this many offsets without one.
+_TRAILING_GAP_MAX: Final = 1 << 16
 
 
 class Target:
@@ -31,6 +38,9 @@ class Target:
 
     def __init__(self, urls: tuple[str, ...]) -> None:
         self.replicas_count = 1
+        self.is_outdated = False
+        """Whether the node that responded to ``connect`` is older than 0.6.0."""
+        self._promoted: dict[str, set[tuple[str, str]]] = defaultdict(set)
         self._caller = Caller(
             urls,
             credentials=resolve_credentials(),
@@ -44,6 +54,7 @@ class Target:
         members = (await self._call("GET", "/v1/cluster"))["members"]
         self.replicas_count = min(3, len(members))
         self._caller.retry = _RETRY
+        self.is_outdated = not await self._load_promoted()
 
     async def aclose(self) -> None:
         """Close the connections."""
@@ -56,9 +67,51 @@ class Target:
     async def find_topic(self, name: str) -> TopicDetails | None:
         """Return a topic, or None if it does not exist."""
         try:
-            return await self._caller.call_json("GET", _topic_path(name), None, TopicDetails)
+            topic = await self._caller.call_json("GET", _topic_path(name), None, TopicDetails)
         except NotFound:
             return None
+        if is_promoted(topic):
+            self._add_promoted(name, topic.config["mirror"])
+        return topic
+
+    async def list_promoted(self, cluster_id: str) -> set[tuple[str, str]]:
+        """Return the name and the source's id of each topic that was promoted from a cluster.
+
+        A deleted topic is included until it is purged, or for as long as this process runs.
+        """
+        await self._load_promoted()
+        return self._promoted[cluster_id]
+
+    async def has_mirror_of(self, cluster_id: str) -> bool:
+        """Return whether a topic is still being copied from a cluster."""
+        return any(one["source"]["cluster_id"] == cluster_id for one in await self.list_mirrors())
+
+    async def find_last_record(self, partition: Partition, offsets: range) -> LastRecord | None:
+        """Return a record at or near the end of ``offsets``, if there is one."""
+        distance = 1
+        while distance < min(2 * len(offsets), _TRAILING_GAP_MAX):
+            start = max(offsets.start, offsets.stop - distance)
+            query = {
+                "partition": partition.number,
+                "from": f"offset:{start}",
+                "limit": 1,
+                "wait": 0,
+            }
+            try:
+                page = await self._call(
+                    "GET", f"{_topic_path(partition.topic)}/messages?{urlencode(query)}"
+                )
+            except Expired:
+                break
+            if page["messages"] and page["messages"][0]["offset"] in offsets:
+                return LastRecord.from_json(page["messages"][0])
+            distance *= 2
+        return None
+
+    async def list_groups(self, topics: Collection[str]) -> set[str]:
+        """Return the groups that have offsets in one of ``topics``."""
+        groups = await self._list("/v1/consumer-groups", "groups")
+        return {one["name"] for one in groups if any(name in topics for name in one["topics"])}
 
     async def put_topic(self, name: str, settings: Fields) -> TopicDetails:
         """Create or update a topic."""
@@ -77,15 +130,15 @@ class Target:
 
     async def put_group_offsets(
         self, group: str, offsets: Mapping[Partition, tuple[int, str]]
-    ) -> dict[Partition, str]:
-        """Store offsets with their metadata, and return the result for each partition."""
+    ) -> dict[Partition, Fields]:
+        """Store offsets with their metadata, and return each partition's result and offset."""
         path = f"/v1/consumer-groups/{path_segment(group, 'group name')}/mirror-offsets"
         items = [
             {"topic": topic, "partition": number, "offset": offset, "metadata": metadata}
             for (topic, number), (offset, metadata) in offsets.items()
         ]
         return {
-            Partition(one["topic"], one["partition"]): one["result"]
+            Partition(one["topic"], one["partition"]): one
             for part in _split_by_size(items)
             for one in (await self._call("PUT", path, {"offsets": part}))["offsets"]
         }
@@ -94,22 +147,53 @@ class Target:
         """Report the status of partitions, and return the topics that are no longer mirrors."""
         ignored: set[str] = set()
         for part in _split_by_size(partitions):
-            topics = [
-                {"topic": topic, "partitions": [status for _, status in items]}
-                for topic, items in groupby(part, lambda item: item[0])
-            ]
-            response = await self._call("POST", "/v1/mirrors:report", {"topics": topics})
-            ignored.update(response["ignored"])
+            try:
+                ignored.update(await self._report(part))
+            except InvalidRequest:
+                ignored.update(await self._report([(at, _for_version_0_5(it)) for at, it in part]))
         return ignored
 
     async def list_mirrors(self) -> list[Fields]:
         """Return the status of every mirror topic that has not been promoted."""
-        mirrors, token = [], ""
+        return await self._list("/v1/mirrors", "mirrors")
+
+    async def _report(self, partitions: list[tuple[str, Fields]]) -> list[str]:
+        topics = [
+            {"topic": topic, "partitions": [status for _, status in items]}
+            for topic, items in groupby(partitions, lambda item: item[0])
+        ]
+        try:
+            async with asyncio.timeout(_REPORT_TIMEOUT_S):
+                response = await self._call("POST", "/v1/mirrors:report", {"topics": topics})
+        except TimeoutError:
+            raise Unavailable(
+                f"the target has not accepted a report in {_REPORT_TIMEOUT_S} s"
+            ) from None
+        return list(response["ignored"])
+
+    async def _load_promoted(self) -> bool:
+        """Return False if the node is too old to list the promoted topics."""
+        try:
+            topics = await self._list("/v1/mirrors:promoted", "topics")
+        except SprawlError as error:
+            if error.status not in {404, 405}:
+                raise
+            return False
+        for one in topics:
+            self._add_promoted(one["topic"], one["source"])
+        return True
+
+    def _add_promoted(self, name: str, source: Fields) -> None:
+        self._promoted[source["cluster_id"]].add((name, source["topic_id"]))
+
+    async def _list(self, path: str, field: str) -> list[Fields]:
+        items, query = [], ""
         while True:
-            page = await self._call("GET", f"/v1/mirrors?{urlencode({'page_token': token})}")
-            mirrors += page["mirrors"]
+            page = await self._call("GET", path + query)
+            items += page[field]
             if not (token := page["next_page_token"]):
-                return mirrors
+                return items
+            query = f"?{urlencode({'page_token': token})}"
 
     async def _call(self, method: str, path: str, body: object = None) -> Fields:
         return await self._caller.call_json(method, path, body, Fields)
@@ -118,6 +202,14 @@ class Target:
 def is_promoted(topic: TopicDetails) -> bool:
     """Return whether a topic was a mirror and is now writable."""
     return bool((topic.config.get("mirror") or {}).get("promoted"))
+
+
+def _for_version_0_5(status: Fields) -> Fields:
+    """Remove the newer fields of a report. Without the source's end, its state is ``pending``."""
+    known = {name: it for name, it in status.items() if name not in {"current_for_s", "note"}}
+    if not status["current_for_s"] and status["source_end_offset"] == status["end_offset"]:
+        known["source_end_offset"] = None
+    return known
 
 
 def _topic_path(name: str) -> str:

@@ -5,6 +5,7 @@ from typing import Final
 
 from sprawl.client.topics import TopicDetails
 from sprawl.concurrency import map_concurrently
+from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.errors import SprawlError
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, parse_config
 from sprawl.kafka.admin.topic_configs import overrides_of, to_settings
@@ -23,11 +24,24 @@ _INHERITED: Final = frozenset(
         *("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"),
     }
 )
+# Settings of a Sprawl source that have no Kafka config.
+_COPIED_SETTINGS: Final = (
+    "partitioner",
+    "time_basis",
+    "ttl_s",
+    "dedup_window_s",
+    "retention.count",
+)
+_OMITTED_SETTINGS: Final = ("retention.acknowledged", "durability")
+_SETTINGS: Final = {one.name: one for one in TOPIC_SETTINGS}
 
 
 @dataclass
 class TopicPlan:
-    """The changes for a source topic. ``settings`` is the body of a PUT, if one is needed."""
+    """The changes for a source topic. ``settings`` is the body of a PUT, if one is needed.
+
+    ``inherited`` has the defaults of the source's brokers that the target must store in the topic.
+    """
 
     topic: Topic
     existing: TopicDetails | None = None
@@ -35,10 +49,12 @@ class TopicPlan:
     age_limit_ms: int = -1
     error: str | None = None
     warnings: list[str] = field(default_factory=list)
+    inherited: dict[str, str] = field(default_factory=dict)
+    was_promoted_and_deleted: bool = False
 
     @property
     def is_promoted(self) -> bool:
-        return self.existing is not None and is_promoted(self.existing)
+        return self.was_promoted_and_deleted or bool(self.existing and is_promoted(self.existing))
 
     def is_mirror_of(self, source: KafkaCluster) -> bool:
         """Return whether the target's topic was copied from this cluster."""
@@ -52,7 +68,7 @@ async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic])
 
     async def plan_topic(topic: Topic) -> TopicPlan:
         plan, configs = TopicPlan(topic), all_configs[topic.name]
-        identity = {"cluster_id": source.cluster_id, "topic_id": topic.topic_id}
+        identity = topic.identity._asdict()
         try:
             if "" in topic.name.split("."):
                 plan.error = "a Sprawl topic name cannot have leading, trailing or consecutive dots"
@@ -63,16 +79,56 @@ async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic])
             elif isinstance(configs, str):
                 plan.error = configs
             elif not plan.is_promoted:
-                wanted, plan.warnings = select_configs(configs, target.replicas_count)
-                if "delete" in wanted.get("cleanup.policy", "delete"):
-                    plan.age_limit_ms = int(wanted.get("retention.ms", -1))
-                if changes := _changed_settings(topic, plan.existing, wanted):
-                    plan.settings = changes | {"mirror": identity}
+                _plan_settings(plan, configs, target)
         except (SprawlError, Rejected) as error:
             plan.error = str(error)
         return plan
 
-    return await map_concurrently(plan_topic, topics)
+    plans = await map_concurrently(plan_topic, topics)
+    # This list is read last, so it has any topic that was promoted and deleted in the meantime.
+    if absent := [one for one in plans if not (one.existing and one.existing.config.get("mirror"))]:
+        promoted = await target.list_promoted(source.cluster_id)
+        for plan in absent:
+            if (plan.topic.name, plan.topic.identity.topic_id) in promoted:
+                plan.was_promoted_and_deleted, plan.settings, plan.error = True, None, None
+    return plans
+
+
+def _plan_settings(plan: TopicPlan, configs: Configs, target: Target) -> None:
+    wanted, plan.warnings = select_configs(configs, target.replicas_count)
+    inherited = wanted.keys() - configs.overrides
+    plan.inherited = {
+        one: wanted[one] for one in inherited if wanted[one] != DEFINITIONS[one].default
+    }
+    changes = _changed_configs(plan.existing, wanted, inherited)
+    if plan.existing is None:
+        changes["partitioner"] = "murmur2"
+    if plan.existing is None or len(plan.topic.leaders) > len(plan.existing.partitions):
+        changes["partitions"] = len(plan.topic.leaders)
+    if configs.settings is not None and not target.is_outdated:
+        _add_sprawl_settings(plan, configs.settings, changes)
+    elif plan.topic.is_sprawl:
+        plan.warnings.append(
+            "its partitioner, time basis, TTLs and due times are copied only between clusters of "
+            "version 0.6.0 or later"
+        )
+    expires_by_timestamp = (
+        target.is_outdated or (configs.settings or {}).get("time_basis") != "append"
+    )
+    if expires_by_timestamp and "delete" in wanted.get("cleanup.policy", "delete"):
+        plan.age_limit_ms = int(wanted.get("retention.ms", -1))
+    if changes:
+        plan.settings = changes | {"mirror": plan.topic.identity._asdict()}
+
+
+def _add_sprawl_settings(plan: TopicPlan, source: Fields, changes: Fields) -> None:
+    for setting in map(_SETTINGS.__getitem__, _COPIED_SETTINGS):
+        value = setting.read(source, setting.default)
+        if plan.existing is None or value != setting.read(plan.existing.config, setting.default):
+            setting.write(changes, value)
+    for setting in map(_SETTINGS.__getitem__, _OMITTED_SETTINGS):
+        if setting.read(source, setting.default) != setting.default:
+            plan.warnings.append(f"{setting.name} is not copied")
 
 
 def select_configs(configs: Configs, replicas_count: int) -> tuple[dict[str, str], list[str]]:
@@ -92,7 +148,7 @@ def select_configs(configs: Configs, replicas_count: int) -> tuple[dict[str, str
         count = selected.pop("min.insync.replicas")
         warnings.append(f"min.insync.replicas={count} is not copied: the target has fewer replicas")
     if (size := int(configs.values.get("max.message.bytes", 0))) > PAYLOAD_BYTES_MAX:
-        warnings.append(f"max.message.bytes is {size}: a record above 10 MiB stops its partition")
+        warnings.append(f"max.message.bytes is {size}: a record above 10 MiB cannot be copied")
     return selected, warnings
 
 
@@ -110,15 +166,35 @@ def _find_conflict(topic: Topic, existing: TopicDetails | None, identity: Fields
     return None
 
 
-def _changed_settings(
-    topic: Topic, existing: TopicDetails | None, wanted: dict[str, str]
+def _changed_configs(
+    existing: TopicDetails | None, wanted: dict[str, str], inherited: set[str]
 ) -> Fields:
-    partitions = {"partitions": len(topic.leaders)}
-    if existing is None:
-        return to_settings({}, wanted) | partitions | {"partitioner": "murmur2"}
-    current = overrides_of(existing.config)
-    changes = {
-        name: wanted.get(name) for name in current | wanted if current.get(name) != wanted.get(name)
+    """Return the settings for the configs that differ.
+
+    The target describes a retention limit as inherited if it has no hint and equals the node's
+    default. Tools such as Terraform then see the same configs in both clusters.
+    """
+    unhinted = {
+        name
+        for name in inherited & _RETENTION
+        if wanted[name] == "-1"
+        or (int(wanted[name]) > 0 and (name != "retention.ms" or wanted[name].endswith("000")))
     }
-    has_grown = len(topic.leaders) > len(existing.partitions)
-    return (to_settings(current, changes) if changes else {}) | (partitions if has_grown else {})
+    current: dict[str, str] = {}
+    changes: dict[str, str | None] = dict(wanted)
+    if existing is not None:
+        current, hints = (
+            overrides_of(existing.config),
+            existing.config.get("kafka", {}).get("hints", {}),
+        )
+        effective = dict.fromkeys(unhinted, "-1") | current
+        changes = {
+            name: wanted.get(name)
+            for name in current | wanted
+            if effective.get(name) != wanted.get(name) or (name in unhinted and name in hints)
+        }
+    if not changes:
+        return {}
+    settings = to_settings(current, changes)
+    settings["kafka"]["hints"] |= dict.fromkeys(unhinted)
+    return settings

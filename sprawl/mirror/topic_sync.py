@@ -3,19 +3,34 @@
 import math
 import time
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl.client.topics import PartitionDetails
 from sprawl.concurrency import map_concurrently
-from sprawl.errors import SprawlError
-from sprawl.mirror.kafka_cluster import KafkaCluster, Topic
-from sprawl.mirror.pipeline import Pipeline, Transfer
+from sprawl.errors import NotAllowed, SprawlError
+from sprawl.mirror.freshness import Comparison
+from sprawl.mirror.kafka_cluster import Identity, KafkaCluster, Offsets, Topic
+from sprawl.mirror.pipeline import COPY_AGAIN, Pipeline, Transfer
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
-from sprawl.mirror.target import Fields, Target
+from sprawl.mirror.target import Target
 from sprawl.mirror.topic_plan import TopicPlan, plan_topics
 
-_COPY_AGAIN: Final = "delete the target's topic to copy it again"
+FULL_COMPARISON_PASSES: Final = 6
+"""With many topics or groups, the unchanged ones are compared with the target over this many passes."""
+
+_UNCHANGED_TOPICS_MIN: Final = 50
+# librdkafka can stop fetching after a failover. A partition can also wait for the others' backlog.
+_STALL_S: Final = 30
+_STARVATION_S: Final = 600
+
+
+class MirroredTopic(NamedTuple):
+    """A topic that is being copied, with the last known end offsets of the source."""
+
+    target_id: str
+    identity: Identity
+    source_ends: dict[int, int]
 
 
 @dataclass
@@ -24,9 +39,11 @@ class PartitionState:
 
     partition: Partition
     transfer: Transfer | None = None
-    source_end_offset: int | None = None
+    source: Offsets | None = None
     contact_s: float | None = None
     source_error: str | None = None
+    waiting_at: tuple[int, float] | None = None
+    """The offset at which the consumer has yet to return a record, and since when."""
 
     @property
     def end_offset(self) -> int:
@@ -35,7 +52,14 @@ class PartitionState:
 
     @property
     def lag(self) -> int:
-        return max(0, (self.source_end_offset or 0) - self.end_offset)
+        return max(0, self.source.end - self.end_offset) if self.source else 0
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether a running transfer has found the target's last record in the source."""
+        return bool(
+            self.transfer and not self.transfer.is_stopped and not self.transfer.last_record
+        )
 
     @property
     def error(self) -> str | None:
@@ -52,8 +76,8 @@ class PartitionState:
 class TopicState:
     """A selected topic. ``version`` has the ids and partition count at its last comparison."""
 
-    version: tuple[str, str, int] | None = None
-    compare_at_s: float = 0
+    version: tuple[Identity, int] | None = None
+    compared_s: float = 0
     target_id: str = ""
     tombstone_retention_s: float = math.inf
     error: str | None = None
@@ -69,9 +93,9 @@ class TopicSync:
     pipeline: Pipeline
     selection: Selection
     problems: Problems
-    configs_interval_s: float
     skips_expired: bool = False
     topics: dict[str, TopicState] = field(default_factory=dict)
+    comparison: Comparison = field(default_factory=lambda: Comparison("topics"))
     _last_copied_s: dict[Partition, float] = field(default_factory=dict)
 
     @property
@@ -79,9 +103,17 @@ class TopicSync:
         return [one for topic in self.topics.values() for one in topic.partitions.values()]
 
     @property
-    def copied_topics(self) -> dict[str, str]:
-        """The target's id of each topic that is a mirror of the source's current topic."""
-        return {name: one.target_id for name, one in self.topics.items() if one.target_id}
+    def copied_topics(self) -> dict[str, MirroredTopic]:
+        """The topics whose copy in the target is a mirror of the source's current topic."""
+        return {
+            name: MirroredTopic(
+                one.target_id,
+                one.version[0],
+                {at: it.source.end for at, it in one.partitions.items() if it.source},
+            )
+            for name, one in self.topics.items()
+            if one.target_id and one.version
+        }
 
     async def load_earlier_contacts(self) -> None:
         """Ask the target when the previous run last reached the source. Raise SprawlError."""
@@ -94,8 +126,10 @@ class TopicSync:
 
     async def sync(self) -> None:
         """Read the source's topics and offsets, and apply changes. Raise SprawlError."""
+        started_s = time.monotonic()
         # Only offsets that are listed after a transfer has stopped can explain why it stopped.
         running = {one.partition for one in self.partitions if not one.needs_start}
+        copied_ends = {it.transfer: it.transfer.end_offset for it in self.partitions if it.transfer}
         topics = await self.source.list_topics(self.selection)
         for name in self.topics.keys() - {topic.name for topic in topics}:
             if self.topics[name].partitions:
@@ -103,44 +137,75 @@ class TopicSync:
             else:
                 self._stop_topic(name, None)
                 del self.topics[name]
-        outdated = [topic for topic in topics if self._needs_comparison(topic)]
-        plans = await plan_topics(self.source, self.target, outdated)
+        plans = await plan_topics(self.source, self.target, self._select_for_comparison(topics))
         await map_concurrently(self._apply, plans)
-        copied = self.copied_topics
+        copied, listed_s = self.copied_topics, time.monotonic()
         offsets = await self.source.list_offsets(one for one in topics if one.name in copied)
-        existing = {plan.topic.name: plan.existing for plan in plans}
-        for state in self.partitions:
-            if (found := offsets.get(state.partition)) is None:
-                continue
-            if isinstance(found, str):
+        compared = {plan.topic.name: plan for plan in plans}
+
+        async def update(state: PartitionState) -> None:
+            if isinstance(found := offsets[state.partition], str):
                 state.source_error = found
-                continue
-            state.source_error, state.source_end_offset = None, found.stop
-            state.contact_s = time.monotonic()
-            if state.transfer and not state.transfer.is_stopped:
-                self.pipeline.set_start_offset(state.transfer, found.start)
-            elif state.partition not in running and (topic := existing.get(state.partition.topic)):
-                self._start(state, topic.partitions[state.partition.number], found)
+                return
+            state.source_error, state.source, state.contact_s = None, found, listed_s
+            plan, transfer = compared.get(state.partition.topic), state.transfer
+            stored = (
+                plan.existing.partitions[state.partition.number] if plan and plan.existing else None
+            )
+            if transfer and not transfer.is_stopped:
+                self._check_transfer(state, transfer, copied_ends.get(transfer, 0), stored, found)
+            elif plan and stored and state.partition not in running:
+                await self._start(state, plan, stored, found)
             if not state.error:
                 self._check_pause(state.partition)
+
+        listed = [one for one in self.partitions if one.partition in offsets]
+        await map_concurrently(update, listed)
         for state in self.partitions:
+            if state.partition not in offsets and state.partition.topic in copied:
+                state.source_error = "the source does not list this partition"
             self.problems.update(str(state.partition), state.error)
+        self.comparison.succeed(started_s)
 
-    async def report(self) -> None:
-        """Send the status of every partition to the target. Raise SprawlError."""
-        statuses = [(one.partition.topic, self._describe(one)) for one in self.partitions]
-        for name in await self.target.report(statuses) & self.topics.keys():
-            self._forget_partitions(name)
+    def forget_topic(self, name: str) -> None:
+        """Stop copying a topic that is no longer a mirror, until it is compared again."""
+        if name not in self.topics:
+            return
+        self._stop_topic(name, None)
+        for one in self.topics[name].partitions.values():
+            self.problems.errors.pop(str(one.partition), None)
+            self._last_copied_s.pop(one.partition, None)
+        self.topics[name].partitions.clear()
 
-    def _describe(self, state: PartitionState) -> Fields:
-        source_end = state.source_end_offset
-        return {
-            "partition": state.partition.number,
-            "source_end_offset": None if source_end is None else state.end_offset + state.lag,
-            "end_offset": state.end_offset,
-            "contact_age_s": state.contact_s and time.monotonic() - state.contact_s,
-            "error": self.topics[state.partition.topic].error or state.error,
-        }
+    def _check_transfer(
+        self,
+        state: PartitionState,
+        transfer: Transfer,
+        copied_end: int,
+        stored: PartitionDetails | None,
+        source: Offsets,
+    ) -> None:
+        """Compare both clusters with ``copied_end``, which was confirmed before they were read."""
+        if stored and stored.high_offset < copied_end:
+            # The target has lost records, as in a restore. A new transfer starts at its end.
+            self.pipeline.stop(transfer)
+            return
+        if source.end < copied_end:
+            state.source_error = f"the source was truncated below offset {copied_end}; {COPY_AGAIN}"
+            return
+        self.pipeline.set_start_offset(transfer, source.start)
+        now_s = time.monotonic()
+        if transfer.fetch_offset >= source.stable_end:
+            state.waiting_at = None
+        elif state.waiting_at is None or state.waiting_at[0] != transfer.fetch_offset:
+            state.waiting_at = transfer.fetch_offset, now_s
+        elif (idle_s := self.pipeline.idle_s) and now_s - state.waiting_at[1] > (
+            _STALL_S if idle_s > _STALL_S else _STARVATION_S
+        ):
+            state.source_error = (
+                f"the source has sent no record for over {_STALL_S} s; reconnecting"
+            )
+            self.pipeline.replace_consumer()
 
     def _check_pause(self, partition: Partition) -> None:
         """Warn if the source may have removed a tombstone while the partition was not copied."""
@@ -153,16 +218,17 @@ class TopicSync:
                 "it may keep deleted keys; check it with sprawlctl mirror verify"
             )
 
-    def _version_of(self, topic: Topic) -> tuple[str, str, int]:
-        return self.source.cluster_id, topic.topic_id, len(topic.leaders)
-
-    def _needs_comparison(self, topic: Topic) -> bool:
-        state = self.topics.setdefault(topic.name, TopicState())
-        return (
-            state.version != self._version_of(topic)
-            or state.compare_at_s <= time.monotonic()
-            or any(one.needs_start for one in state.partitions.values())
-        )
+    def _select_for_comparison(self, topics: list[Topic]) -> list[Topic]:
+        """Return the topics that have changed, and the others that were compared longest ago."""
+        changed, unchanged = list[Topic](), list[Topic]()
+        for topic in topics:
+            state = self.topics.setdefault(topic.name, TopicState())
+            is_running = not any(one.needs_start for one in state.partitions.values())
+            is_same = state.version == (topic.identity, len(topic.leaders))
+            (unchanged if is_same and is_running else changed).append(topic)
+        unchanged.sort(key=lambda topic: self.topics[topic.name].compared_s)
+        count = max(_UNCHANGED_TOPICS_MIN, len(unchanged) // FULL_COMPARISON_PASSES + 1)
+        return changed + unchanged[:count]
 
     async def _apply(self, plan: TopicPlan) -> None:
         name = plan.topic.name
@@ -171,16 +237,20 @@ class TopicSync:
             self.problems.warn(f"topic {name}: {warning}")
         if plan.settings:
             if plan.existing is None:
-                self._forget_partitions(name)
+                self.forget_topic(name)
             try:
                 plan.existing = await self.target.put_topic(name, plan.settings)
             except SprawlError as error:
                 plan.error = error.detail
+        if plan.was_promoted_and_deleted:
+            self.problems.warn(
+                f"topic {name} was promoted and then deleted, so it is not copied again"
+            )
         if plan.is_promoted:
-            self._forget_partitions(name)
+            self.forget_topic(name)
         elif plan.existing and plan.is_mirror_of(self.source):
             if state.target_id not in ("", plan.existing.topic_id):
-                self._forget_partitions(name)
+                self.forget_topic(name)
             state.target_id, config = plan.existing.topic_id, plan.existing.config
             if "compact" in config["cleanup_policy"]:
                 state.tombstone_retention_s = config["tombstone_retention_s"]
@@ -190,18 +260,31 @@ class TopicSync:
         if plan.error and not plan.is_promoted:
             self._stop_topic(name, plan.error)
             return
-        state.error, state.version = None, self._version_of(plan.topic)
-        state.compare_at_s = time.monotonic() + self.configs_interval_s
+        state.error, state.version = None, (plan.topic.identity, len(plan.topic.leaders))
+        state.compared_s = time.monotonic()
         self.problems.update(f"topic {name}", None)
 
-    def _start(self, state: PartitionState, stored: PartitionDetails, source: range) -> None:
+    async def _start(
+        self, state: PartitionState, plan: TopicPlan, stored: PartitionDetails, source: Offsets
+    ) -> None:
         previous, partition, end_offset = state.transfer, state.partition, stored.high_offset
-        transfer = Transfer(partition, stored.low_offset, end_offset, source.start, state.error)
-        state.transfer = transfer
-        if previous and previous.is_out_of_range and previous.position >= source.start:
+        assert plan.existing is not None
+        transfer = Transfer(
+            partition,
+            plan.topic.identity,
+            start_offset=stored.low_offset,
+            end_offset=end_offset,
+            source_start_offset=source.start,
+            error=state.error,
+            allows_removal=plan.topic.is_sprawl
+            or "compact" in plan.existing.config["cleanup_policy"],
+            skipped_offsets=self.selection.skipped_offsets(partition),
+        )
+        state.transfer, state.waiting_at = transfer, None
+        if previous and previous.is_out_of_range and previous.fetch_offset >= source.start:
             # The source reuses these offsets, so a later attempt would mix two histories.
             transfer.retry_at_s = math.inf
-            error = f"the source was truncated below offset {previous.position}; {_COPY_AGAIN}"
+            error = f"the source was truncated below offset {previous.position}; {COPY_AGAIN}"
             self.pipeline.stop(transfer, error)
             return
         # Kafka Streams deletes the records of a repartition topic once it has processed them.
@@ -211,7 +294,26 @@ class TopicSync:
                 self.pipeline.stop(transfer, f"{loss}; continue with mirror run --skip-expired")
                 return
             self.problems.log(f"warning: {partition}: {loss}")
-        self.pipeline.start(transfer)
+        if source.end < end_offset:
+            error = f"the source was truncated below offset {end_offset}; {COPY_AGAIN}"
+            self.pipeline.stop(transfer, error)
+            return
+        # The transfer becomes visible only with its last record, so that it is not taken as verified.
+        state.transfer = previous
+        try:
+            shared = range(max(source.start, stored.low_offset), end_offset)
+            transfer.last_record = await self.target.find_last_record(partition, shared)
+        except NotAllowed as error:
+            self.problems.warn(
+                f"topic {partition.topic} is not checked for reused offsets: {error.detail}"
+            )
+        except SprawlError as error:
+            state.source_error = f"cannot read the target's last record: {error.detail}"
+            return
+        # A report may have shown that the topic is no longer a mirror.
+        if self.topics[partition.topic].partitions.get(partition.number) is state:
+            state.transfer = transfer
+            self.pipeline.start(transfer)
 
     def _stop_topic(self, name: str, error: str | None) -> None:
         state = self.topics[name]
@@ -220,10 +322,3 @@ class TopicSync:
         for one in state.partitions.values():
             if one.transfer:
                 self.pipeline.stop(one.transfer)
-
-    def _forget_partitions(self, name: str) -> None:
-        self._stop_topic(name, None)
-        for one in self.topics[name].partitions.values():
-            self.problems.errors.pop(str(one.partition), None)
-            self._last_copied_s.pop(one.partition, None)
-        self.topics[name].partitions.clear()

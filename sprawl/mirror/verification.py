@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from threading import Event
@@ -9,7 +10,9 @@ from typing import Final
 
 from sprawl.client.topics import TopicDetails
 from sprawl.errors import Expired, SprawlError
+from sprawl.mirror.acl_sync import compare_acls
 from sprawl.mirror.comparison import compare_records
+from sprawl.mirror.group_verification import compare_groups
 from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.plan import require_topics
 from sprawl.mirror.reader import Reader
@@ -23,7 +26,10 @@ _ATTEMPTS_MAX: Final = 3
 class Verifier:
     """Compares partitions, up to the source's end offsets at the start of the command."""
 
-    def __init__(self, source: KafkaCluster, target: Target, listener: KafkaCluster) -> None:
+    def __init__(
+        self, source: KafkaCluster, target: Target, listener: KafkaCluster, selection: Selection
+    ) -> None:
+        self._selection = selection
         self._source, self._target, self._listener = source, target, listener
         self._is_cancelled = Event()
         self._source_reader = Reader(source, self._is_cancelled)
@@ -37,10 +43,16 @@ class Verifier:
         with closing(self._source_reader), closing(self._target_reader):
             self._thread.shutdown()
 
-    async def verify(self, selection: Selection) -> list[Fields]:
-        """Return a row for each partition. Its ``result`` is "equal" or describes the problem."""
-        topics = await require_topics(self._source, selection)
-        await self._listener.list_topics(selection)  # Reports an unusable listener once.
+    async def verify(self, warn: Callable[[str], None], *, has_acls: bool | None) -> list[Fields]:
+        """Return a row for each partition, and for each group offset or ACL that differs.
+
+        A row's ``result`` is "equal" or describes the problem. If ``has_acls`` is None, only a
+        missing denial counts as a difference.
+        """
+        topics = await require_topics(self._source, self._selection)
+        await self._listener.list_topics(self._selection)  # Reports an unusable listener once.
+        promoted = await self._target.list_promoted(self._source.cluster_id)
+        mirrored = {one.name for one in topics if (one.name, one.identity.topic_id) not in promoted}
         offsets = await self._source.list_offsets(topics)
         self._catch_up_until_s = time.monotonic() + _CATCH_UP_S
         rows = [_row(topic.name, None, topic.error) for topic in topics if topic.error]
@@ -50,13 +62,26 @@ class Verifier:
             except SprawlError as error:
                 rows.append(_row(topic.name, None, error.detail))
                 continue
+            if topic.name not in mirrored and not (stored and is_promoted(stored)):
+                continue
             for partition in topic.partitions:
                 if isinstance(wanted := offsets[partition], str):
                     rows.append(_row(*partition, wanted))
                 elif stored is None or partition.number >= len(stored.partitions):
                     rows.append(_row(*partition, "missing in the target"))
                 else:
-                    rows.append(await self._verify_partition(partition, wanted.stop, stored))
+                    rows.append(await self._verify_partition(partition, wanted.stable_end, stored))
+        differences = await compare_groups(
+            self._source, self._listener, self._selection, mirrored, _CATCH_UP_S
+        )
+        rows += [_row(*(partition or (None, None)), text) for partition, text in differences]
+        if has_acls is not False:
+            acls = await compare_acls(
+                self._source, self._listener, mirrored, is_strict=bool(has_acls)
+            )
+            rows += [_row(None, None, one) for one in acls.errors]
+            for warning in acls.warnings:
+                warn(warning)
         return rows
 
     async def _verify_partition(
@@ -82,10 +107,13 @@ class Verifier:
         if "compact" in topic.config["cleanup_policy"]:
             horizon_ms = (time.time() - topic.config["tombstone_retention_s"]) * 1000
         if common:
+            records = self._source_reader.read(partition, common.start)
+            if skipped := self._selection.skipped_offsets(partition):
+                records = (one for one in records if one[0] not in skipped)
             count, difference = await asyncio.get_running_loop().run_in_executor(
                 self._thread,
                 compare_records,
-                self._source_reader.read(partition, common.start),
+                records,
                 self._target_reader.read(partition, common.start),
                 common.stop,
                 horizon_ms,
@@ -113,7 +141,7 @@ class Verifier:
 
 
 def _row(
-    topic: str, partition: int | None, result: str, count: int = 0, expired: int = 0
+    topic: str | None, partition: int | None, result: str, count: int = 0, expired: int = 0
 ) -> Fields:
     counts = {"records": count, "expired": expired}
     return {"topic": topic, "partition": partition, **counts, "result": result}

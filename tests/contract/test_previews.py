@@ -43,7 +43,7 @@ HARMLESS_COMMANDS = {
     "group": "ls show",
     "key": "generate rotate show",
     "message": "explain get promote",
-    "mirror": "plan run status verify",
+    "mirror": "copy-back plan run status verify",
     "schedule": "create ls show",
     "secure": "add-node init remove-node renew",
     "subscription": "ls messages pause resume retry show workers",

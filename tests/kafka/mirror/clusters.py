@@ -141,8 +141,8 @@ class Mirror:
         words = [verb, *source, *arguments, *self._options]
         return [sys.executable, "-m", "sprawl.cli.ctl", "mirror", *map(str, words)]
 
-    def running(self, *arguments):
-        return Program(*self.command("run", "--interval=500ms", *arguments))
+    def running(self, *arguments, **environment):
+        return Program(*self.command("run", "--interval=500ms", *arguments), **environment)
 
     def call(self, *arguments, status=0):
         """Return the printed rows, or standard error if there are none."""

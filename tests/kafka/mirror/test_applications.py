@@ -83,9 +83,15 @@ def test_an_exactly_once_streams_job_continues_its_totals(tmp_path, kafka, targe
     kafka.create("totals", 2)
     selection, purging = "--topics=orders,totals.*", "repartition.purge.interval.ms=1000"
     with mirror.running(selection):
-        with start_running_totals(tmp_path, kafka.address, purging) as job:
+        with start_running_totals(
+            tmp_path, kafka.address, purging, "group.protocol=streams"
+        ) as job:
             order(kafka, 100)
             assert_totals(kafka, job)
+            rows = {
+                row["name"]: row for row in mirror.call("plan", selection) if row["kind"] == "group"
+            }
+            assert "group.protocol=classic" in rows["totals"]["note"]
             order(kafka, 100)  # The job is killed while it processes these.
         order(kafka, 100)
         wait_for(is_promoted, "the job's session and transaction to expire", interval_s=5)

@@ -6,7 +6,7 @@ import pytest
 from confluent_kafka.admin import NewPartitions
 
 from tests.kafka.mirror.clusters import Mirror, Side, wait_for_copy, wait_for_log
-from tests.support.api.imports import IMPORT, import_body, record
+from tests.support.api.imports import IMPORT, SOURCE, import_body, record
 from tests.support.kafka.deployment import deploy, result, unique
 from tests.support.programs.child_process import wait_for
 
@@ -48,7 +48,7 @@ def test_two_shards_follow_topics_partitions_configs_and_offsets(primary, source
             wait_for(lambda: target.committed("a/b c", topic).offset == offset)  # noqa: B023
         wait_for(lambda: target.config_of(topic, "retention.ms") == "7200000")
         wait_for_copy(source, target, topic)
-    assert target.committed("a/b c", topic).metadata is None
+    assert target.committed("a/b c", topic).metadata.startswith("note")
     assert target.config_of(topic, "segment.bytes") == str(1 << 25)
     assert target.dump(topic) == source.dump(topic)
     assert f"{topic}-private" not in target.topics()
@@ -101,7 +101,7 @@ def test_source_changes_during_a_pause_stop_only_their_topics(
 def test_an_ordinary_topic_is_never_overwritten(source, target, mirror):
     topic = target.create(source.create(unique("taken")))
     source.produce(topic, range(5))
-    (row,) = mirror.call("plan", "--topics", topic, status=1)
+    row, *_ = mirror.call("plan", "--topics", topic, status=1)
     assert row["action"] == "reject" and "ordinary topic" in row["note"]
     with mirror.running("--topics", topic) as copier:
         wait_for_log(copier, "ordinary topic")
@@ -137,13 +137,14 @@ def test_promotion_requires_an_unused_source_and_copies_the_rest(source, sprawl,
     assert target.consume("readers", topic, len(sent) + 7) == list(range(15, len(sent) + 22))
 
 
-def test_a_group_does_not_lose_expired_records_unnoticed(source, target, mirror):
-    # This source expires by append time, so it keeps old records as a Kafka segment does.
-    topic = source.create(unique("aged"), 1, {"retention.ms": 3_600_000})
-    old = {"value": "0", "timestamp": int(time.time() - 7200) * 1000}
-    source.begin(topic, [old] * 5).commit_transaction()
-    wait_for(lambda: source.watermarks(topic) == (0, 6), "the marker")
-    source.produce(topic, range(3))
+def test_a_group_does_not_lose_expired_records_unnoticed(primary, source, sprawl, target, mirror):
+    # An unpromoted mirror keeps old records as a Kafka segment does, although it has record time.
+    path, now_ms = f"/v1/topics/{(topic := unique('aged'))}", int(time.time()) * 1000
+    primary.call("PUT", path, json={"mirror": SOURCE, "retention": {"age_s": 3600}})
+    records = [(at, now_ms - 7_200_000, None, b"0", None) for at in range(5)]
+    records += [(6 + at, now_ms, None, b"%d" % at, None) for at in range(3)]
+    body = import_body(0, records)
+    primary.call("POST", f"{path}/messages?partition=0", content=body, headers=IMPORT)
     source.commit("behind", topic, 2)
     source.commit("current", topic, 5)
     notes = {row["name"]: row["note"] for row in mirror.call("plan", "--topics", topic)}
@@ -154,6 +155,8 @@ def test_a_group_does_not_lose_expired_records_unnoticed(source, target, mirror)
     error = mirror.promote(topic, status=1)
     assert "group behind" in error and "group current" not in error
     mirror.promote(topic, "--skip-expired")
+    assert target.consume("behind", topic, 6) == [0, 0, 0, 0, 1, 2]
+    sprawl.call("PUT", path, json={"promoted_at_s": now_ms // 1000 - 3601}).raise_for_status()
     wait_for(lambda: target.watermarks(topic) == (5, 9), "retention")
     assert target.consume("current", topic, 3) == [0, 1, 2]
 

@@ -243,7 +243,7 @@ def test_what_cannot_be_copied_is_named_and_the_rest_continues(source, secured):
     ]
     for partition, record in enumerate(unusual):
         source.produce(topic, [one | {"partition": partition} for one in ({}, record, {})])
-    large, misnamed = mirror.call("plan", selection, status=1)
+    large, misnamed, *_ = mirror.call("plan", selection, status=1)
     assert "10 MiB" in large["note"] and "dots" in misnamed["note"]
     with mirror.running(selection) as copier:
         for partition in range(3):
@@ -256,6 +256,14 @@ def test_what_cannot_be_copied_is_named_and_the_rest_continues(source, secured):
     rows = mirror.call("verify", selection, status=1)
     assert [row["partition"] for row in rows if row["result"] == "equal"] == [3]
     assert "nothing was promoted" in mirror.promote(topic, status=1)
+    skipped = [f"--skip-record={topic}:{partition}:1" for partition in range(3)]
+    assert [row["end_offset"] for row in mirror.promote(topic, *skipped)] == [3, 3, 3, 4]
+    assert [row["records"] for row in mirror.call("verify", "--topics", topic, *skipped)] == [
+        2,
+        2,
+        2,
+        4,
+    ]
 
 
 def test_acls_are_copied_unless_that_would_grant_more(source, secured):

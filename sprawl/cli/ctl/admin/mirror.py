@@ -7,7 +7,7 @@ import gc
 import importlib.util
 import re
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, closing
+from contextlib import ExitStack, aclosing, closing
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -30,7 +30,8 @@ from sprawl.client.effects import Effect
 from sprawl.client.urls import path_segment
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest, NotFound
-from sprawl.mirror.selection import Selection
+from sprawl.mirror.problems import Problems
+from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target, is_promoted
 from sprawl.text import clean_value
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from sprawl.mirror.kafka_cluster import KafkaCluster
 
 Patterns = tuple[re.Pattern[str], ...]
+Records = tuple[tuple[Partition, int], ...]
 
 
 def _parse_patterns(_context: object, _option: object, values: tuple[str, ...]) -> Patterns:
@@ -55,6 +57,17 @@ def _parse_shard(_context: object, _option: object, value: str) -> tuple[int, in
     if not match or not 1 <= int(match[1]) <= int(match[2]):
         raise click.BadParameter(f"{value!r} must have the form 2/3, for the second of three")
     return int(match[1]) - 1, int(match[2])
+
+
+def _parse_records(
+    _context: object, _option: object, values: tuple[str, ...]
+) -> tuple[tuple[Partition, int], ...]:
+    records = []
+    for value in values:
+        if not (match := re.fullmatch(r"([^:\s]+):([0-9]{1,9}):([0-9]{1,19})", clean_value(value))):
+            raise click.BadParameter(f"{value!r} must have the form orders:0:1234")
+        records.append((Partition(match[1], int(match[2])), int(match[3])))
+    return tuple(records)
 
 
 def _source_option(*, required: bool = True) -> Callable[[Any], Any]:
@@ -76,6 +89,22 @@ _selection_options = option_set(
     _pattern_option("--exclude", "Omit topics whose whole name matches. Repeatable."),
 )
 _acls_option = click.option("--acls", is_flag=True, help="Include the source's ACLs.")
+_compared_acls_option = click.option(
+    "--acls/--no-acls",
+    default=None,
+    help="Require all of the source's ACLs in the target, or none. By default, only denials.",
+)
+_groups_option = _pattern_option(
+    "--exclude-groups", "Omit groups whose whole name matches. Repeatable."
+)
+_skip_record_option = click.option(
+    "--skip-record",
+    "skipped",
+    metavar="TOPIC:PARTITION:OFFSET",
+    multiple=True,
+    callback=_parse_records,
+    help="Omit a record that cannot be copied. Repeatable.",
+)
 _listener_option = click.option(
     "--target-kafka",
     metavar="FILE|HOST:PORT",
@@ -90,33 +119,38 @@ def mirror() -> None:
 
 
 @mirror.command()
-@option_set(_source_option(), _selection_options, _acls_option)
+@option_set(_source_option(), _selection_options, _groups_option, _acls_option)
 @nodes_option
 @output_option
 def plan(
     source: tuple[str, ...],
     topics: Patterns,
     exclude: Patterns,
+    exclude_groups: Patterns,
     acls: bool,
     nodes: tuple[str, ...],
     output: str,
 ) -> None:
-    """List what would be copied. Exits with 1 if anything would be rejected."""
+    """List what would be copied, and what not. Exits with 1 if anything would be rejected."""
     cluster = _open_cluster(source)
-    from sprawl.mirror.acl_sync import plan_acls
     from sprawl.mirror.plan import plan_mirror
 
     async def work(target: Target) -> bool:
-        rows = await plan_mirror(cluster, target, Selection(topics, exclude))
-        rows += await plan_acls(cluster) if acls else []
+        selection = Selection(topics, exclude, excluded_groups=exclude_groups)
+        rows = await plan_mirror(cluster, target, selection, has_acls=acls)
         out.rows(rows, output)
         return all(row["action"] != "reject" for row in rows)
 
-    _run(nodes, work)
+    _run(nodes, work, cluster)
 
 
 @mirror.command("run")
-@option_set(_source_option(), _selection_options, _acls_option, _listener_option)
+@option_set(_source_option(), _selection_options, _groups_option, _acls_option, _listener_option)
+@click.option(
+    "--prune-acls",
+    is_flag=True,
+    help="Like --acls, and also delete the ACLs that only the target has.",
+)
 @click.option(
     "--compression",
     type=Choice(["none", "lz4", "zstd"]),
@@ -130,54 +164,58 @@ def plan(
     type=Duration(),
     default="5s",
     show_default=True,
-    help="How often to copy new topics and group offsets.",
+    help="How often to compare topics, group offsets and ACLs.",
 )
 @click.option(
     "--shard",
     metavar="N/COUNT",
     default="1/1",
     callback=_parse_shard,
-    help="Copy one share of the partitions. Shard 1 also copies groups and ACLs.",
+    help="Copy one share of the partitions, with their group offsets.",
 )
 @click.option(
     "--skip-expired", is_flag=True, help="Continue if the source deletes records before the copy."
 )
+@_skip_record_option
 @nodes_option
 def run_copier(
     source: tuple[str, ...],
     topics: Patterns,
     exclude: Patterns,
+    exclude_groups: Patterns,
     acls: bool,
     target_kafka: tuple[str, ...],
+    prune_acls: bool,
     compression: str,
     interval_s: float,
     shard: tuple[int, int],
     skip_expired: bool,
+    skipped: Records,
     nodes: tuple[str, ...],
 ) -> None:
     """Copy records, configs and group offsets until interrupted. Resumes an earlier run."""
     if not 0.1 <= interval_s <= 30:
         raise click.UsageError(f"--interval must be from 100ms to 30s, not {interval_s:g}s")
     cluster = _open_cluster(source)
-    acl_target = _open_listener(target_kafka, nodes) if acls else None
+    acl_target = _open_listener(target_kafka, nodes) if acls or prune_acls else None
     from sprawl.mirror.copier import Copier
 
     async def work(target: Target) -> bool:
         copier = Copier(
             cluster,
             target,
-            Selection(topics, exclude, *shard),
+            Selection(topics, exclude, *shard, exclude_groups, skipped),
             out.print_stderr,
             interval_s=interval_s,
             compression=compression,
             skips_expired=skip_expired,
         )
-        await copier.run(out.line, acl_target)
+        await copier.run(out.line, acl_target, prunes_acls=prune_acls)
         return True
 
     # The objects of one poll have no cycles, and are freed before they reach this threshold.
     gc.set_threshold(100_000)
-    _run(nodes, work)
+    _run(nodes, work, cluster, acl_target)
 
 
 @mirror.command()
@@ -196,19 +234,19 @@ def status(
     With --source, also show the source's topics that have no mirror.
     """
     cluster = _open_cluster(source) if source else None
-    columns = ("partition", "state", "end_offset", "lag", "contact_age_s", "error")
+    columns = ("partition", "state", "end_offset", "lag", "contact_age_s", "error", "note")
 
     async def work(target: Target) -> bool:
         selection = Selection(topics or (re.compile("__.*|.*"),), exclude)
         rows = [
             {"topic": topic["topic"]}
-            | ({name: one[name] for name in columns} if output == "table" else one)
+            | ({name: one.get(name) for name in columns} if output == "table" else one)
             for topic in await target.list_mirrors()
             if selection.has_topic(topic["topic"])
             for one in topic["partitions"]
         ]
         if cluster:
-            names = {one.name for one in await cluster.list_topics(Selection(topics, exclude))}
+            names = await _list_unpromoted(cluster, target, Selection(topics, exclude))
             unlisted = sorted(names - {row["topic"] for row in rows})
             found = await map_concurrently(target.find_topic, unlisted)
             missing = {"state": "missing", "error": "no mirror topic; see sprawlctl mirror plan"}
@@ -220,37 +258,43 @@ def status(
         out.rows(rows, output, if_empty="no mirror topics")
         return all(row["state"] in {"copying", "current"} for row in rows)
 
-    _run(nodes, work)
+    _run(nodes, work, cluster)
 
 
 @mirror.command()
-@option_set(_source_option(), _selection_options, _listener_option)
+@option_set(_source_option(), _selection_options, _groups_option, _compared_acls_option)
+@option_set(_listener_option, _skip_record_option)
 @nodes_option
 @output_option
 def verify(
     source: tuple[str, ...],
     topics: Patterns,
     exclude: Patterns,
+    exclude_groups: Patterns,
+    acls: bool | None,
     target_kafka: tuple[str, ...],
+    skipped: Records,
     nodes: tuple[str, ...],
     output: str,
 ) -> None:
-    """Compare every record in both clusters. Exits with 1 if one differs or is missing."""
+    """Compare the records, group offsets and ACLs of both clusters. Exits with 1 if one differs or is missing."""
     cluster, listener = _open_cluster(source), _open_listener(target_kafka, nodes)
     from sprawl.mirror.verification import Verifier
 
     async def work(target: Target) -> bool:
-        with closing(Verifier(cluster, target, listener)) as verifier:
-            rows = await verifier.verify(Selection(topics, exclude))
+        selection = Selection(topics, exclude, excluded_groups=exclude_groups, skipped=skipped)
+        with closing(Verifier(cluster, target, listener, selection)) as verifier:
+            rows = await verifier.verify(Problems(out.print_stderr).warn, has_acls=acls)
         out.rows(rows, output)
         return all(row["result"] == "equal" for row in rows)
 
-    _run(nodes, work)
+    _run(nodes, work, cluster, listener)
 
 
 @mirror.command()
 @click.argument("names", metavar="[TOPIC]...", nargs=-1)
-@option_set(_source_option(required=False), _selection_options)
+@option_set(_source_option(required=False), _selection_options, _groups_option)
+@option_set(_compared_acls_option, _listener_option, _skip_record_option)
 @click.option(
     "--quiet-period",
     "quiet_s",
@@ -273,6 +317,10 @@ def promote(
     source: tuple[str, ...],
     topics: Patterns,
     exclude: Patterns,
+    exclude_groups: Patterns,
+    acls: bool | None,
+    target_kafka: tuple[str, ...],
+    skipped: Records,
     quiet_s: float,
     skip_expired: bool,
     force: bool,
@@ -287,16 +335,18 @@ def promote(
     if not source and not force:
         raise click.UsageError("give --source, or --force if the source is lost")
     cluster = None if force else _open_cluster(source)
+    selection = Selection(topics, exclude, excluded_groups=exclude_groups, skipped=skipped)
 
     async def work(target: Target) -> bool:
         selected = set(names)
         if topics:
-            selection = Selection(topics, exclude)
             mirrors = (one["topic"] for one in await target.list_mirrors())
             selected.update(filter(selection.has_topic, mirrors))
             if cluster:
                 # A matching topic that was never copied must not be left behind unnoticed.
-                selected.update(one.name for one in await cluster.list_topics(selection))
+                selected.update(
+                    await _list_unpromoted(cluster, target, selection, keeps_existing=True)
+                )
         pending = await _find_unpromoted(target, sorted(selected))
         if dry_run:
             previews = [
@@ -310,12 +360,20 @@ def promote(
             return True
         find_effects = partial(_preview_promotion, nodes, pending)
         if pending and cluster:
-            from sprawl.mirror.promotion import finish_copy
+            from sprawl.mirror.promotion import FinalCopy
 
             await confirm_effects(f"Promote {', '.join(pending)}?", find_effects, yes=yes)
-            await finish_copy(
-                cluster, target, pending, quiet_s, out.print_stderr, skips_expired=skip_expired
+            final_copy = FinalCopy(
+                source=cluster,
+                target=target,
+                names=pending,
+                selection=selection.with_names(pending),
+                log=out.print_stderr,
+                open_listener=partial(_open_listener, target_kafka, nodes),
+                has_acls=acls,
+                skips_expired=skip_expired,
             )
+            await final_copy.run(quiet_s)
         elif pending:
             out.print_stderr(
                 "warning: records that are not copied yet will be missing, and a transaction "
@@ -331,7 +389,49 @@ def promote(
         out.rows(rows, output)
         return True
 
-    _run(nodes, work)
+    _run(nodes, work, cluster)
+
+
+@mirror.command("copy-back")
+@click.argument("names", metavar="TOPIC...", nargs=-1, required=True)
+@option_set(_source_option(), _groups_option, _listener_option)
+@nodes_option
+@output_option
+def copy_back(
+    names: tuple[str, ...],
+    source: tuple[str, ...],
+    exclude_groups: Patterns,
+    target_kafka: tuple[str, ...],
+    nodes: tuple[str, ...],
+    output: str,
+) -> None:
+    """Write the newer records and the group offsets of promoted topics back to the source."""
+    cluster, listener = _open_cluster(source), _open_listener(target_kafka, nodes)
+    from sprawl.mirror.copy_back import CopyBack
+
+    async def work(target: Target) -> bool:
+        selected = sorted(set(names))
+        selection = Selection(excluded_groups=exclude_groups).with_names(selected)
+        with closing(CopyBack(cluster, target, listener)) as command:
+            out.rows(await command.run(selected, selection), output)
+        return True
+
+    _run(nodes, work, cluster, listener)
+
+
+async def _list_unpromoted(
+    source: "KafkaCluster", target: Target, selection: Selection, *, keeps_existing: bool = False
+) -> set[str]:
+    """Return the selected source topics, without the promoted ones or only the deleted of those."""
+    topics = await source.list_topics(selection)
+    promoted = await target.list_promoted(source.cluster_id)
+    omitted = [one.name for one in topics if (one.name, one.identity.topic_id) in promoted]
+    if keeps_existing:
+        found = await map_concurrently(target.find_topic, omitted)
+        omitted = [
+            name for name, it in zip(omitted, found, strict=True) if not (it and is_promoted(it))
+        ]
+    return {one.name for one in topics} - set(omitted)
 
 
 async def _preview_promotion(nodes: tuple[str, ...], names: list[str]) -> list[Effect]:
@@ -358,9 +458,13 @@ def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> "KafkaClu
             "this command needs the mirror extra: run pip install 'confluent-kafka>=2.12,<3'"
         )
     from sprawl.mirror.client_properties import load_client_config
+    from sprawl.mirror.consumer import create_consumer
     from sprawl.mirror.kafka_cluster import KafkaCluster
 
-    return KafkaCluster(load_client_config(arguments), role)
+    cluster = KafkaCluster(load_client_config(arguments), role)
+    # librdkafka checks the other properties. Without servers, it connects to nothing.
+    create_consumer(cluster.config | {"bootstrap.servers": ""}, 1).close()
+    return cluster
 
 
 def _open_listener(arguments: tuple[str, ...], nodes: tuple[str, ...]) -> "KafkaCluster":
@@ -374,12 +478,19 @@ def _open_listener(arguments: tuple[str, ...], nodes: tuple[str, ...]) -> "Kafka
     return KafkaCluster(config, "target")
 
 
-def _run(nodes: tuple[str, ...], work: Callable[[Target], Awaitable[bool]]) -> None:
-    """Run ``work``, and exit with a failure status unless it returns True."""
+def _run(
+    nodes: tuple[str, ...],
+    work: Callable[[Target], Awaitable[bool]],
+    *clusters: "KafkaCluster | None",
+) -> None:
+    """Run ``work``, close the clusters, and exit with a failure status unless it returns True."""
 
     async def connected() -> int:
         async with aclosing(Target(nodes)) as target:
-            await target.connect()
-            return exits.OK if await work(target) else exits.FAILED
+            with ExitStack() as stack:
+                for cluster in filter(None, clusters):
+                    stack.callback(cluster.close)
+                await target.connect()
+                return exits.OK if await work(target) else exits.FAILED
 
     run(connected(), fast=True)
