@@ -147,7 +147,8 @@ def _backlog_bounds(
     least, most = len(active), len(active) + sum(map(subscription.may_repeat, deliveries))
     if "backlog" in stats["estimated"]:
         least -= sum(map(subscription.may_be_uncounted, active))
-        if most or subscription.was_reloaded:
+        # With fair delivery, only a pull finds that a message in a key's queue has expired.
+        if most or subscription.was_reloaded or subscription.config.get("fair"):
             most += sum(one.message.is_hole and not one.is_copy for one in deliveries)
             gaps = max((one.message.batch_gaps for one in deliveries), default=0)
             least, most = least - gaps, most + gaps

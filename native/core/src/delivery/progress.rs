@@ -290,7 +290,11 @@ impl Progress {
     #[must_use]
     pub fn left_count(&self, end: u64) -> u64 {
         let listed = self.resumed.listed.range(self.next..).filter(|(_, known)| **known != Saved::Settled);
-        let unseen = end.saturating_sub(self.unread_from()) - self.cancelled.count(self.unread_from(), end);
+        let unread = self.unread_from()..end.max(self.unread_from());
+        // A consumer can acknowledge a record whose lease a crash kept from being stored.
+        let acked = self.resumed.listed.range(unread.clone()).filter(|(at, _)| !self.is_cancelled(**at));
+        let unseen =
+            unread.end - unread.start - self.cancelled.count(unread.start, end) - acked.count() as u64;
         self.tracked_count()
             + listed.count() as u64
             + self.resumed.held.count()
