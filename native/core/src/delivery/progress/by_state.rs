@@ -80,9 +80,11 @@ impl Progress {
                 DeliveryState::Waiting => {}
             }
         }
+        let early_leased = self.keys.early_leases().count();
+        counts.leased += early_leased as u64;
         counts.blocked += self.keys.queues.blocked_count()
             + self.keys.queues.delayed_count()
-            + self.keys.early.len() as u64;
+            + (self.keys.early.len() - early_leased) as u64;
         let mut is_exact = self.are_states_known(policy);
         if let Some(schedule) = &self.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
@@ -113,16 +115,18 @@ impl Progress {
 
     /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
-        self.listed_statuses(0..u64::MAX).filter_map(|(offset, status, _)| match status {
-            Status::InFlight { consumer, .. } => {
-                let lease = self.lease_info(offset);
-                Some((
-                    if consumer == RESTORED_CONSUMER { lease.worker } else { consumer },
-                    lease.leased_ns,
-                    offset,
-                ))
+        self.listed_statuses(0..u64::MAX).chain(self.keys.early_leases()).filter_map(|(offset, status, _)| {
+            match status {
+                Status::InFlight { consumer, .. } => {
+                    let lease = self.lease_info(offset);
+                    Some((
+                        if consumer == RESTORED_CONSUMER { lease.worker } else { consumer },
+                        lease.leased_ns,
+                        offset,
+                    ))
+                }
+                _ => None,
             }
-            _ => None,
         })
     }
 
@@ -158,7 +162,9 @@ impl Progress {
         let held =
             queues.iter().map(|it| it.held.range(it.held.partition_point(|held| held.offset < from)..));
         let early = queues.iter().map(|it| it.early.range(from..));
+        let early_leases = || self.keys.early_leases().filter(move |(offset, ..)| *offset >= from);
         let firsts = [
+            early_leases().next().map(|(offset, ..)| offset),
             self.open.range(from..).next().map(|(offset, _)| *offset),
             self.resumed.listed.range(from..).next().map(|(offset, _)| *offset),
             self.parked.first_from(from).filter(|_| wants_deferred || wants_queued),
@@ -174,6 +180,7 @@ impl Progress {
             .take_while(|due| due.offset < end)
             .map(|due| (due.offset, Status::Waiting { until_ns: due.ns }))
             .chain(self.statuses(start..end).map(|(at, status, _)| (at, status)))
+            .chain(early_leases().take_while(|(at, ..)| *at < end).map(|(at, status, _)| (at, status)))
             .filter_map(|(offset, status)| {
                 (wants(status.delivery_state(now_ns)) || wants_queued && status == Status::Ready)
                     .then_some(offset)

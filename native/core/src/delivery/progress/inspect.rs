@@ -146,7 +146,9 @@ impl Progress {
         if self.is_cancelled(offset) {
             return RecordState::named("cancelled");
         }
-        if let Some(open) = self.open.get(offset) {
+        let early_lease =
+            self.keys.early.get(&offset).filter(|it| matches!(it.status, Status::InFlight { .. }));
+        if let Some(open) = self.open.get(offset).or(early_lease) {
             return self.describe(offset, (open.status, open.attempts), now_ns);
         }
         if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {

@@ -39,6 +39,12 @@ impl KeyOrder {
         }
     }
 
+    /// Returns the early records that a consumer still has, in offset order.
+    pub(super) fn early_leases(&self) -> impl Iterator<Item = (u64, Status, Attempts)> + '_ {
+        let leased = self.early.iter().filter(|(_, open)| matches!(open.status, Status::InFlight { .. }));
+        leased.map(|(offset, open)| (*offset, open.status, open.attempts))
+    }
+
     /// Returns the offset of a key's blocker, or else of the start of its backlog.
     pub(super) fn oldest_of_key(&self, key: u64) -> Option<u64> {
         self.blockers.get(&key).copied().or_else(|| Some(self.queues.get(key)?.backlog()?.first))

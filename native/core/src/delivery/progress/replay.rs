@@ -318,7 +318,10 @@ impl Progress {
     /// Returns the numbers of restored leases on replayed and on not yet replayed records.
     #[must_use]
     pub fn inherited_counts(&self) -> (usize, usize) {
-        (self.open.inherited_count(), self.resumed.leases_from(self.next).count())
+        (
+            self.open.inherited_count() + self.keys.early_leases().count(),
+            self.resumed.leases_from(self.next).count(),
+        )
     }
 
     /// Returns `true` if the restored state covers no record at or above `offset`.
