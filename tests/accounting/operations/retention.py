@@ -69,7 +69,8 @@ def lower_retention(context: Context) -> None:
     ):
         _reclaim(context)
     else:
-        delayed = [one for one in topic.readable if one.delay_s and context.has_job_state]
+        # A delay also keeps the pending messages behind it once its own message is gone.
+        delayed = [one for one in topic.messages if one.delay_s and context.has_job_state]
         # Settled delays stop protecting later messages only once restored progress is read again.
         _await_removal(
             context,
