@@ -1798,6 +1798,27 @@ class Engine:
     def ask_quorum(self) -> bool:
         """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
 
+    def protect_dead_letters(self) -> None:
+        """Make access to a dead-letter topic depend on its sources."""
+
+    def add_dead_letter_sources(self, topic: str, sources: Sequence[str]) -> None:
+        """Register the topics and patterns of the subscription whose dead letters ``topic`` gets."""
+
+    def remove_dead_letter_sources(self, topic: str, sources: Sequence[str]) -> None:
+        """Undo one call of ``add_dead_letter_sources``."""
+
+    def dead_letter_sources(self, topic: str) -> list[str]:
+        """Return the registered and stored sources, or the matches of a pattern such as ``*.dead``."""
+
+    def stored_dead_letter_sources(self, topic: str) -> list[str]:
+        """Return the sources in the record of a live topic."""
+
+    def deleted_topics_with(self, name: str, setting: str) -> list[int]:
+        """Return the ids of the deleted topics called ``name`` that have a tagged setting."""
+
+    def take_auto_created_topics(self) -> list[str]:
+        """Return the topics that publishes have created here since the previous call, if any."""
+
     def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
         """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
 
@@ -2294,6 +2315,12 @@ class Connection:
 
     def replace_grant(self, grant: Grant) -> None:
         """Apply ``grant`` to the current request, and authenticate the next one again."""
+
+    def open_requests(self) -> tuple[list[tuple[str, bool, bool]], bool]:
+        """Return the reads and streams that may be in progress, and whether other requests may be.
+
+        Each has a topic or a URL path, whether it reads, and whether it publishes.
+        """
 
     def reject_login(self, closes: bool) -> None:
         """Treat the request as anonymous, or with ``closes`` deny it and close the connection."""
@@ -3464,6 +3491,12 @@ def acl_verdict(
     indexes: Sequence[AclIndex], resource_type: int, name: str | None, operation: int
 ) -> bool | None:
     """Return whether the bindings allow or deny an operation, or None if none matches."""
+
+def acls_name_topic(indexes: Sequence[AclIndex], topic: str, operation: int) -> bool:
+    """Return True if a binding with exactly this name allows the operation."""
+
+def has_dead_letter_suffix(name: str) -> bool:
+    """Return True if a name or pattern ends in ``.dead``, also before a restore renamed it."""
 
 def acls_allow_any(indexes: Sequence[AclIndex], resource_type: int, operation: int) -> bool:
     """Return True if the operation is allowed on at least one resource of the type."""

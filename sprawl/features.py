@@ -97,6 +97,10 @@ class Feature(IntEnum):
     PUSH_BACKOFF = 12  # A subscription's record stores its webhook's `Retry-After`.
     SETTLED_RANGES = 12  # Records that make offsets above the log start offset obsolete.
     SUBSCRIPTION_OPERATIONS = 12  # Requests to subscriptions are forwarded as operations.
+    SHARED_ACLS = 12  # A forwarded principal has only the digest of the bindings of `User:*`.
+    DATA_RIGHTS = (
+        12  # A topic's record has its dead-letter sources, and whether an admin deleted it.
+    )
     TAGGED_SETTINGS = 12  # The tagged section of a topic's record.
 
 

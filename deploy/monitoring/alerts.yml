@@ -186,6 +186,15 @@ groups:
           summary: "{{ $labels.subscription }} has had unhandled dead letters for an hour."
           description: Fix the cause and run sprawlctl dlq redrive, or discard them with sprawlctl dlq purge.
 
+      - alert: SprawlScheduleFailing
+        expr: sum by (job) (sprawl_failing_schedules) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} schedules cannot publish."
+          description: Run sprawlctl doctor. The credential that wrote them may have been revoked.
+
       - alert: SprawlMirrorStalled
         # Only the coordinator reports mirrors. The range bridges a change of coordinator.
         expr: max by (job, topic) (max_over_time(sprawl_mirror_stalled_partitions[2m])) > 0

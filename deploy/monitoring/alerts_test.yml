@@ -219,6 +219,18 @@ tests:
           - {labels: '{alertname="SprawlDeadLettersUnhandled", subscription="work"}', value: 1}
       - {expr: ALERTS, eval_time: 80m, exp_samples: []}
 
+  - name: a schedule cannot publish until it is written again
+    interval: 1m
+    input_series:
+      - series: 'sprawl_failing_schedules{job="sprawl", instance="a"}'
+        values: 1x10 0x5
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="SprawlScheduleFailing"}', value: 1}
+      - {expr: ALERTS, eval_time: 14m, exp_samples: []}
+
   - name: stalled and failed mirrors raise alerts, across a change of coordinator
     interval: 1m
     input_series:

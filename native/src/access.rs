@@ -46,6 +46,16 @@ pub fn acls_allow_any(indexes: Vec<PyRef<'_, AclIndex>>, resource_type: u8, oper
     combine(indexes).allows_any(resource_type, operation)
 }
 
+#[pyfunction]
+pub fn acls_name_topic(indexes: Vec<PyRef<'_, AclIndex>>, topic: &str, operation: u8) -> bool {
+    combine(indexes).names_topic(topic.as_bytes(), operation)
+}
+
+#[pyfunction]
+pub fn has_dead_letter_suffix(name: &str) -> bool {
+    sprawl_core::log::has_dead_letter_suffix(name.as_bytes())
+}
+
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct QuotaUsage(Arc<access::Usage>);
 

@@ -223,6 +223,12 @@ impl Connection {
         self.lock().replace_grant(Arc::clone(&grant.0));
     }
 
+    fn open_requests(&self) -> (Vec<(String, bool, bool)>, bool) {
+        let connection = self.lock();
+        let Some(open) = connection.open_requests() else { return (Vec::new(), false) };
+        (open.listed.iter().map(|it| (it.target.clone(), it.reads, it.writes)).collect(), open.has_others)
+    }
+
     fn reject_login(&self, closes: bool) {
         self.lock().set_verdict(if closes { Verdict::Rejected } else { Verdict::Anonymous });
     }

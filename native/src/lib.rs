@@ -49,7 +49,10 @@ mod _native {
     use pyo3::prelude::*;
 
     #[pymodule_export]
-    use super::access::{acl_verdict, acls_allow_any, pattern_covers, AclIndex, Grant, QuotaUsage};
+    use super::access::{
+        acl_verdict, acls_allow_any, acls_name_topic, has_dead_letter_suffix, pattern_covers, AclIndex,
+        Grant, QuotaUsage,
+    };
     #[pymodule_export]
     use super::backup::{
         are_entries_intact, batch_ranges, has_extended_batch, summarize_entries, EntryMerger, RangeChecksums,

@@ -16,6 +16,7 @@ from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.topics.auto_creations import AutoCreations
+from sprawl.broker.topics.creation_audit import audit_auto_created_topics
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.delivery.rpc.messages import (
     Cancel,
@@ -78,6 +79,11 @@ class LocalBroker(BrokerServices):
         ]
         if self.users is not None:
             self._tasks.append(self._spawn("auth.users", self.users.cache.run()))
+        if (protection := self.dead_letter_protection) is not None:
+            self._tasks.append(self._spawn("broker.dead-letter-sources", protection.run()))
+        if self.authenticator is not None or self.view.settings.audit_file:
+            creations = audit_auto_created_topics(self.engine, self.view.node_id)
+            self._tasks.append(self._spawn("broker.creation-audit", creations))
         if self._revocations is not None:
             AutoCreations(
                 self.engine,

@@ -3,7 +3,6 @@
 import asyncio
 import uuid
 from abc import ABC, abstractmethod
-from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
 from sprawl.broker.activity.recorder import ActivityRecorder
@@ -12,6 +11,7 @@ from sprawl.broker.atomic_publish.publisher import AtomicPublisher
 from sprawl.broker.cancellation import Cancellation
 from sprawl.broker.claims.service import Claims
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
+from sprawl.broker.dead_letters.protection import DeadLetterProtection
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.diagnosis.service import Diagnoses
@@ -36,7 +36,6 @@ from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.storage.compaction import Compactions
-from sprawl.broker.subscriptions.access import require_dead_letter_acls
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.idempotent_pull import IdempotentPulls
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
@@ -211,11 +210,13 @@ class BrokerServices(ABC):
         self._blocking_transactions: Final = tiers.blocking_transactions
         self._spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
+        self.dead_letter_protection: DeadLetterProtection | None = None
         if authenticator is not None:
             authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
-            self.dead_letter_writer.authorize = partial(
-                require_dead_letter_acls, authenticator, engine
-            )
+            protection = DeadLetterProtection(engine, self.delivery, router)
+            self.dead_letter_protection = authenticator.policy.subscriptions = protection
+            self.dead_letter_writer.prepare_topic = protection.store_sources
+            router.forwarding = authenticator.forwarding
         if partitions is not None:
             partitions.search_local = self.search.serve
 

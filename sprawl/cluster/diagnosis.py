@@ -140,6 +140,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "warning",
         "Name the user's topics with --manage, or remove its --partitions and --stored-bytes.",
     ),
+    "passwords_differ": (
+        "warning",
+        "Replace all of them with: sprawlctl token rotate NAME --overlap 0 --password-file FILE",
+    ),
     "credential_expiring": (
         "warning",
         "Find it with: sprawlctl token list. Renew it with: sprawlctl token rotate NAME --expires 90d",
@@ -262,6 +266,14 @@ def _invalid_subscription_problems(
         subject = f"subscription {min(names)}" if names_users else "a subscription"
         detail = f"{subject} has an invalid record, so it does not run and can block retention"
         yield _problem("subscription_invalid", detail)
+
+
+def password_problem(count: int, first_user: str | None, older: Sequence[str]) -> Problem:
+    """Describe the users that kept ``older`` secrets when one of their passwords was replaced."""
+    subject = "a user" if first_user is None else f"user {first_user}"
+    more = f" (and {count - 1} more users)" if count > 1 else ""
+    detail = f"{subject} has a new password, but its older {' and '.join(older)} secret still works"
+    return _problem("passwords_differ", detail + more)
 
 
 def _auth_file_problems(loads: Mapping[str, Load]) -> Iterator[Problem]:

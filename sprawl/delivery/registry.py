@@ -4,7 +4,7 @@ Queries exclude the slots in ``excluded_slots``, for which the caller has more r
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Collection, Container, Iterator
 from typing import Final, NamedTuple
 
 from sprawl._native import TopicTrie, valid_pattern
@@ -42,6 +42,8 @@ class Registry:
         # For each topic or pattern, the owner slots of its subscriptions by id.
         self._owner_slots_by_topic: Final[dict[str, dict[int, int]]] = {}
         self._groups: Final[dict[bytes, Group]] = {}
+        self.on_change: Callable[[str, SubscriptionConfig, bool], None] = lambda *_: None
+        """Takes the name and config of a subscription, and whether it was added or removed."""
 
     def __len__(self) -> int:
         return len(self._by_number)
@@ -54,6 +56,14 @@ class Registry:
     def get(self, number: int) -> SubscriptionInfo | None:
         """Return the subscription with this id, or None."""
         return self._by_number.get(number)
+
+    def find(self, name: str) -> SubscriptionInfo | None:
+        """Return the subscription with this name, or None."""
+        return self._by_name.get(name)
+
+    def all(self) -> Collection[SubscriptionInfo]:
+        """Return every subscription, including those that briefly share a name."""
+        return self._by_number.values()
 
     def with_volatile_leases(self) -> set[int]:
         """Return the ids of the subscriptions that may lose leases in a failover."""
@@ -69,6 +79,7 @@ class Registry:
             if self._by_name.get(known.name) is known:
                 del self._by_name[known.name]
                 del self._names[bisect_left(self._names, known.name)]
+            self.on_change(known.name, known.config, False)
             self.ids_by_topic.remove(trie_entries(number, known.config))
             for topic in known.config.topics:
                 del self._owner_slots_by_topic[topic][number]
@@ -78,6 +89,7 @@ class Registry:
             if listed.name not in self._by_name:
                 insort(self._names, listed.name)
             self._by_number[number] = self._by_name[listed.name] = listed
+            self.on_change(listed.name, listed.config, True)
             self.ids_by_topic.insert(trie_entries(number, listed.config))
             for topic in listed.config.topics:
                 self._owner_slots_by_topic.setdefault(topic, {})[number] = listed.slot

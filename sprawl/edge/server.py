@@ -75,7 +75,11 @@ class EdgeServer:
         self._cors_origins = cors_origins
         self._tls_acceptor: TlsAcceptor | None = None
         self._client_addresses = client_addresses or ClientAddresses()
-        self._guard_factory = GuardFactory(broker.authenticator, view.node_id, view.now_ns)
+        self._guard_factory = GuardFactory(
+            broker.authenticator, view.node_id, view.now_ns, broker.operations.principal_for_peer
+        )
+        if (protection := broker.dead_letter_protection) is not None:
+            protection.on_protected = self._guard_factory.check_dead_letter_requests
         self._health_connection_limits = ConnectionCaps(
             HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
         )

@@ -41,7 +41,7 @@ class Call:
     @property
     def caller(self) -> Caller:
         """The caller of an operation. A leader that has an auth file requires a principal."""
-        if self.brokers.listener.is_anonymous:
+        if self.brokers.listener.is_anonymous and self.principal is None:
             return Caller(ANONYMOUS_ADMIN, self.client_host)
         return Caller(self.principal, self.client_host)
 

@@ -111,7 +111,9 @@ class Connection(asyncio.BufferedProtocol):
         self._login = Login(services.sessions, self._native, address, self.abort)
         if self._login.is_required:
             self._native.charge_memory_to_principal()
-        if names := transport.get_extra_info("client_name"):
+        if self._login.is_required and self._dispatcher.is_anonymous:
+            self._start_request_task(self._authenticate_anonymous())
+        elif names := transport.get_extra_info("client_name"):
             self._start_request_task(self._authenticate_certificate(names))
 
     def get_buffer(self, sizehint: int) -> bytearray | memoryview:  # noqa: ARG002 # required by asyncio
@@ -258,6 +260,10 @@ class Connection(asyncio.BufferedProtocol):
                 self._start_request_task(asyncio.sleep(step / SECOND_NS, b""))
             case str():
                 self.close(step)
+
+    async def _authenticate_anonymous(self) -> bytes:
+        await self._login.authenticate(Credential("anonymous", ""))
+        return b""
 
     async def _authenticate_certificate(self, names: CertificateNames) -> bytes:
         # A client whose certificate has no rights may still use SASL.

@@ -32,6 +32,7 @@ class Dispatcher:
     def __init__(self, apis: Iterable[Api], node: LocalBroker, brokers: Brokers) -> None:
         self._node: Final = node
         self._brokers: Final = brokers
+        self.is_anonymous: Final = brokers.listener.is_anonymous
         own = Api(_API_VERSIONS, 0, 4, self._api_versions, is_public=True)
         self._apis: Final = {api.key: api for api in (*apis, own)}
 

@@ -106,6 +106,8 @@ class Login:
 
     def update(self, principal: Principal, grant: Grant) -> bool:
         """Apply changed rights to the next request. As in Kafka, no ACL closes a connection."""
+        if self.principal is not None and not principal.includes_rights(self.principal):
+            return False
         self._native.set_grant(grant)
         self.principal = principal
         return True

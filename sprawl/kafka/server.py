@@ -57,7 +57,7 @@ class KafkaServer:
 
     def _protocol_factory(self, listener: KafkaListener) -> Callable[[], asyncio.BaseProtocol]:
         services, node, apis = self._services, self._services.broker, self._apis
-        if listener.is_anonymous:
+        if listener.is_anonymous and not node.view.settings.strict_access:
             services = replace(services, sessions=None)
         if self._services.sessions is not None and not listener.uses_sasl:
             # A token must neither replace a client certificate, nor be accepted without a check.

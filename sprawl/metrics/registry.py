@@ -223,6 +223,7 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "under_replicated_slots": ("slots of the cluster that lack an in-sync replica", ""),
     "auth_files_differ": ("1 if the members have different auth files or JWT settings", ""),
     "expiring_credentials": ("users whose credential expires within 7 days", ""),
+    "failing_schedules": ("schedules of this node that cannot publish", ""),
     "users_unavailable": ("1 while this node lacks a current copy of the cluster's users", ""),
     "leaderless_slots": ("slots of the cluster without a leader that this node can reach", ""),
     "held_answers_bytes": ("bytes of responses waiting for a commit", "bytes"),

@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
+from sprawl.atomic_files import write_atomically
 from sprawl.clock import Clock
 from sprawl.errors import SettingsError
 from sprawl.node.tasks import Tasks
 from sprawl.security.auth_file import parse_text, read_rules, read_text
 from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.keyring import KEY_BYTES
 from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rules import Rule, hash_token
 from sprawl.settings import Settings
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from sprawl.security.jwt_verifier import JwtVerifier
 
 _POLL_S: Final = 0.5
+_TICKET_KEY_NAME: Final = "ticket.key"
 _FIRST_FETCH_WAIT_S: Final = 3.0
 
 _log: Final = logging.getLogger("sprawl.auth")
@@ -33,6 +36,8 @@ def check_authentication(settings: Settings) -> None:
     """Raise SettingsError if the auth file or the JWT settings are unusable."""
     if settings.auth_file:
         read_rules(Path(settings.auth_file))
+    elif settings.strict_access:
+        raise SettingsError("-strictAccess needs -authFile, because the node would accept anyone")
     if not (settings.jwt_issuer or settings.jwt_audience or settings.jwt_jwks):
         return
     if not (settings.jwt_issuer and settings.jwt_audience and settings.auth_file):
@@ -69,7 +74,7 @@ class Authentication:
         self._path = Path(settings.auth_file)
         self._text = read_text(self._path)
         self._jwts = _jwt_verifier(settings, directory, clock) if settings.jwt_issuer else None
-        local_key = os.urandom(32)
+        local_key = _load_ticket_key(directory / _TICKET_KEY_NAME)
         self.authenticator: Final = RuleAuthenticator(
             (),
             clock,
@@ -77,6 +82,7 @@ class Authentication:
             self._jwts,
             principal_mapping=_principal_mapping(settings),
         )
+        self.authenticator.policy.is_strict = settings.strict_access
         self._use_rules(parse_text(self._path, self._text).values())
 
     async def start(self, tasks: Tasks) -> None:
@@ -118,6 +124,19 @@ def _principal_mapping(settings: Settings) -> PrincipalMapping | None:
         source = settings.origin("tls_principal_mapping_rules").where
         raise invalid_setting(source, str(error)) from None
     return mapping if settings.tls_client_ca else None
+
+
+def _load_ticket_key(path: Path) -> bytes:
+    """Return the key that signs a standalone node's tickets, so that they survive a restart."""
+    with suppress(OSError), path.open("rb") as file:
+        if len(key := file.read(KEY_BYTES + 1)) == KEY_BYTES:
+            return key
+    key = os.urandom(KEY_BYTES)
+    try:
+        write_atomically(path, key, mode=0o600)
+    except OSError as error:
+        _log.warning("cannot write %s, so a restart invalidates tickets: %s", path, error.strerror)
+    return key
 
 
 def _jwt_verifier(settings: Settings, directory: Path, clock: Clock) -> "JwtVerifier":

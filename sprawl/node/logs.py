@@ -1,6 +1,7 @@
 """Structured text or JSON logging to stderr. Pass fields with ``extra``.
 
-Control characters and bidirectional marks are escaped. Long values and lines are visibly truncated.
+Control characters and bidirectional marks are escaped, and tokens are masked. Long values and lines
+are visibly truncated.
 Each event is limited to ``LOG_LINES_PER_EVENT_S_MAX`` lines per second, except for audit records. A
 failure to write never stops the node.
 """
@@ -22,6 +23,7 @@ from sprawl.limits import (
     LOG_VALUE_CHARS_MAX,
 )
 from sprawl.security import audit
+from sprawl.security.redaction import redact
 
 ROOT: Final = "sprawl"
 LEVELS: Final[Mapping[str, int]] = {
@@ -40,8 +42,8 @@ _COLOURS: Final[Mapping[int, str]] = {logging.WARNING: "\x1b[33m", logging.ERROR
 
 
 def escaped(text: str, chars_max: int = LOG_VALUE_CHARS_MAX) -> str:
-    """Escape control characters and truncate the text to ``chars_max`` characters."""
-    truncated = text[:chars_max]
+    """Mask tokens, escape control characters and truncate the text to ``chars_max`` characters."""
+    truncated = redact(text[:chars_max])
     safe = truncated if truncated.isprintable() else "".join(map(_escape, truncated))
     return safe if len(text) <= chars_max else f"{safe}…(+{len(text) - chars_max})"
 

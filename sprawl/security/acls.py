@@ -1,15 +1,16 @@
 """Kafka ACL bindings. They are stored as the client sent them, and compiled on first use."""
 
+import hashlib
 from enum import IntEnum
 from functools import cached_property, lru_cache
 from typing import Final
 
-from msgspec import Struct, structs
+from msgspec import Struct, msgpack, structs
 
 from sprawl._native import AclIndex
 
 ALL_USERS: Final = "*"
-"""The name in ``User:*``, whose bindings apply to every user of the cluster."""
+"""The name in ``User:*``, whose bindings apply to all users, or only its denials outside the cluster."""
 
 CLUSTER_NAME: Final = "kafka-cluster"
 """The name of the only cluster resource."""
@@ -84,10 +85,27 @@ class AclBinding(Struct, frozen=True, array_like=True, gc=False):
         }
 
 
-class AclSet(Struct, frozen=True, array_like=True, dict=True, cache_hash=True):
+class AclSet(Struct, frozen=True, array_like=True, dict=True, eq=False):
     """The bindings of one user, or of ``User:*``."""
 
     bindings: tuple[AclBinding, ...] = ()
+
+    # After a change to User:*, every session compares the same two large sets.
+    def __eq__(self, other: object) -> bool:
+        return self is other or (isinstance(other, AclSet) and self.digest == other.digest)
+
+    def __hash__(self) -> int:
+        return hash(self.digest)
+
+    @cached_property
+    def digest(self) -> str:
+        """A hash of the bindings that is the same on every node."""
+        return hashlib.sha256(msgpack.encode(self.bindings)).hexdigest()[:32]
+
+    @cached_property
+    def denials(self) -> "AclSet":
+        """The bindings that deny an operation."""
+        return AclSet(tuple(one for one in self.bindings if one.permission == Permission.DENY))
 
     @cached_property
     def index(self) -> AclIndex:
@@ -105,10 +123,9 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, cache_hash=True):
 
     def includes(self, other: "AclSet") -> bool:
         """Return True if this set has every Allow of ``other``, and no further Deny."""
-        return self is other or _includes(self, other)
+        return self == other or _includes(self, other)
 
 
-# After a change to User:*, every connection compares the same two sets.
 @lru_cache(maxsize=8)
 def _includes(first: AclSet, second: AclSet) -> bool:
     own, others = set(first.bindings), set(second.bindings)

@@ -8,6 +8,7 @@ import fcntl
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +25,7 @@ from sprawl.text import decode_file
 
 FILE_BYTES_MAX: Final = 4 * MIB
 
+_PREVIOUS_SUFFIX: Final = ".previous"
 _HEADER: Final = """\
 # Sprawl access rules, one per line. Running nodes reload this file.
 #   token NAME OPTION... sha256=HASH
@@ -82,15 +84,54 @@ def add_password(path: Path, principal: Principal, password: str) -> None:
 
 
 def revoke_token(path: Path, name: str) -> None:
-    """Remove a token's line. Raises NotFound if there is none."""
+    """Remove a token's line, and that of its previous token. Raises NotFound if there is none."""
     with _locked(path) as target:
         text = read_text(path)
         number = _find_token(path, text, name)
         if number is None:
             raise NotFound(f"{path} has no token named {name!r}")
-        lines = text.split("\n")
-        del lines[number - 1]
-        _save(target, "\n".join(lines))
+        numbers = number, _find_token(path, text, name + _PREVIOUS_SUFFIX)
+        lines = enumerate(text.split("\n"), 1)
+        _save(target, "\n".join(line for at, line in lines if at not in numbers))
+
+
+def rotate_token(
+    path: Path,
+    name: str,
+    *,
+    overlap_end_s: int | None,
+    expires_at_s: int | None = None,
+    password: str | None = None,
+    with_scram: bool = False,
+) -> tuple[str, int | None]:
+    """Replace the secret of a token's line. Return the new token, and when the old one ends.
+
+    The old token stays valid until ``overlap_end_s`` under the name ``NAME.previous``. A password
+    ends at once, because it is bound to the name. An ``expires_at_s`` of 0 removes the expiry.
+    """
+    with _locked(path) as target:
+        text = read_text(path)
+        if (number := _find_token(path, text, name)) is None:
+            raise NotFound(f"{path} has no token named {name!r}")
+        old, lines = parse_text(path, text)[number], text.split("\n")
+        token = generate_token() if password is None else ""
+        uses_scram = with_scram or password is not None or old.verifiers
+        principal = old.principal
+        if expires_at_s is not None:
+            principal = replace(principal, expires_at_s=expires_at_s or None)
+        verifiers = derive_verifiers(password or token) if uses_scram else ()
+        rules = [Rule("token", principal, token and hash_token(token), verifiers)]
+        if overlap_end_s is not None and old.sha256:
+            overlap_end_s = int(min(overlap_end_s, old.principal.expires_at_s or overlap_end_s))
+            previous = replace(principal, name=name + _PREVIOUS_SUFFIX, expires_at_s=overlap_end_s)
+            rules.append(Rule("token", previous, old.sha256))
+        earlier = _find_token(path, text, name + _PREVIOUS_SUFFIX)
+        lines[number - 1] = "\n".join(rule.line() for rule in rules)
+        if earlier is not None:
+            del lines[earlier - 1]
+        parse_text(path, text := "\n".join(lines))
+        _save(target, text)
+    return token, overlap_end_s if len(rules) > 1 else None
 
 
 def replace_private(path: Path, data: bytes) -> None:

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Final
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.limits import CREDENTIAL_EXPIRY_WARN_S
-from sprawl.security.acls import ALL_USERS
+from sprawl.security.acls import ALL_USERS, AclSet
 from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights, referenced_claims
+from sprawl.security.forwarding import PrincipalForwarding
 from sprawl.security.logins import users_unavailable
-from sprawl.security.principal import ClaimValues, Principal, with_acls
+from sprawl.security.policy import AccessPolicy
+from sprawl.security.principal import ClaimValues, Principal, with_acls, with_denials
 from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
 from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest, token_id
@@ -24,7 +26,13 @@ from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 from sprawl.security.topic_quotas import TopicQuotaIndex
 from sprawl.security.user_index import Expiring, UserIndex
-from sprawl.security.users import CERTIFICATE_PREFIX, PreviousSecret, UserRecord, record_of_rule
+from sprawl.security.users import (
+    ANONYMOUS_USER,
+    CERTIFICATE_PREFIX,
+    PreviousSecret,
+    UserRecord,
+    record_of_rule,
+)
 
 if TYPE_CHECKING:
     from sprawl.security.jwt_verifier import JwtVerifier
@@ -61,7 +69,14 @@ class RuleAuthenticator:
         self.users: Final[Mapping[str, UserRecord]] = self._cluster_index.records
         self.has_current_users = True
         self.topic_quotas: Final = TopicQuotaIndex()
+        self.policy: Final = AccessPolicy()
+        self.forwarding: Final = PrincipalForwarding(self.policy)
         self.use_rules(rules)
+
+    @property
+    def shared_acls(self) -> AclSet:
+        """The bindings of ``User:*``. They still apply while the users are not current."""
+        return self._cluster_index.acl_set(ALL_USERS)
 
     @property
     def is_refreshing_keys(self) -> bool:
@@ -90,6 +105,8 @@ class RuleAuthenticator:
         if record is not None:
             self._cluster_index.add(record)
         self.topic_quotas.put_user(name, record)
+        if name == ALL_USERS:
+            self.forwarding.add_shared(self.shared_acls)
 
     def find_token_owner(self, sha256: str) -> str | None:
         """Return the name of the user that has or had a token, even if it is no longer valid."""
@@ -104,6 +121,11 @@ class RuleAuthenticator:
         stored = self._cluster_index.expiring(period_s, self.file_users)
         first = min(filter(None, (in_file.first, stored.first)), default=None)
         return Expiring(in_file.users_count + stored.users_count, first)
+
+    @property
+    def users_with_older_secrets(self) -> Collection[str]:
+        """The names of the cluster's users whose passwords were not all replaced together."""
+        return self._cluster_index.names_with_older_secrets
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Register a callback for changes to the rules or the JWT keys."""
@@ -153,9 +175,21 @@ class RuleAuthenticator:
         if user not in self.file_users and user not in self.users:
             return self._resolve_principal(Identity("subject", mapped)) if mapped else None
         principal = self._resolve_principal(Identity("certificate", name))
-        if principal is None or not principal.acls or mapped is None or mapped not in self.users:
+        if (
+            principal is None
+            or not principal.has_own_acls
+            or mapped is None
+            or mapped not in self.users
+        ):
             return principal
         return replace(principal, acls=(*principal.acls, self._cluster_index.acl_set(mapped)))
+
+    def authenticate_anonymous(self) -> Principal | None:
+        """Return the user of anonymous clients, which needs no secret. None if it is not known."""
+        if not self._is_known(name := ANONYMOUS_USER):
+            return None
+        record = self.file_users.get(name) or self.users.get(name) or UserRecord(name)
+        return None if self._has_passed(record.expires_at_s) else self._principal(record, record)
 
     def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
         """Authenticate a ticket. If it is ``redeemed``, only its issuer must still be valid."""
@@ -172,6 +206,7 @@ class RuleAuthenticator:
             subscriptions=(verified.subscription,) if verified.subscription else NO_SUBSCRIPTIONS,
             quotas=issuer.quotas,
             expires_at_s=issuer.expires_at_s,
+            policy=self.policy,
         )
 
     def issue_ticket(
@@ -235,6 +270,8 @@ class RuleAuthenticator:
         """
         if not self._is_known(user):
             raise users_unavailable()
+        if user == ANONYMOUS_USER and self.policy.is_strict:
+            return self.authenticate_anonymous() or ANONYMOUS
         if not user.startswith(JWT_PREFIX):
             record = self._active_user(user)
             return ANONYMOUS if record is None else self._principal(record, record)
@@ -245,7 +282,7 @@ class RuleAuthenticator:
             if may_match(condition, subject, jwt_conditions)
             and (rule := self._active_jwt_rule(condition))
         ]
-        return merge_rights(subject, math.inf, granted, jwt_claims) if granted else ANONYMOUS
+        return self._jwt_principal(subject, math.inf, granted, jwt_claims) if granted else ANONYMOUS
 
     def _identify(self, token: str) -> Identity | None:
         if name := self.find_token_owner(sha256 := hash_token(token)):
@@ -302,12 +339,12 @@ class RuleAuthenticator:
 
     def _principal(self, record: UserRecord, secret: UserRecord | PreviousSecret) -> Principal:
         """Return the principal of a user that logged in with ``secret``, and expires with it."""
-        principal = record.principal()
+        principal = replace(record.principal(), policy=self.policy)
         if isinstance(secret, PreviousSecret):
             expires_at_s = min(secret.expires_at_s, record.expires_at_s or math.inf)
             principal = replace(principal, expires_at_s=expires_at_s)
         if record.name in self.file_users:
-            return principal
+            return with_denials(principal, self.shared_acls)
         if (defaults := self.users.get(ALL_USERS)) is not None:
             principal = replace(principal, quotas=record.quotas.with_defaults(defaults.quotas))
         index = self._cluster_index
@@ -320,7 +357,17 @@ class RuleAuthenticator:
             return None
         rules = (self._active_jwt_rule(condition) for condition in identity.conditions)
         rights = [rule.principal for rule in rules if rule is not None]
-        return merge_rights(identity.name, identity.expires_at_s, rights, identity.claims)
+        return self._jwt_principal(identity.name, identity.expires_at_s, rights, identity.claims)
+
+    def _jwt_principal(
+        self,
+        subject: str,
+        expires_at_s: float,
+        rules: Sequence[Principal],
+        claims: ClaimValues | None,
+    ) -> Principal:
+        merged = merge_rights(subject, expires_at_s, rules, claims, is_strict=self.policy.is_strict)
+        return with_denials(replace(merged, policy=self.policy), self.shared_acls)
 
     def _active_jwt_rule(self, condition: str) -> Rule | None:
         rule = self._jwt_rules.get(condition)

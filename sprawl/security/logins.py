@@ -34,7 +34,7 @@ class Credential(NamedTuple):
     certificate, ``user`` is its subject.
     """
 
-    kind: Literal["token", "ticket", "certificate", "scram"]
+    kind: Literal["token", "ticket", "certificate", "scram", "anonymous"]
     value: str
     user: str = ""
 
@@ -169,6 +169,8 @@ class Logins:
             # Never cached: a correct guess of a password would bypass the queue of its address.
             stored_key = bytes.fromhex(credential.value)
             return self._authenticator.authenticate_scram(credential.user, stored_key)
+        if credential.kind == "anonymous":
+            return self._authenticator.authenticate_anonymous()
         if credential.kind == "token":
             principal = self._authenticator.authenticate_token(credential.value)
         else:

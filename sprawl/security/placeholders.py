@@ -51,7 +51,9 @@ def positions(patterns: Iterable[str]) -> Iterator[tuple[str, str]]:
             yield pattern[: found.start()], found[0]
 
 
-def expand(pattern: str, claims: Mapping[str, str], *, is_topic: bool) -> str | None:
+def expand(
+    pattern: str, claims: Mapping[str, str], *, is_topic: bool, is_strict: bool = False
+) -> str | None:
     """Substitute the claims. Return None if one is missing or could reach another user's names."""
     values = {}
     for found in _PLACEHOLDER.finditer(pattern):
@@ -62,7 +64,10 @@ def expand(pattern: str, claims: Mapping[str, str], *, is_topic: bool) -> str | 
             return None
         # The prefix a-b-* lies within a-*.
         delimiter = _next_character(found)
-        if delimiter and delimiter in value and _needs_delimiters(pattern, is_topic):
+        is_ambiguous = _needs_delimiters(pattern, is_topic) or (
+            is_strict and not is_topic and "*" in pattern
+        )
+        if is_ambiguous and delimiter and (delimiter in value or delimiter == "*"):
             return None
         values[found[0]] = value
     return _PLACEHOLDER.sub(lambda found: values[found[0]], pattern)

@@ -1,10 +1,11 @@
 """The identity of a caller, and the interface that derives it from a credential."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Protocol
 
 from sprawl.security.acls import AclSet
+from sprawl.security.policy import NO_POLICY, AccessPolicy
 
 ClaimValues = tuple[tuple[str, str], ...]
 """The names and values of JWT claims, sorted by name."""
@@ -62,7 +63,13 @@ class Principal:
     jwt_claims: ClaimValues = ()
     """The claims of its JWT, other than `sub`, that the patterns of its rules refer to."""
     acls: tuple[AclSet, ...] = ()
-    """The Kafka ACLs that add to or deny the rights above. Users of the auth file have none."""
+    """The Kafka ACLs that add to or deny the rights above.
+
+    A user of the cluster has its own set and that of `User:*`. Others have at most the latter's denials.
+    """
+    shared_acls_digest: str = ""
+    """Stands for the set of `User:*` while the principal is sent to a peer."""
+    policy: AccessPolicy = field(default=NO_POLICY, compare=False, repr=False)
 
     @property
     def topic_patterns(self) -> tuple[str, ...]:
@@ -72,7 +79,12 @@ class Principal:
     @property
     def has_only_acls(self) -> bool:
         """Whether it is a cluster user without any of the rights that an auth file can grant."""
-        return bool(self.acls) and not (self.admin or self.monitor or self.topic_patterns)
+        return self.has_own_acls and not (self.admin or self.monitor or self.topic_patterns)
+
+    @property
+    def has_own_acls(self) -> bool:
+        """Whether it is a user of the cluster, to which an ACL can also grant something."""
+        return len(self.acls) > 1
 
     def includes_rights(self, other: "Principal") -> bool:
         """Return True if it has all rights of ``other``. ACLs are not compared."""
@@ -88,6 +100,16 @@ class Principal:
 def with_acls(principal: Principal, own: AclSet, all_users: AclSet) -> Principal:
     """Attach a cluster user's own bindings and those of ``User:*``. An admin is a super user."""
     return principal if principal.admin else replace(principal, acls=(own, all_users))
+
+
+def with_denials(principal: Principal, all_users: AclSet) -> Principal:
+    """Attach the denials of ``User:*`` to a JWT or a user of the auth file, unless it is an admin."""
+    denials = all_users.denials
+    return (
+        replace(principal, acls=(denials,))
+        if denials.bindings and not principal.admin
+        else principal
+    )
 
 
 def without_acls(principal: Principal | None) -> Principal | None:
@@ -118,6 +140,9 @@ class Authenticator(Protocol):
 
     def authenticate_certificate(self, name: str, subject: str) -> Principal | None:
         """Authenticate the names of a client certificate that TLS has already verified."""
+
+    def authenticate_anonymous(self) -> Principal | None:
+        """Return the user of the clients of an anonymous listener."""
 
     def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
         """Authenticate a browser ticket.

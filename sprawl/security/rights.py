@@ -4,17 +4,26 @@ A principal of None means that authentication is off, which allows everything. A
 be a pattern, and is then allowed only if one granted pattern covers all that it can match.
 
 A matching Kafka ACL takes precedence over the other rights of a principal, unless it is an admin.
+A right on a default dead-letter topic also needs that right on the topic's sources.
 """
 
 import ipaddress
 import re
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Final
 
-from sprawl._native import acl_verdict, acls_allow_any, pattern_covers
+from sprawl._native import (
+    acl_verdict,
+    acls_allow_any,
+    acls_name_topic,
+    has_dead_letter_suffix,
+    pattern_covers,
+)
 from sprawl.errors import NotAllowed, NotFound
 from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
+from sprawl.security.policy import NO_POLICY
 from sprawl.security.principal import Principal, without_acls
 
 ANONYMOUS: Final = Principal(name="")
@@ -176,7 +185,16 @@ def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -
     """Return True if the caller may use the subscription or group ``name`` over ``topics``."""
     if principal is None or principal.admin:
         return True
+    topics = tuple(topics)
+    # The checks of consumer groups pass no topics.
+    if topics and principal.policy.is_strict and _belongs_to_another(principal, name):
+        return False
     return _allows_subscription(principal, principal.read, name, topics, Operation.READ)
+
+
+def ignoring_sources(principal: Principal) -> Principal:
+    """Return a principal whose rights on a dead-letter topic depend only on that topic's name."""
+    return replace(principal, policy=NO_POLICY)
 
 
 def may_describe_subscription(
@@ -208,7 +226,11 @@ def check_subscription_acls(
 ) -> bool | None:
     """Like ``check_acls``. A subscription has the ACLs of the group with its name."""
     # The subscription that a legacy group shares is named by a hash, so it could be any group's.
-    group = None if _SHARED_SUBSCRIPTION.fullmatch(name) else name
+    # Callers that no ACL can allow a group are checked when they join, where its name is known.
+    is_any = (
+        principal is not None and principal.has_own_acls and _SHARED_SUBSCRIPTION.fullmatch(name)
+    )
+    group = None if is_any else name
     return check_acls(principal, ResourceType.GROUP, group, operation)
 
 
@@ -216,6 +238,13 @@ def forbidden(principal: Principal | None, action: str) -> NotAllowed:
     """Build the 403 error. ``action`` may only contain names that the caller itself supplied."""
     assert principal is not None, "nothing is forbidden while authentication is off"
     return NotAllowed(f"{principal.name!r} is not allowed to {action}")
+
+
+def dead_letter_hint(topic: str) -> str:
+    """Return an explanation to append to a denial, if the sources of ``topic`` can be its cause."""
+    if not has_dead_letter_suffix(topic):
+        return ""
+    return "; a dead-letter topic also needs that right on the topics of its subscription"
 
 
 def require_publish(principal: Principal | None, topic: str) -> None:
@@ -229,7 +258,7 @@ def require_read(principal: Principal | None, *topics: str) -> None:
     for topic in topics:
         if not may_read(principal, topic):
             hint = " in this way with only the fetch right" if may_fetch(principal, topic) else ""
-            raise forbidden(principal, f"read {topic[:256]!r}{hint}")
+            raise forbidden(principal, f"read {topic[:256]!r}{hint or dead_letter_hint(topic)}")
 
 
 def require_fetch(principal: Principal | None, topic: str) -> None:
@@ -271,7 +300,53 @@ def require_auto_create(
         raise NotFound(detail, code="topic_not_found")
 
 
+def _belongs_to_another(principal: Principal, name: str) -> bool:
+    """Return True if a subscription exists, and the caller neither created nor was granted it."""
+    found = principal.policy.find_subscription(name)
+    return not (
+        found is None
+        or found.creator == principal.name
+        or owns_subscription(principal, name)
+        or check_subscription_acls(principal, name, Operation.READ)
+    )
+
+
 def _allows_topic(
+    principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
+) -> bool:
+    return _allows_name(principal, patterns, topic, operation) and (
+        not has_dead_letter_suffix(topic) or _allows_sources(principal, patterns, topic, operation)
+    )
+
+
+def _allows_sources(
+    principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
+) -> bool:
+    """Check the sources of a dead-letter topic, and theirs. The engine's ``Grant`` does the same.
+
+    A right that ends in ``.dead`` or an ACL with the topic's name is meant for dead letters, so it
+    needs no right on their sources. Reading the sources suffices for every operation but Write.
+    """
+    named = [one for one in patterns if has_dead_letter_suffix(one)]
+    indexes, readable = [one.index for one in principal.acls], principal.read + principal.fetch
+    pending, seen = [topic], {topic}
+    while pending:
+        name = pending.pop()
+        is_named = any(pattern_covers(one, name) for one in named)
+        if is_named or acls_name_topic(indexes, name, operation):
+            continue
+        for source in set(principal.policy.dead_letter_sources(name)) - seen:
+            if not _allows_name(principal, patterns, source, operation) and (
+                operation == Operation.WRITE
+                or not _allows_name(principal, readable, source, Operation.READ)
+            ):
+                return False
+            seen.add(source)
+            pending.append(source)
+    return True
+
+
+def _allows_name(
     principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
 ) -> bool:
     if (verdict := check_acls(principal, ResourceType.TOPIC, topic, operation)) is not None:

@@ -17,12 +17,12 @@ from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TOPIC_BYTES_MAX
 from sprawl.security import placeholders
 from sprawl.security.principal import Principal, Quotas
+from sprawl.security.redaction import TOKEN_PREFIX
 from sprawl.security.scram import HASH_NAMES, Verifier
 from sprawl.text import BOOLEANS, BYTE_ORDER_MARK
 from sprawl.units import parse_bytes, parse_integer
 
 KINDS: Final = ("token", "certificate", "jwt")
-TOKEN_PREFIX: Final = "sprawl_"  # noqa: S105 # lets secret scanners recognize tokens
 NO_SUBSCRIPTIONS: Final = ("!",)
 """A subscription list that matches no valid name. An empty list would allow all of them."""
 QUOTA_MAX: Final = 2**53 - 1

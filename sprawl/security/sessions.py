@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
@@ -95,6 +95,15 @@ class Sessions:
             account.connections_count -= 1
             account.closed_at_s = time.monotonic()
 
+    @property
+    def connections(self) -> Collection[Revocable]:
+        """The registered connections."""
+        return self._sessions.keys()
+
+    def current_principal(self, connection: Revocable) -> Principal | None:
+        """Authenticate the credential of a registered connection again."""
+        return self.logins.recheck(self._sessions[connection].credential)
+
     async def run(self) -> None:
         """Revoke the sessions whose credential has expired or changed, until cancelled."""
         await jobs.every("edge.sessions", SESSION_CHECK_S, self._maintain)
@@ -144,7 +153,6 @@ class Sessions:
         if (
             new is not None
             and new.name == old.name
-            and new.includes_rights(old)
             and connection.update(new, grant_for(new, self._accounts[new.name].usage))
         ):
             self._sessions[connection] = session._replace(principal=new)

@@ -25,6 +25,7 @@ class UserIndex:
         self.sorted_names: Final[list[str]] = []
         self.names_by_token_hash: Final[dict[str, str]] = {}
         self.verifiers: Final[dict[str, tuple[Verifier, ...]]] = {}
+        self.names_with_older_secrets: Final[set[str]] = set()
         self.reserved_names: Final = ReservedNames()
         self.reserved_topics: Final = ReservedTopics()
         self._expiries: Final[list[tuple[int, str]]] = []
@@ -38,6 +39,8 @@ class UserIndex:
         self.names_by_token_hash.update(dict.fromkeys(_token_hashes(record), name))
         if record.verifiers:
             self.verifiers[name] = record.verifiers
+        if record.older_secrets:
+            self.names_with_older_secrets.add(name)
         if record.expires_at_s is not None:
             insort(self._expiries, (record.expires_at_s, name))
         self.reserve(record)
@@ -57,6 +60,7 @@ class UserIndex:
             if self.names_by_token_hash.get(sha256) == name:
                 del self.names_by_token_hash[sha256]
         self.verifiers.pop(name, None)
+        self.names_with_older_secrets.discard(name)
         if record.expires_at_s is not None:
             del self._expiries[bisect_left(self._expiries, (record.expires_at_s, name))]
         self.reserved_names.remove(name, record.rights.subscriptions)

@@ -1,6 +1,6 @@
 """The record of a user that is stored in the cluster. See ``docs/design/users.md``."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from msgspec import Struct, msgpack, structs
@@ -13,7 +13,12 @@ from sprawl.security.rules import NAME_CHARS_MAX, Rule
 from sprawl.security.scram import Verifier
 
 CERTIFICATE_PREFIX: Final = "cert:"
+TOKEN_HASH_PREFIX: Final = "sha256:"  # noqa: S105
+"""Precedes a token's hash where that stands for the name of its user."""
+ANONYMOUS_USER: Final = "ANONYMOUS"
+"""With ``-strictAccess``, the user of the clients of an anonymous Kafka listener."""
 
+_PASSWORD_CHANGE_S: Final = 600
 _PREFIX_BY_KIND: Final = {"token": "", "certificate": CERTIFICATE_PREFIX, "jwt": JWT_PREFIX}
 
 
@@ -53,6 +58,10 @@ class UserRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     verifiers: tuple[Verifier, ...] = ()
     previous: PreviousSecret | None = None
     expires_at_s: int | None = None
+    older_secrets: tuple[str, ...] = ()
+    """The SCRAM mechanisms, or ``token``, that were kept when Kafka's API set another password."""
+    password_set_at_s: int = 0
+    """When Kafka's API last set a password."""
 
     @property
     def has_credential(self) -> bool:
@@ -81,6 +90,20 @@ def encode_user(record: UserRecord) -> bytes | None:
 def decode_user(value: bytes) -> UserRecord:
     """Decode a stored record. Raises DecodeError."""
     return _decoder.decode(value)
+
+
+def older_secrets(record: UserRecord, changed: Collection[str], now_s: int) -> tuple[str, ...]:
+    """Return the secrets that may hold an earlier password once some mechanisms get a new one."""
+    mechanisms = {one.mechanism for one in record.verifiers}
+    kept = mechanisms.difference(changed)
+    is_replacement = not mechanisms.isdisjoint(changed)
+    # Kafka's tools may need one command for each mechanism.
+    is_continued = not set(record.older_secrets).isdisjoint(changed) or (
+        not is_replacement and now_s - record.password_set_at_s < _PASSWORD_CHANGE_S
+    )
+    if is_continued or not changed:
+        return tuple(one for one in record.older_secrets if one not in changed)
+    return tuple(sorted(kept | ({"token"} if record.sha256 and mechanisms else set())))
 
 
 def record_of_rule(rule: Rule) -> UserRecord:

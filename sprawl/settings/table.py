@@ -431,6 +431,12 @@ class Settings:
     auth_file: str = _option(
         "", "path", "file of tokens and access rules; turns authentication on", "SPRAWL_AUTH_FILE"
     )
+    strict_access: bool = _option(
+        False,
+        "boolean",
+        "limit subscriptions and groups to their owners, and apply the other strict access rules",
+        "SPRAWL_STRICT_ACCESS",
+    )
     user_cache_ttl_s: float = _option(
         60.0,
         "duration",

@@ -210,6 +210,10 @@ class KafkaClient:
             raise Violation(f"offset {rejected} of {topic.name}/{partition} is out of range", "G3")
         return offset
 
+    def change_acls(self, key: int, fields: dict[str, Any]) -> None:
+        """Send CreateAcls or DeleteAcls, which can both be repeated."""
+        self._call(key, 3, fields)
+
     def _call(
         self, key: int, version: int, fields: dict[str, Any], expected: Container[int] = ()
     ) -> Any:

@@ -9,7 +9,8 @@ import pytest
 from confluent_kafka import Producer
 
 from sprawl.security.authority import KeyPair, create_authority, issue, reissue
-from sprawl.security.rules import TOKEN_PREFIX, hash_token
+from sprawl.security.redaction import TOKEN_PREFIX
+from sprawl.security.rules import hash_token
 from tests.kubernetes.control_plane import wait_for
 from tests.kubernetes.resources import CORE
 from tests.support.cloud import servers

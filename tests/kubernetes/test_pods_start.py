@@ -5,7 +5,8 @@ import re
 import pytest
 import yaml
 
-from sprawl.security.rules import TOKEN_PREFIX, hash_token
+from sprawl.security.redaction import TOKEN_PREFIX
+from sprawl.security.rules import hash_token
 from tests.support.cloud import servers
 from tests.support.cloud.credentials_server import (
     ROLE_ARN,

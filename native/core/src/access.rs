@@ -3,6 +3,7 @@
 use crate::acls::{
     Acls, ALTER_CONFIGS, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
 };
+use crate::log::{has_dead_letter_suffix, Log};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::Arc;
 
@@ -94,12 +95,13 @@ pub(crate) struct LastPublish {
 
 impl LastPublish {
     /// Returns [`Grant::may_publish`]. A change of rights replaces the grant, which invalidates this.
-    pub(crate) fn check(&mut self, grant: &Arc<Grant>, topic: &str) -> bool {
+    pub(crate) fn check(&mut self, grant: &Arc<Grant>, log: &Log, topic: &str) -> bool {
         if self.grant.as_ref().is_some_and(|last| Arc::ptr_eq(last, grant)) && self.topic == topic {
             return true;
         }
-        let is_allowed = grant.may_publish(topic);
-        if is_allowed && grant.acls.has_topic_bindings() {
+        let is_allowed = grant.may_publish(log, topic);
+        // The sources of a dead-letter topic can change while the grant stays the same.
+        if is_allowed && grant.acls.has_topic_bindings() && !has_dead_letter_suffix(topic.as_bytes()) {
             self.grant = Some(Arc::clone(grant));
             topic.clone_into(&mut self.topic);
         }
@@ -154,20 +156,21 @@ pub struct Grant {
 impl Grant {
     /// Returns true if the principal may publish to `topic`.
     #[must_use]
-    pub fn may_publish(&self, topic: &str) -> bool {
-        self.allows(&self.publish, topic, WRITE)
+    pub fn may_publish(&self, log: &Log, topic: &str) -> bool {
+        self.allows_with_sources(log, &self.publish, topic, WRITE)
     }
 
     /// Returns true if the principal may configure `topic` and delete its records.
     #[must_use]
     pub fn may_manage(&self, topic: &str) -> bool {
+        let topic = topic.as_bytes();
         self.allows(&self.manage, topic, ALTER_CONFIGS) && self.allows(&self.manage, topic, DELETE)
     }
 
     /// Returns true if the principal may read every topic that `pattern` can match.
     #[must_use]
-    pub fn may_read(&self, pattern: &str) -> bool {
-        self.allows(&self.read, pattern, READ)
+    pub fn may_read(&self, log: &Log, pattern: &str) -> bool {
+        self.allows_with_sources(log, &self.read, pattern, READ)
     }
 
     /// Returns true if the principal may publish to at least one topic.
@@ -177,7 +180,7 @@ impl Grant {
 
     /// Returns true if a publish may create `topic`. A Write ACL alone does not allow that.
     pub(crate) fn may_auto_create(&self, topic: &str) -> bool {
-        self.allows(&self.publish, topic, CREATE)
+        self.allows(&self.publish, topic.as_bytes(), CREATE)
             || self.acls.verdict(CLUSTER, Some(CLUSTER_NAME), CREATE) == Some(true)
     }
 
@@ -187,8 +190,22 @@ impl Grant {
             || self.acls.verdict(TRANSACTIONAL_ID, Some(id), WRITE).unwrap_or(!self.publish.is_empty())
     }
 
-    fn allows(&self, patterns: &[String], requested: &str, operation: u8) -> bool {
+    /// A dead-letter topic also needs the operation on its sources, unless a right names it as one.
+    #[inline]
+    fn allows_with_sources(&self, log: &Log, patterns: &[String], requested: &str, operation: u8) -> bool {
         let requested = requested.as_bytes();
+        let is_named = |topic: &[u8]| {
+            let mut granted = patterns.iter().map(String::as_bytes);
+            granted.any(|it| has_dead_letter_suffix(it) && pattern_covers(it, topic))
+                || self.acls.names_topic(topic, operation)
+        };
+        let is_allowed = |topic: &[u8]| self.allows(patterns, topic, operation);
+        self.is_admin
+            || is_allowed(requested)
+                && (!has_dead_letter_suffix(requested) || log.allows_sources(requested, is_named, is_allowed))
+    }
+
+    fn allows(&self, patterns: &[String], requested: &[u8], operation: u8) -> bool {
         let is_covered = || patterns.iter().any(|granted| pattern_covers(granted.as_bytes(), requested));
         self.is_admin || self.acls.verdict(TOPIC, Some(requested), operation).unwrap_or_else(is_covered)
     }

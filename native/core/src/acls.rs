@@ -187,6 +187,13 @@ impl Acls {
         })
     }
 
+    /// Returns true if a binding with exactly this name allows the operation on a topic.
+    #[must_use]
+    pub fn names_topic(&self, name: &[u8], operation: u8) -> bool {
+        let mut found = self.resources(TOPIC).flat_map(|it| [it.literal.get(name), it.prefixed.get(name)]);
+        found.any(|operations| operations.is_some_and(|it| it.allowed & bit(operation) != 0))
+    }
+
     pub(crate) fn has_topic_bindings(&self) -> bool {
         self.resources(TOPIC).next().is_some()
     }

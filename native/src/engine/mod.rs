@@ -2,6 +2,7 @@
 //!
 //! This file creates and configures an engine. Each submodule adds the methods for one subject.
 mod claims;
+mod dead_letter_sources;
 mod durability;
 mod follower_commit;
 mod http_transactions;

@@ -20,6 +20,23 @@ impl Engine {
         self.lock().edge.log.topic_defaults = TopicDefaults { retention_age_s, retention_bytes };
     }
 
+    fn deleted_topics_with(&self, name: &str, setting: &str) -> Vec<u64> {
+        let inner = self.lock();
+        let topics = inner.edge.log.topics();
+        let named = topics.known_with_prefix(name.as_bytes()).map(|index| topics.get(index));
+        let has_setting =
+            |config: &Config| config.tagged.as_ref().is_some_and(|it| it.0.contains_key(setting));
+        named
+            .take_while(|topic| *topic.name == *name.as_bytes())
+            .filter(|topic| topic.deleted_ns != 0 && topic.config.as_deref().is_some_and(has_setting))
+            .map(|topic| topic.id)
+            .collect()
+    }
+
+    fn take_auto_created_topics(&self) -> Vec<String> {
+        self.lock().edge.log.auto_created.replace(Vec::new()).unwrap_or_default()
+    }
+
     fn topic_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<&'static str> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
@@ -204,7 +221,9 @@ pub fn to_dict<'py>(py: Python<'py>, config: &Config, log: &Log) -> PyResult<Bou
     if let Some(kafka) = &config.kafka {
         members.set_item("kafka", super::kafka_config::to_dict(py, kafka)?)?;
     }
-    for (name, value) in config.tagged.iter().flat_map(|tagged| &tagged.0) {
+    // The broker keeps its own state under the names that start with `$`.
+    let tagged = config.tagged.iter().flat_map(|tagged| &tagged.0);
+    for (name, value) in tagged.filter(|(name, _)| !name.starts_with('$')) {
         set_tagged(&members, name, value)?;
     }
     Ok(members)

@@ -92,8 +92,8 @@ class DeadLetterWriter:
         self._is_stopped = False
         self.upgrade_fallback: PublishBatch | None = None
         """Replaces ``PublishRecords`` while a member runs a release that does not have it."""
-        self.authorize: Callable[[str, str], None] | None = None
-        """Takes a subscription's creator and dead-letter topic, and raises to reject a batch."""
+        self.prepare_topic: Callable[[LiveSubscription], Awaitable[None]] | None = None
+        """Runs before each batch is published, and raises to fail it."""
 
     def wake(self, live: LiveSubscription) -> None:
         """Start storing a subscription's pending dead letters in the background."""
@@ -242,8 +242,8 @@ class DeadLetterWriter:
             return
         request = PublishRecords(live.config.dead_letter, batch.partition, batch.data)
         try:
-            if self.authorize is not None:
-                self.authorize(live.creator, request.topic)
+            if self.prepare_topic is not None:
+                await self.prepare_topic(live)
             failures = await self._publish_creating_topic(request)
         except Timeout as error:
             outcome.error = error

@@ -177,15 +177,10 @@ def _webhook_failing(seen: Observation) -> Diagnosis | None:
 def _dead_letters_rejected(seen: Observation) -> Diagnosis | None:
     if not (seen.stats.dead and (code := seen.health.outcomes.dead_letter_error)):
         return None
-    remedy = (
-        "Give the subscription's creator Write and Create on that topic"
-        if code == "forbidden"
-        else "Correct that topic's settings"
-    )
     return finding(
         "dead_letters_rejected",
         f"{format_messages(seen.stats.dead)} cannot be stored in the dead-letter topic ({code}).",
-        f"{remedy}, or choose another with: "
+        "Correct that topic's settings, or choose another with: "
         f"sprawlctl subscription edit {seen.name} --dead-letter TOPIC",
         warns=seen.overdue_s >= DIAGNOSIS_STALL_S,
     )

@@ -3,6 +3,7 @@
 import asyncio
 import math
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from sprawl.broker.effects.model import Effects, Subject
@@ -14,13 +15,14 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Unavailable
 from sprawl.features import Feature
 from sprawl.security import rights
-from sprawl.security.acls import ALL_USERS, AclSet
+from sprawl.security.acls import AclSet
 from sprawl.security.principal import Principal, with_acls
 from sprawl.security.users import UserRecord
 from sprawl.units import approximate_duration
 
 _PAGE_SIZE: Final = 500
 _PAGES_MAX: Final = 20
+_NAMES_MAX: Final = 10
 
 
 class _Restriction(NamedTuple):
@@ -44,6 +46,12 @@ async def preview_user_change(broker: BrokerServices, old: UserRecord, new: User
             left = approximate_duration(expires_at_s - now_s)
             when = f" at {rfc3339(expires_at_s * SECOND_NS)} (in {left})"
         changes.append(_Restriction(after, rights.ANONYMOUS, when))
+    is_limited = after.subscriptions and not (before.subscriptions or after.admin)
+    if is_limited and rights.may_read_any(before):
+        subject, shown = Subject("user", old.name), after.subscriptions[:_NAMES_MAX]
+        names = " ".join(shown) + " and more" * (shown != after.subscriptions)
+        text = f"{subject} could use any subscription or group name and is now limited to: {names}"
+        effects.add(subject.effect("stop", text))
     for change in changes:
         await _add_schedule_effects(broker, change, effects)
         await _add_subscription_effects(broker, change, effects)
@@ -52,12 +60,19 @@ async def preview_user_change(broker: BrokerServices, old: UserRecord, new: User
     return effects
 
 
+async def created_subscriptions(delivery: Subscriptions, user: Principal) -> list[str]:
+    """Return the subscriptions that a user without a list of names has created and may consume."""
+    if user.admin or user.subscriptions:
+        return []
+    return [one.name async for one in _own_subscriptions(delivery, user)]
+
+
 def _principal(broker: BrokerServices, record: UserRecord) -> Principal:
     if record == UserRecord(record.name):
         return rights.ANONYMOUS
     assert broker.authenticator is not None
-    everyone = broker.authenticator.users.get(ALL_USERS) or UserRecord(ALL_USERS)
-    return with_acls(record.principal(), AclSet(record.acls), AclSet(everyone.acls))
+    principal = replace(record.principal(), policy=broker.authenticator.policy)
+    return with_acls(principal, AclSet(record.acls), broker.authenticator.shared_acls)
 
 
 def _only_gains(before: Principal, after: Principal) -> bool:

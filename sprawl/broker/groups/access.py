@@ -64,6 +64,9 @@ def may_use_group(
         # could lock the grantee out.
         is_unchanged = groups.all_topics(name).issuperset(topics)
         return bool(is_covered) and owner in ("", principal.name) and is_unchanged
+    is_foreign = owner not in ("", principal.name) and not rights.owns_subscription(principal, name)
+    if principal.policy.is_strict and is_foreign and not _is_unused(groups, name):
+        return False
     if is_covered is None:
         # A group that formed without authentication gets its owner with the next heartbeat.
         return (

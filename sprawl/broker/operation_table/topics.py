@@ -90,7 +90,8 @@ async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
 
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
     it.status = 204
-    return await it.broker.topics.delete(op.topic, op.topic_id)
+    is_final = it.broker.view.settings.strict_access and rights.is_admin(it.principal)
+    return await it.broker.topics.delete(op.topic, op.topic_id, needs_admin_to_restore=is_final)
 
 
 async def _purge(it: Execution, op: requests.PurgeTopic) -> None:

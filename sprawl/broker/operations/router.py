@@ -29,6 +29,8 @@ from sprawl.errors import (
 from sprawl.features import Feature
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_SLACK_S, LEADER_WAIT_NS, PUBLISH_TIMEOUT_S
 from sprawl.model import COORDINATOR_SLOT, short_id
+from sprawl.security.forwarding import PrincipalForwarding
+from sprawl.security.principal import Principal
 
 if TYPE_CHECKING:
     from sprawl.cluster.operation_rpc import OperationRpc
@@ -95,6 +97,8 @@ class OperationRouter:
         self._is_delivery_sharded: Final = is_delivery_sharded
         self.rpc: OperationRpc | None = None
         """The links to peers, or None until this node has a cluster."""
+        self.forwarding: PrincipalForwarding | None = None
+        """Set if this node has authentication on."""
         self.upgrade_fallback: Execute | None = None
         """Replaces the RPC while a member runs a release that does not have it."""
 
@@ -127,7 +131,19 @@ class OperationRouter:
 
     async def serve(self, body: bytes) -> bytes:
         """Handle a peer's encoded request. Only the node at which it originated retries it."""
-        return msgspec.msgpack.encode(await self._route(self._decode(body)))
+        request = self._decode(body)
+        if (caller := request.caller) is not None and caller.principal is not None:
+            if self.forwarding is not None:
+                request.caller = Caller(self.forwarding.from_peer(caller.principal), caller.address)
+            elif caller.principal.shared_acls_digest:
+                raise Unavailable("the leader has authentication off, so it lacks the ACLs")
+        return msgspec.msgpack.encode(await self._route(request))
+
+    def principal_for_peer(self, principal: Principal) -> Principal:
+        """Return the form in which a principal is sent to another node."""
+        if self.forwarding is None or not self._node_view.cluster.supports(Feature.SHARED_ACLS):
+            return principal
+        return self.forwarding.for_peer(principal)
 
     async def _route(self, request: _Request) -> object:
         operation, cluster = request.operation, self._node_view.cluster
@@ -190,7 +206,9 @@ class OperationRouter:
     async def _forward(self, node_id: str, request: _Request) -> object:
         assert self.rpc is not None
         operation, row = request.operation, self._table[type(request.operation)]
-        body = msgspec.msgpack.encode(_Envelope(operation, request.caller, request.hops + 1))
+        if (caller := request.caller) is not None and caller.principal is not None:
+            caller = Caller(self.principal_for_peer(caller.principal), caller.address)
+        body = msgspec.msgpack.encode(_Envelope(operation, caller, request.hops + 1))
         timeout_s = _WRITE_TIMEOUT_S if row.is_write else _READ_TIMEOUT_S
         try:
             pending = self.rpc.call(node_id, body, timeout_s + row.wait_s(operation))

@@ -46,6 +46,7 @@ from sprawl.limits import (
     SCHEDULES_MAX,
 )
 from sprawl.security import rights
+from sprawl.security.claims import JWT_PREFIX
 from sprawl.security.principal import Principal
 
 
@@ -137,6 +138,7 @@ class ScheduleAdmin:
         """Durably store a schedule that ``put`` has validated."""
         self._delivery.require_local_slot(name)
         rights.require_publish(principal, config.topic)
+        _require_lasting_credential(principal, config.topic)
         if (known := self._table.by_name.get(name)) is not None:
             _require_author(principal, known)
         require_feature(self._engine, Feature.SCHEDULES, "a schedule")
@@ -222,6 +224,17 @@ def _check_message(name: str, config: ScheduleConfig) -> None:
 def _status(schedule: Schedule) -> ScheduleStatus:
     definition = schedule.definition
     return ScheduleStatus(definition.name, definition.config, schedule.progress, schedule.error)
+
+
+def _require_lasting_credential(principal: Principal | None, topic: str) -> None:
+    """Raise NotAllowed if a schedule would outlive a JWT that may only publish."""
+    if principal is None or not (
+        principal.policy.is_strict and principal.name.startswith(JWT_PREFIX)
+    ):
+        return
+    if not rights.may_manage(principal, topic):
+        action = f"schedule messages for {topic!r} with a JWT that lacks the manage right"
+        raise rights.forbidden(principal, action)
 
 
 def _is_author(principal: Principal | None, schedule: Schedule) -> bool:

@@ -7,19 +7,22 @@ advanced. A node that takes over in between publishes it again, and the topic di
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from sprawl import jobs
 from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.pacing import paced
 from sprawl.broker.schedules.message import occurrence_record, schedule_clock_s
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
 from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition, ScheduleTable
-from sprawl.errors import NotAllowed, SprawlError
+from sprawl.errors import NotAllowed, SprawlError, Unavailable
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 
@@ -28,6 +31,11 @@ _SLEEP_S_MAX: Final = 15.0
 _RETRY_S: Final = 1.0
 _REJECTED_RETRY_S: Final = 5.0
 _PUBLISHES_AT_ONCE: Final = 256
+_AUTHOR_CHECK_PAUSE_FACTOR: Final = 20
+_AUTHOR_ERROR: Final = (
+    "the credential that wrote the schedule may no longer publish to its topic; "
+    "restore that right, or write the schedule again as an admin"
+)
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -53,11 +61,19 @@ class SchedulePublisher:
         self._tasks: Final[dict[str, asyncio.Task[None]]] = {}
         # The next occurrence of each schedule that is waiting for it.
         self._sleeping: Final[dict[str, int]] = {}
+        self._rights_changed: Final = asyncio.Event()
+        self._author_check: asyncio.Task[None] | None = None
         self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
 
     def start(self) -> None:
         """Run the loaded schedules, and follow later changes."""
         self._table.on_change = self._restart_task
+        if self._authenticator is not None:
+            self._authenticator.on_change(self._rights_changed.set)
+            check = jobs.on_event(
+                "broker.schedule-authors", self._rights_changed, self._mark_stopped
+            )
+            self._author_check = self._spawn("broker.schedule-authors", check)
         for name in self._table.by_name:
             self._restart_task(name)
 
@@ -65,6 +81,8 @@ class SchedulePublisher:
         """Stop publishing. The next leader of each slot continues."""
         self._table.on_change = lambda _: None
         self._sleeping.clear()
+        if self._author_check is not None:
+            self._author_check.cancel()
         for task in self._tasks.values():
             task.cancel()
 
@@ -79,6 +97,7 @@ class SchedulePublisher:
         if (task := self._tasks.pop(name, None)) is not None:
             task.cancel()
         if (schedule := self._table.by_name.get(name)) is not None:
+            self._rights_changed.set()
             self._tasks[name] = self._spawn("broker.schedule", self._run(schedule))
 
     async def _run(self, schedule: Schedule) -> None:
@@ -133,6 +152,24 @@ class SchedulePublisher:
         )
         schedule.error = None
 
+    async def _mark_stopped(self) -> None:
+        """Report a lost right at once, because a schedule's next occurrence may be weeks away."""
+        assert self._authenticator is not None
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        async for one in paced(tuple(self._table.by_name.values())):
+            if not (it := one.definition).author or one.progress.next_s is None:
+                continue
+            with suppress(Unavailable):
+                author = self._authenticator.current_rights(
+                    it.author, it.jwt_conditions, it.jwt_claims
+                )
+                if not rights.may_publish(author, it.config.topic):
+                    one.error = _AUTHOR_ERROR
+                elif one.error == _AUTHOR_ERROR:
+                    one.error = None
+        await asyncio.sleep(_AUTHOR_CHECK_PAUSE_FACTOR * (loop.time() - began_s))
+
     async def _check_author(self, definition: ScheduleDefinition) -> None:
         """Raise NotAllowed if the credential that wrote the schedule may no longer publish."""
         if self._authenticator is None or not definition.author:
@@ -141,10 +178,7 @@ class SchedulePublisher:
             definition.author, definition.jwt_conditions, definition.jwt_claims
         )
         if not rights.may_publish(author, definition.config.topic):
-            raise NotAllowed(
-                "the credential that wrote the schedule may no longer publish to its topic; "
-                "restore that right, or write the schedule again as an admin"
-            )
+            raise NotAllowed(_AUTHOR_ERROR)
         if not rights.may_auto_create(author, definition.config.topic):
             # This raises NotFound, where the publish would create the topic.
             await self._router.run(DescribeTopic(definition.config.topic))

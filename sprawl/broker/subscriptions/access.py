@@ -17,7 +17,7 @@ from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, Subscri
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict, NotAllowed
+from sprawl.errors import Conflict
 from sprawl.security import rights
 from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
@@ -41,6 +41,10 @@ def may_read_dead_letters(principal: Principal | None, name: str, topic: str) ->
     subscription no longer reads, which a listing must hide.
     """
     if principal is None or rights.may_read(principal, topic):
+        return True
+    if topic == name + DEAD_LETTER_SUFFIX and rights.may_read(
+        rights.ignoring_sources(principal), topic
+    ):
         return True
     return (
         topic == name + DEAD_LETTER_SUFFIX
@@ -152,8 +156,11 @@ def require_put(
     target = config.dead_letter
     if principal is None:
         return
-    if rules is not None and current is not None and current.dead_letter != target:
-        require_dead_letter_acls(rules, engine, delivery.table.by_name[name].creator, target)
+    if target == name + DEAD_LETTER_SUFFIX:
+        if current is None or current.dead_letter != target:
+            _require_earlier_sources(principal, engine, name)
+        # The broker writes to it, so the caller need not be able to publish to its sources.
+        principal = rights.ignoring_sources(principal)
     if rights.may_publish(principal, target):
         if not (rights.may_auto_create(principal, target) or engine.topic_get(target)):
             raise rights.forbidden(principal, "create the subscription's dead-letter topic")
@@ -167,24 +174,6 @@ def require_put(
         raise rights.forbidden(principal, action)
     if current is None or current.dead_letter != target:
         _require_unclaimed_dead_letter(principal, rules, engine, name)
-
-
-def require_dead_letter_acls(
-    rules: RuleAuthenticator, engine: Engine, creator: str, topic: str
-) -> None:
-    """Raise NotAllowed if the ACLs of a subscription's creator forbid its dead-letter topic.
-
-    A subscription outlives a deleted creator. Raises Unavailable while the users are not current.
-    """
-    if not creator:
-        return
-    principal = rules.current_rights(creator)
-    if rights.acls_deny(principal, ResourceType.TOPIC, topic, Operation.WRITE):
-        raise NotAllowed("the subscription's creator needs Write on the dead-letter topic")
-    if rights.acls_deny(principal, ResourceType.TOPIC, topic, Operation.CREATE) and not (
-        rights.may_auto_create(principal, topic) or engine.topic_id_and_partitions(topic)
-    ):
-        raise NotAllowed("the subscription's creator needs Create on the missing dead-letter topic")
 
 
 def visible_config(
@@ -242,6 +231,20 @@ def _require_unreserved_name(
     else:
         return
     raise rights.forbidden(principal, f"create or add topics to subscription {name!r}: {reason}")
+
+
+def _require_earlier_sources(principal: Principal, engine: Engine, name: str) -> None:
+    """Raise NotAllowed if the default dead-letter topic has another application's letters."""
+    target = name + DEAD_LETTER_SUFFIX
+    if rights.is_granted_name(principal, name) or rights.may_read(principal, target):
+        return
+    sources = set(engine.stored_dead_letter_sources(target)) - {target}
+    if not all(rights.may_read(principal, one) for one in sources):
+        action = (
+            f"send dead letters to {target!r}, which has those of topics that it may not read; "
+            "choose another subscription name"
+        )
+        raise rights.forbidden(principal, action)
 
 
 def _require_unclaimed_dead_letter(

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from sprawl._native import slot_of
+from sprawl._native import slot_of, topic_id_text
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import PutMode, PutTopic
@@ -35,8 +35,10 @@ from sprawl.errors import (
     SprawlError,
     Unavailable,
 )
+from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX, PUBLISH_TIMEOUT_S
 
+_DELETED_BY_ADMIN: Final = "$deleted_by_admin"
 _REMOVAL_WAIT_S: Final = 10
 _REMOVAL_POLL_S: Final = 0.1
 _METADATA_POLL_S: Final = 0.01
@@ -118,17 +120,26 @@ class TopicAdmin:
             raise NotFound(_id_mismatch_message(name, topic_id), code="topic_not_found")
         return current_id
 
-    async def delete(self, name: str, topic_id: str | None = None) -> str:
+    async def delete(
+        self, name: str, topic_id: str | None = None, *, needs_admin_to_restore: bool = False
+    ) -> str:
         """Delete a topic and return its id. It keeps its messages until the grace period ends.
 
         Raises NotFound if it does not exist or, given ``topic_id``, has another id. Raises
         InvalidRequest if it is private.
         """
         current_id = self.check_delete(name, topic_id)
+        if self._engine.supports(Feature.DATA_RIGHTS) and needs_admin_to_restore:
+            self._engine.topic_put(name, {"tagged": {_DELETED_BY_ADMIN: True}})
         if not self._engine.topic_delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
         await self._wait_propagated()
         return current_id
+
+    def needs_admin_to_restore(self, name: str, topic_id: str | None) -> bool:
+        """Return True if an admin deleted ``topic_id`` or, without one, any topic called ``name``."""
+        ids = self._engine.deleted_topics_with(name, _DELETED_BY_ADMIN)
+        return any(topic_id in (None, topic_id_text(one)) for one in ids)
 
     async def undelete(self, name: str, topic_id: str | None, *, rename: bool) -> TopicInfo:
         """Restore the topic ``topic_id``, or the last one deleted under ``name``, and return it.
@@ -138,7 +149,10 @@ class TopicAdmin:
         """
         planned = self._engine.topic_plan_undelete(check_topic_name(name), topic_id, rename=rename)
         async with self.quotas.reserve_partitions(*planned):
+            was_deleted_by_admin = self.needs_admin_to_restore(name, topic_id)
             restored = self._engine.topic_undelete(name, topic_id, rename=rename)
+            if was_deleted_by_admin:
+                self._engine.topic_put(restored, {"tagged": {_DELETED_BY_ADMIN: None}})
             topic = find_topic(self._engine, restored)
             await self._wait_propagated()
         return topic

@@ -5,8 +5,9 @@ has no effect: replication is per slot, and always uses the maximum allowed coun
 enough nodes.
 """
 
-from collections.abc import Mapping
-from typing import Literal
+from collections.abc import Mapping, Sequence
+from itertools import takewhile
+from typing import Final, Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topics.names import check_topic_name
@@ -16,6 +17,11 @@ from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, Unavailable
 from sprawl.features import require_feature
+
+DEAD_LETTER_SOURCES: Final = "$dead_letter_sources"
+"""A member that only the broker sets. Its list is added to the topic's stored sources."""
+# Leaves room for the other tagged settings.
+_SOURCES_CHARS_MAX: Final = 6_000
 
 
 def put_topic(
@@ -35,7 +41,7 @@ def put_topic(
             location="/durability",
             retry_after_s=1,
         )
-    return engine.topic_put(name, _engine_config(engine, config))
+    return engine.topic_put(name, _engine_config(engine, name, config))
 
 
 def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) -> None:
@@ -79,12 +85,15 @@ def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, objec
         )
 
 
-def _engine_config(engine: Engine, config: Mapping[str, object]) -> dict[str, object]:
+def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> dict[str, object]:
     """Convert a request to the argument of ``Engine.topic_put``. Raises NotAvailable.
 
     The engine takes the tagged settings in a separate member, where None restores the default.
     """
-    tagged = {}
+    tagged: dict[str, object] = {}
+    if isinstance(added := config.get(DEAD_LETTER_SOURCES), list):
+        stored = engine.stored_dead_letter_sources(name)
+        tagged[DEAD_LETTER_SOURCES] = _join_sources([*stored, *added])
     for setting in TOPIC_SETTINGS:
         if setting.tagged is not None and setting.is_in(config):
             value = setting.read(config, setting.default)
@@ -96,6 +105,15 @@ def _engine_config(engine: Engine, config: Mapping[str, object]) -> dict[str, ob
         # The engine uses 0 for unlimited.
         converted["retention"] = {name: 0 if v is None else v for name, v in retention.items()}
     return converted
+
+
+def _join_sources(sources: Sequence[str]) -> str:
+    """Return the stored form of sources, or of one pattern that covers them if they are too many."""
+    if len(text := ",".join(sorted(set(sources)))) <= _SOURCES_CHARS_MAX:
+        return text
+    columns = zip(*(one.split(".")[:-1] for one in sources), strict=False)
+    shared = takewhile(lambda tokens: len(set(tokens)) == 1, columns)
+    return ".".join([*(tokens[0] for tokens in shared), ">"])
 
 
 def requests_compaction(config: Mapping[str, object]) -> bool:

@@ -59,7 +59,8 @@ class UserDirectory:
             advice = (
                 "remove it from that file on every node, and then retry"
                 if name in self.records
-                else "edit that file on every node, or move the user with sprawlctl token import"
+                else "change it with the --file option of sprawlctl token rotate or revoke, "
+                "and copy the file to every node"
             )
             detail = f"user {name!r} is defined in the auth file; {advice}"
             raise Conflict(detail, code="user_conflict")

@@ -7,6 +7,7 @@ from typing import Final
 
 from sprawl._native import TopicTrie
 from sprawl.delivery.registry import trie_entries
+from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
@@ -61,6 +62,8 @@ class SubscriptionTable:
         """Starts to load this node's shard of the subscription with the given id."""
         self.on_owned: Callable[[LiveSubscription], None] = lambda _: None
         """Called when this node becomes the owner of a subscription, or replaces it."""
+        self.on_change: Callable[[str, SubscriptionConfig, bool], None] = lambda *_: None
+        """Takes the name and config of an owned subscription, and whether it was added or removed."""
         self.retention_holds_count = 0
         """The number of loaded subscriptions that hold retention."""
         self.is_draining = False
@@ -140,6 +143,7 @@ class SubscriptionTable:
         if live.config.max_rate:
             live.rate_limiter = RateLimiter(live.config.max_rate, live.wake)
         self.connect_shards(live)
+        self.on_change(live.name, live.config, True)
         self.on_owned(live)
 
     def connect_shards(self, live: LiveSubscription) -> None:
@@ -160,6 +164,7 @@ class SubscriptionTable:
         del self._by_id[live.number]
         if self.is_owner(live):
             del self.by_name[live.name]
+            self.on_change(live.name, live.config, False)
             del self.names[bisect_left(self.names, live.name)]
             self.shares.add(owner_of(live.creator, live.config.topics[0]), -1)
             self.ids_by_topic.remove(trie_entries(live.number, live.config))

@@ -6,7 +6,7 @@ reaches other nodes in the record that opens a forwarding stream, which a client
 
 import asyncio
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import partial
 from math import ceil
 from typing import Final
 from urllib.parse import unquote
@@ -16,17 +16,18 @@ import msgspec
 from sprawl._hot.protocol import Protocol
 from sprawl._native import Connection, Grant, QuotaUsage, Request
 from sprawl.clock import SECOND_NS
+from sprawl.edge.access import open_requests
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.transport.loopback import NO_CLIENT
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import WebSocket
-from sprawl.errors import NotAllowed, RateLimited, SprawlError
+from sprawl.errors import NotAllowed, RateLimited, SprawlError, Unavailable
 from sprawl.limits import REVOCATION_GRACE_S
 from sprawl.security import audit
-from sprawl.security.acls import AclSet
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.logins import Attempt, Credential, users_unavailable
-from sprawl.security.principal import Authenticator, Principal
-from sprawl.security.rights import ANONYMOUS, NODE, forbidden
+from sprawl.security.principal import Principal
+from sprawl.security.rights import ANONYMOUS, NODE, dead_letter_hint, forbidden
 from sprawl.security.sessions import Sessions, grant_for
 from sprawl.security.subjects import CertificateNames
 
@@ -36,16 +37,24 @@ _REVOKED_MESSAGE: Final = "the credential was revoked, changed or has expired"
 _MISSING_CREDENTIAL_MESSAGE: Final = (
     "this node requires a credential; send the header Authorization: Bearer TOKEN"
 )
-# A cached principal keeps its compiled ACLs.
-_decode_principal: Final = lru_cache(maxsize=256)(msgspec.json.Decoder(Principal).decode)
+_DEAD_LETTER_CHECK_PAUSE_FACTOR: Final = 50
+_decode_principal: Final = msgspec.json.Decoder(Principal).decode
 
 
 class GuardFactory:
     """Creates the guards of a node's connections. ``authenticator`` is None if authentication is off."""
 
     def __init__(
-        self, authenticator: Authenticator | None, node_id: str, now_ns: Callable[[], int]
+        self,
+        authenticator: RuleAuthenticator | None,
+        node_id: str,
+        now_ns: Callable[[], int],
+        for_peer: Callable[[Principal], Principal],
     ) -> None:
+        self._forwarding: Final = None if authenticator is None else authenticator.forwarding
+        self.for_peer: Final = for_peer
+        self._dead_letter_check: asyncio.TimerHandle | None = None
+        self._next_dead_letter_check_s = 0.0
         self.sessions: Final = None if authenticator is None else Sessions(authenticator)
         self.loop: Final = asyncio.get_running_loop()
         self.now_ns: Final = now_ns
@@ -62,10 +71,40 @@ class GuardFactory:
             return None
         guard = ConnectionGuard(self, protocol, native, transport.get_extra_info("client_name"))
         if identity:
-            guard.trust(_decode_principal(identity))
+            principal = _decode_principal(identity)
+            try:
+                guard.trust(self._from_peer(principal))
+            except Unavailable as error:
+                guard.error = error
+                native.reject_login(True)
         elif protocol.is_forwarded and protocol.peer == NO_CLIENT:
             guard.trust(NODE)
         return guard
+
+    def check_dead_letter_requests(self) -> None:
+        """End the requests in progress that a topic's new sources forbid.
+
+        The check runs at once, unless checks would take more than 2% of the time.
+        """
+        if self._dead_letter_check is None:
+            at_s = max(self._next_dead_letter_check_s, self.loop.time())
+            self._dead_letter_check = self.loop.call_at(at_s, self._end_dead_letter_requests)
+
+    def _end_dead_letter_requests(self) -> None:
+        assert self.sessions is not None
+        self._dead_letter_check, began_s = None, self.loop.time()
+        for one in tuple(self.sessions.connections):
+            if isinstance(one, ConnectionGuard) and not one.principal.admin:
+                one.end_forbidden_dead_letter_request()
+        now_s = self.loop.time()
+        self._next_dead_letter_check_s = now_s + _DEAD_LETTER_CHECK_PAUSE_FACTOR * (now_s - began_s)
+
+    def _from_peer(self, principal: Principal) -> Principal:
+        if self._forwarding is not None:
+            return self._forwarding.from_peer(principal)
+        if principal.shared_acls_digest:
+            raise users_unavailable()
+        return principal
 
     def encode_error(self, error: SprawlError, request: Request | None) -> bytes:
         """Build an error response. Without a ``request``, it announces that the connection closes."""
@@ -105,7 +144,7 @@ class ConnectionGuard:
     @property
     def identity(self) -> str:
         """The principal, encoded for a forwarding stream."""
-        return msgspec.json.encode(self.principal).decode()
+        return msgspec.json.encode(self._guard_factory.for_peer(self.principal)).decode()
 
     def trust(self, principal: Principal) -> None:
         """Use a principal that a cluster member vouches for, for all requests."""
@@ -158,16 +197,31 @@ class ConnectionGuard:
             )
 
     def update(self, principal: Principal, grant: Grant) -> bool:
-        """Apply changed rights, unless an ACL may forbid the request that is in progress."""
-        before = self.principal.acls or (AclSet(),) * len(principal.acls)
-        if not principal.admin and not (
-            len(before) == len(principal.acls) and all(map(AclSet.includes, principal.acls, before))
-        ):
-            return False
+        """Apply changed rights, unless they may forbid a request that is in progress."""
+        if not open_requests.has_lost_nothing(self.principal, principal):
+            requests, has_others = self._native.open_requests()
+            may_continue = partial(open_requests.may_continue, self.principal, principal)
+            if has_others or not all(map(may_continue, requests)):
+                return False
         self.principal = principal
         self._native.replace_grant(grant)
         self._protocol.is_metered = principal.quotas.limits_bandwidth
         return True
+
+    def end_forbidden_dead_letter_request(self) -> None:
+        """End a read or stream of a dead-letter topic that the caller may no longer use."""
+        sessions, (requests, _) = self._guard_factory.sessions, self._native.open_requests()
+        concerned = [
+            one for one in requests if open_requests.uses_dead_letters(self.principal, one)
+        ]
+        if not concerned or sessions is None or self not in sessions.connections:
+            return
+        # The rights of a ticket depend on those of its issuer.
+        current = sessions.current_principal(self)
+        if current is None or not all(open_requests.is_allowed(current, one) for one in concerned):
+            self.close()
+            self._native.require_login()
+            self._end_request()
 
     def revoke(self) -> None:
         """Authenticate the next request again, and end the current one unless it completes soon."""
@@ -225,15 +279,15 @@ class ConnectionGuard:
             self._is_resuming = False
 
     def _denial_error(self, reason: str, topic: str, wait_ns: int) -> SprawlError:
-        principal = self.principal
+        principal, named = self.principal, f"{topic[:256]!r}{dead_letter_hint(topic)}"
         if reason == "credential":
             return self.error or NotAllowed(_REVOKED_MESSAGE, code="unauthenticated")
         if reason == "publish":
-            return forbidden(principal, f"publish to {topic[:256]!r}" if topic else "publish")
+            return forbidden(principal, f"publish to {named}" if topic else "publish")
         if reason == "import":
             return forbidden(principal, f"import into {topic[:256]!r} without the manage right")
         if reason == "read":
-            return forbidden(principal, f"read {topic[:256]!r}")
+            return forbidden(principal, f"read {named}")
         quota = f"{principal.quotas.requests_per_s} requests"
         if reason == "publish_rate":
             quota = f"{principal.quotas.publish_bytes_per_s} published bytes"

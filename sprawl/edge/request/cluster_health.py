@@ -3,7 +3,13 @@
 import time
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.cluster.diagnosis import Diagnosis, diagnose, expiry_problem, unmeasurable_quota_problem
+from sprawl.cluster.diagnosis import (
+    Diagnosis,
+    diagnose,
+    expiry_problem,
+    password_problem,
+    unmeasurable_quota_problem,
+)
 from sprawl.cluster.load import Reports
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.security import rights
@@ -22,6 +28,10 @@ def health_fields(broker: LocalBroker, principal: Principal | None) -> dict[str,
     if broker.authenticator and (users := broker.authenticator.topic_quotas.unmeasurable_users):
         shown = next(iter(users)) if rights.is_admin(principal) else None
         found.problems.append(unmeasurable_quota_problem(len(users), shown))
+    if (rules := broker.authenticator) is not None and (names := rules.users_with_older_secrets):
+        shown = min(names) if rights.is_admin(principal) else None
+        older = rules.users[min(names)].older_secrets
+        found.problems.append(password_problem(len(names), shown, older))
     return {"problems": [one._asdict() for one in found.problems], "slots": found.slots._asdict()}
 
 
@@ -38,6 +48,9 @@ def health_gauges(broker: LocalBroker) -> dict[str, int]:
         "leaderless_slots": found.slots.leaderless,
         "auth_files_differ": int(any(one.code == "auth_files_differ" for one in found.problems)),
         "expiring_credentials": _expiring_users(broker).users_count,
+        "failing_schedules": sum(
+            bool(one.error) for one in broker.delivery.schedules.by_name.values()
+        ),
         "users_unavailable": int(rules is not None and not rules.has_current_users),
     }
 

@@ -3,7 +3,6 @@
 import asyncio
 import dataclasses
 import math
-import re
 import time
 from typing import Any, Final, NamedTuple
 
@@ -13,8 +12,8 @@ from sprawl.edge.schemas.users import NewUser, Rotation, UserFields
 from sprawl.errors import InvalidRequest
 from sprawl.security.acls import ALL_USERS
 from sprawl.security.principal import Principal
+from sprawl.security.redaction import TOKEN, TOKEN_PREFIX
 from sprawl.security.rules import (
-    TOKEN_PREFIX,
     check_patterns,
     generate_token,
     hash_token,
@@ -24,8 +23,6 @@ from sprawl.security.scram import Verifier, derive_verifiers
 from sprawl.security.topic_quotas import check_measurable
 from sprawl.security.users import CERTIFICATE_PREFIX, PreviousSecret, UserRecord
 
-# Tokens are stored with a fast hash, which would not protect a short one.
-_TOKEN: Final = re.compile(rf"{TOKEN_PREFIX}[A-Za-z0-9_-]{{43,}}")
 _TOPIC_QUOTAS: Final = ("partitions", "stored_bytes")
 
 
@@ -56,7 +53,7 @@ async def new_secret(request: NewUser | Rotation, current: UserRecord) -> Secret
         )
     if token is UNSET:
         token = generate_token()
-    elif not _TOKEN.fullmatch(token):
+    elif not TOKEN.fullmatch(token):
         raise _invalid("token", f"a token is {TOKEN_PREFIX} and 32 random bytes in base64url")
     if not (current.verifiers if request.scram is UNSET else request.scram):
         return Secret(token, hash_token(token))
@@ -75,7 +72,12 @@ def with_secret(record: UserRecord, secret: Secret, overlap_s: int = 0) -> UserR
         end_s = min(math.ceil(time.time()) + overlap_s, record.expires_at_s or math.inf)
         previous = PreviousSecret(record.sha256, record.verifiers, end_s)
     return structs.replace(
-        record, sha256=secret.sha256, verifiers=secret.verifiers, previous=previous
+        record,
+        sha256=secret.sha256,
+        verifiers=secret.verifiers,
+        previous=previous,
+        older_secrets=(),
+        password_set_at_s=0,
     )
 
 

@@ -111,9 +111,20 @@ class UserPage(TypedDict):
 
 
 class UserPropagation(WithEffects):
-    """The members that have not confirmed a change. Each applies it within its `-userCacheTtl`."""
+    """The members that have not confirmed a change. Each applies it within its `-userCacheTtl`.
+
+    A member with a different auth file ignores the change for as long as that file has the user.
+    """
 
     unconfirmed_nodes: list[str]
+    different_auth_file_nodes: list[str]
+
+
+class RevokedUser(UserPropagation):
+    """A revocation. The previous token of a rotation is revoked without its user."""
+
+    user: str
+    revoked: Literal["user", "previous_token"]
 
 
 class ChangedUser(UserSummary, UserPropagation):

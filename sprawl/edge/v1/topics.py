@@ -129,6 +129,10 @@ async def undelete(call: Call) -> Response:
     name = call.path["topic"]
     if rename and call.engine.topic_get(name) is not None:
         rights.require_manage(call.principal, f"{name}~restored-ID")
+    if not rights.is_admin(call.principal) and call.broker.topics.needs_admin_to_restore(
+        name, topic_id
+    ):
+        raise rights.forbidden(call.principal, f"restore {name[:256]!r}, which an admin deleted")
     found = await call.broker.topics.undelete(name, topic_id, rename=rename)
     return json_response(await _current_details(call, found))
 

@@ -9,7 +9,7 @@ from msgspec import UNSET, structs, to_builtins
 from starlette.responses import Response
 
 from sprawl.broker.effects.model import Effects
-from sprawl.broker.effects.users import preview_user_change
+from sprawl.broker.effects.users import created_subscriptions, preview_user_change
 from sprawl.broker.pacing import paced
 from sprawl.broker.users.directory import UserDirectory, UserUpdate
 from sprawl.clock import SECOND_NS
@@ -25,9 +25,12 @@ from sprawl.limits import CREDENTIAL_EXPIRY_WARN_S, TOPICS_PAGE_MAX
 from sprawl.security import audit
 from sprawl.security.acls import ALL_USERS
 from sprawl.security.claims import JWT_PREFIX
-from sprawl.security.rules import parse_rules, token_id
+from sprawl.security.redaction import TOKEN
+from sprawl.security.rights import owns_subscription
+from sprawl.security.rules import hash_token, parse_rules, token_id
 from sprawl.security.users import (
     CERTIFICATE_PREFIX,
+    TOKEN_HASH_PREFIX,
     Edit,
     Rights,
     UserRecord,
@@ -57,7 +60,7 @@ async def get(call: Call) -> Response:
     """Return a user with its ACL bindings."""
     users = _directory(call)
     await users.refresh()
-    record = _require_existing(_find(users, call.path["user"]))
+    record = _require_existing(_find(users, await _named_user(call)))
     acls = [one.describe() async for one in paced(record.acls)]
     return json_response(_summary(users, record) | _usage(call, record) | {"acls": acls})
 
@@ -83,24 +86,34 @@ async def create(call: Call) -> Response:
 
     users.check_name(request.name)
     update = await users.write([request.name], apply)
-    return _not_cached(json_response(_changed_user(users, request.name, update, secret.token), 201))
+    return _not_cached(json_response(_changed_user(call, request.name, update, secret.token), 201))
 
 
 async def edit(call: Call) -> Response:
     """Change a user's rights, quotas or expiry."""
-    request, users, name = decode(call.body, UserPatch), _directory(call), call.path["user"]
+    request, users, name = decode(call.body, UserPatch), _directory(call), await _named_user(call)
+    kept: list[str] = []
+    if request.mode == "add" and request.subscriptions:
+        # An empty list allows all names, so its first entry must not exclude those in use.
+        await users.refresh()
+        kept = await created_subscriptions(call.broker.delivery, _find(users, name).principal())
 
     def apply(old: UserRecord) -> UserRecord:
-        return with_fields(
+        new = with_fields(
             old if name == ALL_USERS else _require_existing(old), request, request.mode
         )
+        limited = new.principal()
+        lost = [one for one in kept if not owns_subscription(limited, one)]
+        if old.rights.subscriptions or not lost:
+            return new
+        return with_fields(new, UserFields(subscriptions=lost), "add")
 
     return await _change(call, users, name, apply)
 
 
 async def rotate(call: Call) -> Response:
     """Replace a user's secret."""
-    request, users, name = decode(call.body, Rotation), _directory(call), call.path["user"]
+    request, users, name = decode(call.body, Rotation), _directory(call), await _named_user(call)
     seen, secret = await _prepare_secret(users, name, request)
 
     def apply(old: UserRecord) -> UserRecord:
@@ -115,12 +128,19 @@ async def rotate(call: Call) -> Response:
 
 
 async def revoke(call: Call) -> Response:
-    """Delete a user."""
-    users, name = _directory(call), call.path["user"]
-    update, effects = await _apply(
-        call, users, name, lambda old: UserRecord(_require_existing(old).name)
-    )
-    return effects_response(call, effects, {"unconfirmed_nodes": update.unconfirmed_nodes})
+    """Delete a user. If the path has its previous token, only that is ended."""
+    users, name, sha256 = _directory(call), await _named_user(call), _given_hash(call.path["user"])
+
+    def apply(old: UserRecord) -> UserRecord:
+        previous = _require_existing(old).previous
+        if previous is not None and previous.sha256 == sha256:
+            return structs.replace(old, previous=None)
+        return UserRecord(name)
+
+    update, effects = await _apply(call, users, name, apply)
+    is_kept = update.after[name].has_credential
+    body = {"user": name, "revoked": "previous_token" if is_kept else "user"}
+    return effects_response(call, effects, body | _propagation(call, update))
 
 
 async def import_rules(call: Call) -> Response:
@@ -167,7 +187,7 @@ async def import_rules(call: Call) -> Response:
         if result == "imported":
             rights = audit.body_fields({"name": name, **to_builtins(records[name].rights)})
             audit.record("import_user", "ok", fields | {"request_id": call.request_id} | rights)
-    return json_response({"users": rows, "unconfirmed_nodes": update.unconfirmed_nodes})
+    return json_response({"users": rows} | _propagation(call, update))
 
 
 def _directory(call: Call) -> UserDirectory:
@@ -177,6 +197,35 @@ def _directory(call: Call) -> UserDirectory:
             "and start the nodes with -authFile PATH"
         )
     return call.broker.users
+
+
+def _given_hash(text: str) -> str | None:
+    """Return the hash of a token, if the text is a token or such a hash instead of a name."""
+    if TOKEN.fullmatch(text):
+        return hash_token(text)
+    return text.removeprefix(TOKEN_HASH_PREFIX) if text.startswith(TOKEN_HASH_PREFIX) else None
+
+
+async def _named_user(call: Call) -> str:
+    """Return the user in the path, which may have the token of a user instead of its name."""
+    users, text = _directory(call), call.path["user"]
+    if (sha256 := _given_hash(text)) is None:
+        return text
+    await users.refresh()
+    if text in users.records:
+        return text
+    if (name := users.authenticator.find_token_owner(sha256)) is None:
+        raise NotFound("no user has this token", code="user_not_found")
+    return name
+
+
+def _propagation(call: Call, update: UserUpdate) -> dict[str, object]:
+    """Return the members that may not apply a change. A line in an auth file overrides it."""
+    peers, digest = call.broker.peers, _directory(call).authenticator.digest
+    loads = {} if peers is None else peers.reports().loads
+    others = loads.keys() - {call.view.node_id}
+    differing = sorted(name for name in others if loads[name].rules_digest != digest)
+    return {"unconfirmed_nodes": update.unconfirmed_nodes, "different_auth_file_nodes": differing}
 
 
 def _find(users: UserDirectory, name: str) -> UserRecord:
@@ -221,13 +270,11 @@ async def _change(
     update, effects = await _apply(call, users, name, apply)
     if is_dry_run(call):
         update, token = update._replace(after=update.before), ""
-    return _not_cached(effects_response(call, effects, _changed_user(users, name, update, token)))
+    return _not_cached(effects_response(call, effects, _changed_user(call, name, update, token)))
 
 
-def _changed_user(
-    users: UserDirectory, name: str, update: UserUpdate, token: str
-) -> dict[str, object]:
-    body = _summary(users, update.after[name]) | {"unconfirmed_nodes": update.unconfirmed_nodes}
+def _changed_user(call: Call, name: str, update: UserUpdate, token: str) -> dict[str, object]:
+    body = _summary(_directory(call), update.after[name]) | _propagation(call, update)
     return body | ({"token": token} if token else {})
 
 

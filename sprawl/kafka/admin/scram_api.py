@@ -10,6 +10,8 @@ from kio.schema.describe_user_scram_credentials.v0.response import (
 from msgspec.structs import replace
 
 from sprawl.broker.pacing import paced
+from sprawl.clock import SECOND_NS
+from sprawl.features import Feature
 from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.user_changes import change_users
@@ -20,7 +22,7 @@ from sprawl.kafka.rejection import Rejected, error_fields
 from sprawl.security import rights
 from sprawl.security.acls import ALL_USERS, Operation
 from sprawl.security.scram import Verifier
-from sprawl.security.users import CERTIFICATE_PREFIX, UserRecord
+from sprawl.security.users import CERTIFICATE_PREFIX, UserRecord, older_secrets
 
 _MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _MECHANISM_IDS: Final = {name: number for number, name in _MECHANISMS.items()}
@@ -122,4 +124,14 @@ def _apply_changes(call: Call, record: UserRecord, changes: _Changes) -> UserRec
     if any(new is None and mechanism not in current for mechanism, new in changes.items()):
         raise Rejected(ErrorCode.resource_not_found, _NO_CREDENTIAL)
     verifiers = tuple(one for _, one in sorted((current | changes).items()) if one is not None)
-    return replace(record, verifiers=verifiers, previous=None)
+    now_s = call.node.view.now_ns() // SECOND_NS
+    changed = [mechanism for mechanism, new in changes.items() if new is not None]
+    older = tuple(one for one in older_secrets(record, changed, now_s) if one not in changes)
+    is_tracked = bool(verifiers) and call.node.view.cluster.supports(Feature.DATA_RIGHTS)
+    return replace(
+        record,
+        verifiers=verifiers,
+        previous=None,
+        older_secrets=older if is_tracked else (),
+        password_set_at_s=now_s if is_tracked else 0,
+    )

@@ -74,7 +74,10 @@ from tests.accounting.operations.retention import (
     remove_acknowledged,
 )
 from tests.accounting.operations.rights import (
+    deny_unrelated_topic,
     exceed_quota,
+    read_foreign_dead_letters,
+    revoke_by_token,
     revoke_right,
     rotate_token,
     use_foreign_names,

@@ -1,9 +1,13 @@
 """Change the rights, token and quotas of a user, and send requests that it has no right to."""
 
+from dataclasses import replace
+
 from sprawl.security.rules import generate_token
 from tests.accounting.context import Context, NotApplicable
+from tests.accounting.kafka_client import KafkaClient
 from tests.accounting.model import Violation
 from tests.accounting.operations.registry import Needs, Uses, operation
+from tests.support.kafka import acls
 
 Request = tuple[str, str, object]
 
@@ -66,6 +70,59 @@ def use_foreign_names(context: Context) -> None:
     requests = _requests_to(context.choose(context.neighbors))
     chosen = context.choose_some([one for rows in requests.values() for one in rows])
     _expect_status(context, chosen, 403, "isolation")
+
+
+@operation(1, Uses.USER | Uses.NODES | Uses.ALONE, Needs.AUTHENTICATION, in_rollback_test=False)
+def read_foreign_dead_letters(context: Context) -> None:
+    """Grant a prefix that matches another user's dead-letter topics. They must stay closed."""
+    _require_token(context)
+    owner = context.choose(context.neighbors)
+    subscription = context.choose(
+        [one for one in owner.model.subscriptions if "dead_letter" not in one.config]
+    )
+    granted = {right: [owner.user.qualify("*", "-")] for right in ("publish", "read", "manage")}
+    change_user(context, "PATCH", context.user.path, granted | {"mode": "add"})
+    topic = f"/v1/topics/{subscription.name}.dead"
+    requests: list[Request] = [
+        ("GET", f"{topic}/messages", None),
+        ("POST", f"{topic}/messages", "forged"),
+        ("POST", f"{topic}:purge", {}),
+    ]
+    _expect_status(context, requests, 403, "isolation")
+    restored = {right: context.user.rights[right] for right in granted}
+    change_user(context, "PATCH", context.user.path, restored)
+
+
+@operation(1, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
+def deny_unrelated_topic(context: Context) -> None:
+    """Add denials for ``User:*`` that concern nobody, and remove them. The user can still read."""
+    _require_token(context)
+    topic, name = context.choose(context.model.live_topics), f"unused.{context.step_id}"
+    # A large set of bindings is forwarded differently.
+    count = context.choose([1, 40])
+    admin = KafkaClient(replace(context, user=replace(context.user, token=None)))
+    creations = [acls.creation("*", f"deny all topic {name}")]
+    creations += [acls.creation("*", f"deny read topic {name}.{at}") for at in range(1, count)]
+    admin.change_acls(acls.CREATE_ACLS, {"creations": creations})
+    context.client.call("GET", f"/v1/topics/{topic.name}/messages?from=latest")
+    names = [one["resource_name"] for one in creations]
+    filters = [acls.ANY_ACL | {"resource_name_filter": one} for one in names]
+    admin.change_acls(acls.DELETE_ACLS, {"filters": filters})
+
+
+@operation(0.5, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
+def revoke_by_token(context: Context) -> None:
+    """Revoke the user by its token, and create it again. It keeps its subscriptions."""
+    _require_token(context)
+    user, old_client, token = context.user, context.client, generate_token()
+    response = context.admin.request("DELETE", f"/v1/users/{user.token}")
+    if response.is_error and not (response.status_code == 404 and context.admin.was_retried):
+        raise Violation(f"the revocation failed: {response.text}")
+    body = {"name": user.name, "token": token, "quotas": user.quotas, **user.rights}
+    change_user(context, "POST", "/v1/users", body)
+    user.token = token
+    if (response := old_client.request("GET", "/v1/whoami")).status_code != 401:
+        raise Violation(f"the revoked token got {response.text}")
 
 
 def _require_token(context: Context) -> None:

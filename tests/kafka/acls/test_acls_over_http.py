@@ -11,7 +11,6 @@ from websockets.sync.client import connect
 
 from sprawl.client.sync import Client
 from tests.support.api.imports import IMPORT, SOURCE, import_body, record
-from tests.support.kafka.acls import delete_acls
 from tests.support.polling import until
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
@@ -150,22 +149,16 @@ def test_group_diagnosis_shows_the_time_of_a_loss_only_with_describe_configs(sec
 
 
 @pytest.mark.long
-def test_dead_letters_wait_while_the_creator_lacks_write(secured):
+def test_dead_letters_are_stored_after_the_creator_loses_write(secured):
     user = secured.user("allow all topic @*", "allow read group @")
     path, topic, count = f"/v1/subscriptions/{user.name}", f"/v1/topics/{user.name}", 8
     secured.call("PUT", topic, partitions=count)
     assert user.request("PUT", path, topics=[user.name]).status_code == 201
-    edit = secured.admin.request(secured.nodes[0], "PATCH", path, {"dead_letter": "private"})
-    assert "creator needs Write" in edit.text
     user.grant("deny write topic @.dead")
     for partition in range(count):
         secured.call("POST", f"{topic}/messages?partition={partition}", a=1)
         (message,) = user.request("POST", f"{path}:pull", wait_s=30).json()["messages"]
         assert user.request("POST", f"{path}:term", ack_ids=[message["ack_id"]]).is_success
-    until(lambda: "creator Write" in user.request("GET", path).text)
-    assert user.status("GET", f"{topic}.dead") == 404
-    with secured.kafka() as wire:
-        delete_acls(wire, resource_name_filter=f"{user.name}.dead")
     until(lambda: user.request("GET", f"{topic}.dead").json().get("messages") == count)
 
 

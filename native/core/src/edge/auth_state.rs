@@ -1,5 +1,6 @@
 //! The authentication state of one connection.
 
+use super::open_requests::OpenRequests;
 use super::request::slow_path::Request;
 use crate::access::{Denial, Grant, LastPublish};
 use std::sync::Arc;
@@ -60,6 +61,7 @@ pub(super) struct Session {
     /// otherwise exempt that response from the read quota.
     pub(super) read_grant: Option<Arc<Grant>>,
     pub(super) last_publish: LastPublish,
+    pub(super) open_requests: OpenRequests,
     /// Whether the grant was replaced. The next request is then authenticated again, which closes the
     /// forwarding streams that carry the previous rights.
     is_replaced: bool,

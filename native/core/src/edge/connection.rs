@@ -302,6 +302,12 @@ impl Connection {
         }
     }
 
+    /// Returns the requests that may still be in progress, if access checks are enabled.
+    #[must_use]
+    pub fn open_requests(&self) -> Option<&super::open_requests::OpenRequests> {
+        self.session.as_ref().map(|session| &session.open_requests)
+    }
+
     /// Charges input that was just processed to the publish quota, if it belongs to a chunked publish
     /// or a WebSocket. Returns how long to stop reading.
     pub fn charge_upload(&mut self, bytes: u64, now_ns: i64) -> i64 {

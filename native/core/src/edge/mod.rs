@@ -29,6 +29,7 @@ pub mod cors;
 mod fair_budget;
 mod handlers;
 pub mod kafka;
+pub mod open_requests;
 mod proxy;
 pub mod rate_limits;
 pub mod read;

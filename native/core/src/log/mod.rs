@@ -29,6 +29,7 @@ mod activity;
 mod append;
 mod clock;
 mod commit;
+mod dead_letter_sources;
 mod dedup;
 mod disk;
 mod import;
@@ -56,6 +57,7 @@ pub use append::{BatchReceipt, Receipt};
 pub use clock::downtime::Downtime;
 pub use clock::LogClock;
 pub(crate) use clock::{seconds, whole_second};
+pub use dead_letter_sources::{has_dead_letter_suffix, DeadLetterSources};
 pub use dedup::checks::KeyChecks;
 pub use dedup::indexed::IndexedKeys;
 pub use dedup::job_ids::{JobIds, JobIdsCheckpoint};
@@ -149,6 +151,10 @@ pub struct Log {
     pub routes: RouteCache,
     /// The settings of the topics that this node creates.
     pub topic_defaults: TopicDefaults,
+    /// The topics whose rights protect each dead-letter topic.
+    pub dead_letters: DeadLetterSources,
+    /// The topics that publishes have created, if the driver collects them for the audit log.
+    pub auto_created: Option<Vec<String>>,
     /// The batches that are being built in this tick.
     pending: Vec<OpenBatch>,
     /// Empty builders, kept for their allocations.
@@ -168,6 +174,8 @@ impl Log {
             time_spans: TimeSpans::default(),
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             topic_defaults: TopicDefaults::default(),
+            dead_letters: DeadLetterSources::default(),
+            auto_created: None,
             pending: Vec::new(),
             spare: Vec::new(),
             random: setup.seed,

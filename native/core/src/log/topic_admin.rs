@@ -287,6 +287,9 @@ impl Log {
             if self.storage.topics.unrecorded() == Some(index) {
                 self.storage.record_topic(index, now_ns, &mut self.replication);
             }
+            if let Some(names) = &mut self.auto_created {
+                names.push(self.storage.topics.get(index).name_str().to_owned());
+            }
             return true;
         }
         self.roll_back_creation(index);

@@ -40,6 +40,10 @@ _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
     ("bucket_rule_harmful",),
 )
+_NOT_STRICT: Final = (
+    "-strictAccess is off, so any reader of a topic can use other applications' subscriptions "
+    "and consumer groups"
+)
 _UPGRADE_NOTES: Final = {
     "in_progress": "not every node is known to run the new version; see sprawlctl cluster",
     "pending": "not finalized, so it can still be rolled back; finalize it with: "
@@ -65,6 +69,11 @@ class _Problem(Struct, frozen=True):
 class _Cluster(Struct):
     problems: list[_Problem] | None = None
     upgrade: str = "none"
+
+
+class _Caller(Struct):
+    authentication: bool = False
+    strict_access: bool | None = None
 
 
 class _Usage(Struct):
@@ -236,6 +245,12 @@ class _Report:
                 problem = _Problem("schedule_failing", "warning", None, detail, action)
                 self._problems[problem.identity] = problem
 
+    async def check_access(self, url: str, client: Client) -> None:
+        with suppress(SprawlError):
+            caller = read(await client.get("/v1/whoami"), _Caller)
+            if caller.authentication and caller.strict_access is False:
+                self._add_check_result(url, "access", "warning", _NOT_STRICT)
+
     def print(self, output: str) -> None:
         problems = self._problems.values()
         if output != "table":
@@ -309,6 +324,7 @@ async def _run_checks(
                     await report.check_consumers(url, client, kind)
                 await report.check_mirrors(url, client)
                 await report.check_schedules(url, client)
+                await report.check_access(url, client)
     report.print(output)
     return report.status
 

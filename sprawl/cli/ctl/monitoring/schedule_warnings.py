@@ -1,5 +1,6 @@
 """Find the schedules that cannot publish, for ``sprawlctl doctor``."""
 
+from typing import Final
 from urllib.parse import urlencode
 
 from msgspec import Struct
@@ -7,6 +8,8 @@ from msgspec import Struct
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.responses import read
 from sprawl.client import Client
+
+_NAMES_MAX: Final = 10
 
 
 class _Schedule(Struct):
@@ -20,7 +23,7 @@ class _Page(Struct):
 
 
 async def describe_failing_schedules(client: Client) -> str:
-    """Name the first schedule with an error and count the others, or return an empty string."""
+    """Name the schedules with an error and the cause for the first, or return an empty string."""
     failing: list[_Schedule] = []
     query = ""
     while True:
@@ -31,5 +34,7 @@ async def describe_failing_schedules(client: Client) -> str:
         query = f"?{urlencode({'page_token': page.next_page_token})}"
     if not failing:
         return ""
-    others = f" (and {len(failing) - 1:,} more)" if len(failing) > 1 else ""
+    named = ", ".join(one.name for one in failing[1:_NAMES_MAX])
+    unnamed = f" and {len(failing) - _NAMES_MAX:,} more" if len(failing) > _NAMES_MAX else ""
+    others = f" (also {named}{unnamed})" if named else ""
     return escape_line(f"schedule {failing[0].name}{others} cannot publish: {failing[0].error}")

@@ -300,6 +300,7 @@ def _node_settings(node: NodePlan, seeds: Sequence[NodePlan], layout: Layout) ->
         "tls_cert": str(own / "tls.crt"),
         "tls_key": str(own / "tls.key"),
         "auth_file": str(layout.root / "auth.conf"),
+        "strict_access": True,
         "cluster_secret_file": str(layout.root / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }

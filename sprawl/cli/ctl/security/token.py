@@ -32,19 +32,27 @@ from sprawl.cli.ctl.common.responses import require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.security.token_options import (
     expires_option,
+    explicit_file_or_nodes_option,
     file_or_nodes_option,
     principal_of,
     request_fields,
     rights_options,
     secret_options,
+    user_path,
 )
 from sprawl.cli.ctl.security.token_usage import format_usage, show
 from sprawl.client import Client
-from sprawl.client.urls import path_segment
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import Conflict, NotFound
-from sprawl.security.auth_file import add_password, create_token, read_rules, revoke_token
-from sprawl.security.rules import Rule, generate_token
+from sprawl.security.auth_file import (
+    add_password,
+    create_token,
+    read_rules,
+    revoke_token,
+    rotate_token,
+)
+from sprawl.security.redaction import TOKEN
+from sprawl.security.rules import Rule, generate_token, hash_token
 from sprawl.security.users import CERTIFICATE_PREFIX
 from sprawl.text import clean_path, clean_value
 
@@ -142,9 +150,11 @@ def edit(
     mode = "replace" if replace else "remove" if remove else "add"
     body = fields | {"mode": mode}
     if dry_run:
-        _print_dry_run(nodes, name, "PATCH", _path(name), body, output)
+        _print_dry_run(nodes, name, "PATCH", user_path(name), body, output)
         return
-    user = _call(nodes, "PATCH", _path(name), body, None if yes else f"Change {name} anyway?")
+    user = _call(
+        nodes, "PATCH", user_path(name), body, None if yes else f"Change {_label(name)} anyway?"
+    )
     drop_preview_fields(user, output)
     _print_users([user], output)
 
@@ -161,9 +171,10 @@ def edit(
 @expires_option
 @secret_options
 @yes_options
-@nodes_option
+@explicit_file_or_nodes_option
 def rotate(
     name: str,
+    path: Path | None,
     overlap: int,
     expires: int | None,
     scram: bool,
@@ -172,20 +183,49 @@ def rotate(
     dry_run: bool,
     nodes: tuple[str, ...],
 ) -> None:
-    """Replace a user's token or password, and print the new token. Its rights do not change."""
-    body = request_fields({"expires": expires}) | _secret_fields(name, password, scram=scram)
-    body["overlap_s"], path = overlap, f"{_path(name)}:rotate"
-    if dry_run:
-        _print_dry_run(nodes, name, "POST", path, body, "table")
+    """Replace a user's token or password, and print the new token. Its rights do not change.
+
+    Use --file for a user of the auth file, such as the first admin.
+    """
+    if path is not None:
+        name = _name_in_file(path, name)
+        if dry_run:
+            effects = unknown_effects("--file does not contact a node")
+            print_preview({"user": name}, effects, "table")
+        else:
+            _rotate_in_file(path, name, overlap, expires, password, scram=scram)
         return
-    user = _call(nodes, "POST", path, body, None if yes else f"Rotate {name} anyway?")
-    out.line(user.get("token") or f"changed the password of {name}")
+    body = request_fields({"expires": expires}) | _secret_fields(name, password, scram=scram)
+    body["overlap_s"], route = overlap, f"{user_path(name)}:rotate"
+    if dry_run:
+        _print_dry_run(nodes, name, "POST", route, body, "table")
+        return
+    user = _call(nodes, "POST", route, body, None if yes else f"Rotate {_label(name)} anyway?")
+    out.line(user.get("token") or f"changed the password of {user['name']}")
     if end := user["previous_secret_expires"]:
         out.print_stderr(f"The old secret is valid until {end}.")
     if expires is None and user["status"] != "active":
         out.print_stderr(
             f"warning: the user's expiry is still {user['expires']}; see token edit --expires"
         )
+
+
+def _rotate_in_file(
+    path: Path, name: str, overlap_s: int, expires: int | None, password: str | None, *, scram: bool
+) -> None:
+    with _warn_if_readers_lose_access(path):
+        new_token, end_s = rotate_token(
+            path,
+            name,
+            overlap_end_s=int(time.time()) + overlap_s if overlap_s else None,
+            expires_at_s=expires,
+            password=password,
+            with_scram=scram,
+        )
+    out.line(new_token or f"changed the password of {name}")
+    if end_s is not None:
+        out.print_stderr(f"The old token is valid until {rfc3339(end_s * SECOND_NS)}.")
+    out.print_stderr(f"Copy {path} to every node that has its own copy.")
 
 
 @token.command()
@@ -198,25 +238,43 @@ def revoke(
 ) -> None:
     """Delete a user with its ACLs and quotas, and close its connections.
 
-    It names the schedules and subscriptions that stop, and asks first on a terminal.
+    NAME may also be the user's token, which is not sent. The command names the schedules and
+    subscriptions that stop, and asks first on a terminal.
     """
     if path is not None:
-        _revoke_in_file(path, name, output, yes=yes, is_dry_run=dry_run)
+        _revoke_in_file(path, _name_in_file(path, name), output, yes=yes, is_dry_run=dry_run)
     elif dry_run:
-        _print_dry_run(nodes, name, "DELETE", _path(name), None, output)
+        _print_dry_run(nodes, name, "DELETE", user_path(name), None, output)
     else:
-        question = None if yes else f"Revoke {name} anyway?"
-        response = _call(nodes, "DELETE", _path(name), question=question)
+        question = None if yes else f"Revoke {_label(name)} anyway?"
+        response = {"user": _label(name)} | _call(
+            nodes, "DELETE", user_path(name), question=question
+        )
         if output == "table":
-            is_partial = response["unconfirmed_nodes"]
-            out.line(f"revoked {name} on {'the reachable' if is_partial else 'all'} nodes")
+            out.line(_describe_revocation(response))
         else:
-            out.record({"user": name} | response, output)
+            out.record(response, output)
+
+
+def _describe_revocation(response: dict[str, Any]) -> str:
+    subject = "the previous token of " * (response.get("revoked") == "previous_token")
+    where = "the reachable nodes" if response["unconfirmed_nodes"] else "all nodes"
+    if response.get("different_auth_file_nodes"):
+        where = "the nodes whose auth file does not have it"
+    return f"revoked {subject}{response['user']} on {where}"
+
+
+def _name_in_file(path: Path, name: str) -> str:
+    """Return the name of a token in a file, given either. Raises NotFound."""
+    sha256 = hash_token(name)
+    for rule in read_rules(path):
+        if rule.kind == "token" and (rule.name == name or rule.sha256 == sha256):
+            return rule.name
+    named = "with this value" if TOKEN.fullmatch(name) else f"named {name!r}"
+    raise NotFound(f"{path} has no token {named}")
 
 
 def _revoke_in_file(path: Path, name: str, output: str, *, yes: bool, is_dry_run: bool) -> None:
-    if is_dry_run and not any(rule.name == name for rule in read_rules(path)):
-        raise NotFound(f"{path} has no token named {name!r}")
     effects = unknown_effects(
         f"--file does not contact a node. Any schedules of {name} stop; "
         "`sprawlctl doctor` reports them"
@@ -265,7 +323,7 @@ def _print_dry_run(
 ) -> None:
     async def work(client: Client) -> None:
         effects = await require_endpoint(preview(client, method, path, body), since="0.5.0")
-        print_preview({"user": name}, effects, output)
+        print_preview({"user": _label(name)}, effects, output)
 
     run_with(nodes, work)
 
@@ -295,11 +353,16 @@ def _call(
             f"warning: no confirmation from {', '.join(unconfirmed)}. A stopped node gets the change "
             "when it starts. An isolated one may use the old state for -userCacheTtl (default 60s)."
         )
+    if differing := response.get("different_auth_file_nodes"):
+        out.print_stderr(
+            f"warning: the auth file differs on {', '.join(differing)}. A line for the user in that "
+            "file still applies there; remove it, or give every node the same file."
+        )
     return response
 
 
-def _path(name: str) -> str:
-    return f"{_PATH}/{path_segment(name, 'user name')}"
+def _label(name: str) -> str:
+    return "the user with this token" if TOKEN.fullmatch(name) else name
 
 
 def _secret_fields(name: str, password: str | None, *, scram: bool) -> dict[str, object]:
@@ -338,6 +401,7 @@ def _warn_if_readers_lose_access(path: Path) -> Iterator[None]:
 def _row(rule: Rule, *, is_table: bool) -> out.Row:
     fields = asdict(rule.principal)
     del fields["jwt_conditions"], fields["jwt_claims"], fields["acls"]
+    del fields["shared_acls_digest"], fields["policy"]
     expires_at_s = fields.pop("expires_at_s")
     row = {
         "name": rule.name,

@@ -20,10 +20,13 @@ from sprawl.cli.ctl.common.options import (
     option_set,
     take_connection_options,
 )
+from sprawl.client.urls import path_segment
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TTL_S_MAX
 from sprawl.security.principal import Principal, Quotas
-from sprawl.security.rules import QUOTA_MAX, parse_time
+from sprawl.security.redaction import TOKEN
+from sprawl.security.rules import QUOTA_MAX, hash_token, parse_time
+from sprawl.security.users import TOKEN_HASH_PREFIX
 from sprawl.text import clean_path, clean_secret, clean_value, decode_file
 from sprawl.units import parse_seconds
 
@@ -136,7 +139,9 @@ secret_options: Final = option_set(
 )
 
 
-def file_or_nodes_option(command: Callable[..., None]) -> Callable[..., None]:
+def file_or_nodes_option(
+    command: Callable[..., None], envvar: str | None = "SPRAWL_AUTH_FILE"
+) -> Callable[..., None]:
     """Add ``--file`` and the connection options. The command gets a ``path``, or None and ``nodes``."""
     with_nodes = nodes_option(command)
 
@@ -163,11 +168,24 @@ def file_or_nodes_option(command: Callable[..., None]) -> Callable[..., None]:
         "--file",
         "path",
         cls=SettingOption,
-        envvar="SPRAWL_AUTH_FILE",
-        show_envvar=True,
+        envvar=envvar,
+        show_envvar=envvar is not None,
         metavar="PATH",
         help="Use this auth file instead of the cluster.",
     )(run)
+
+
+def explicit_file_or_nodes_option(command: Callable[..., None]) -> Callable[..., None]:
+    """Like ``file_or_nodes_option``, for a command that earlier versions always sent to a node."""
+    return file_or_nodes_option(command, None)
+
+
+def user_path(name: str) -> str:
+    """Return the URL path of a user, given its name or its token."""
+    # Proxies and earlier versions log the path, so it must not contain a token.
+    if TOKEN.fullmatch(name):
+        return f"/v1/users/{TOKEN_HASH_PREFIX}{hash_token(name)}"
+    return f"/v1/users/{path_segment(name, 'user name')}"
 
 
 def request_fields(options: Mapping[str, Any]) -> dict[str, Any]:

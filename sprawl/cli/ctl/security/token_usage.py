@@ -9,8 +9,8 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.responses import read, require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.security.token_options import user_path
 from sprawl.client import Client
-from sprawl.client.urls import path_segment
 from sprawl.text import clean_value
 from sprawl.units import format_bytes
 
@@ -21,7 +21,7 @@ from sprawl.units import format_bytes
 @nodes_option
 def show(name: str, nodes: tuple[str, ...], output: str) -> None:
     """Show a user's rights, ACLs, quotas and usage."""
-    _print_user(nodes, f"/v1/users/{path_segment(name, 'user name')}", output)
+    _print_user(nodes, user_path(name), output)
 
 
 @click.command()

@@ -46,7 +46,8 @@ impl Subscription {
         now_ns: i64,
         mut visit: impl FnMut(&RecordRef<'_>, Option<RecordState>),
     ) -> usize {
-        let (append_ns, is_redrive) = (batch.envelope.append_ns, source.is_redrive);
+        let (append_ns, filter) =
+            (batch.envelope.append_ns, source.filter(log, &self.patterns, &self.filter));
         let is_over = |ns: i64| (1..=now_ns).contains(&ns);
         let ttl_s = is_over(batch.envelope.expiry_ns).then(|| {
             given_ttl_s(&batch.envelope, batch.bytes, || log.topics().ttl_s(source.topic, append_ns))
@@ -60,7 +61,7 @@ impl Subscription {
             let Some(state) = found.delivery_state() else { continue };
             let is_expired = ttl_s.is_some_and(|ttl_s| is_over(expiry_ns(record.ttl_s, ttl_s, append_ns)));
             let is_kept = matches!(state, DeliveryState::Leased | DeliveryState::Dead)
-                || !is_expired && (is_redrive || self.filter.takes(&record));
+                || !is_expired && filter.takes(&record);
             visit(&record, is_kept.then_some(found));
         }
         batch.bytes.len() + inflated.len()

@@ -3,9 +3,16 @@
 use super::requests_and_stats::PartitionStats;
 use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
+use crate::edge::read::reader::Filter;
 use crate::ids::redrive_slot;
 use crate::log::{seconds, CleanupPolicy, Log};
 use crate::problem::{Code, Problem};
+use std::sync::LazyLock;
+
+static MATCH_ALL: Filter = Filter { key: None, headers: Vec::new() };
+/// A publisher that chooses this key exposes only its own message.
+static MATCH_NOTHING: LazyLock<Filter> =
+    LazyLock::new(|| Filter { key: Some(b"\0\xffhidden dead letter".to_vec()), headers: Vec::new() });
 
 /// The most urgent kind of change since a source's progress was last persisted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +78,18 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// Returns the filter that applies to this partition of a subscription with `patterns`.
+    #[inline]
+    pub(super) fn filter<'a>(&self, log: &Log, patterns: &[String], configured: &'a Filter) -> &'a Filter {
+        if self.is_redrive {
+            &MATCH_ALL
+        } else if log.hides_dead_letters(patterns, self.topic) {
+            &MATCH_NOTHING
+        } else {
+            configured
+        }
+    }
+
     /// Creates a source positioned at offset 0.
     pub fn new(
         log: &Log,

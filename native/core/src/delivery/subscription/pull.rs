@@ -2,7 +2,6 @@
 
 use super::local_partition::Unwritten;
 use super::page_reader::{Purpose, Read};
-use super::redrive::NO_FILTER;
 use super::requests_and_stats::{PullRequest, Pulled};
 use super::scan::Scan;
 use super::{has_pattern, Subscription};
@@ -171,7 +170,7 @@ impl Subscription {
         let mut scan = Scan {
             subscription: self.id,
             policy: &self.policy,
-            filter: if is_redrive { &NO_FILTER } else { &self.filter },
+            filter: source.filter(log, &self.patterns, &self.filter),
             page: self.reads.page(),
             index: &mut self.index,
             cache: &mut self.cache,

@@ -6,10 +6,7 @@
 use super::local_partition::Source;
 use super::Subscription;
 use crate::batch::RecordRef;
-use crate::edge::read::reader::Filter;
 use crate::log::Log;
-
-pub(super) static NO_FILTER: Filter = Filter { key: None, headers: Vec::new() };
 
 impl Subscription {
     /// Also subscribes to the redrive topic `name`. Must be called before topics are added.

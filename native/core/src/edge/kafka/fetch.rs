@@ -68,7 +68,7 @@ impl Consumer {
         resolve_name(&edge.log, &mut topic);
         let access = if topic.is_unresolved() {
             Err(ErrorCode::UnknownTopicId)
-        } else if caller.grant.as_ref().is_some_and(|grant| grant.may_read(&topic.name)) {
+        } else if caller.grant.as_ref().is_some_and(|grant| grant.may_read(&edge.log, &topic.name)) {
             Ok(())
         } else {
             caller.denial = Some(Denial::Read(topic.name.to_string()));

@@ -140,8 +140,8 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    fn may_publish(&self, topic: &str) -> bool {
-        self.grant.as_ref().is_some_and(|grant| grant.may_publish(topic))
+    fn may_publish(&self, edge: &Edge, topic: &str) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.may_publish(&edge.log, topic))
     }
 
     /// Returns false, and records the denial, if ACLs forbid the transactional id of a request.
@@ -199,7 +199,7 @@ impl Producer {
                 Err(ErrorCode::TransactionalIdAuthorizationFailed.into())
             } else if topic.is_unresolved() {
                 Err(ErrorCode::UnknownTopicId.into())
-            } else if caller.may_publish(name) {
+            } else if caller.may_publish(edge, name) {
                 if (-1..=1).contains(&request.acks) {
                     let verdict = if request.transactional_id.is_empty() {
                         Verdict::Append(None)
@@ -297,7 +297,7 @@ impl Producer {
         let (mut producer, mut guards, mut partitions) = (None, HashMap::new(), Vec::new());
         for (topic, &(number, bytes)) in request.batches().skip(self.outcomes.len()) {
             let found = transactional_batch(edge, &topic.name, number, bytes);
-            let Some((position, header)) = found.filter(|_| caller.may_publish(&topic.name)) else {
+            let Some((position, header)) = found.filter(|_| caller.may_publish(edge, &topic.name)) else {
                 continue;
             };
             let (id, epoch) = (header.producer_id, header.producer_epoch);

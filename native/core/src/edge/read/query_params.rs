@@ -438,8 +438,9 @@ pub(crate) fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
         );
         return Err(Problem::new(Code::InvalidTopic, detail));
     }
-    let mut found: Vec<u32> =
-        log.topics().matching(pattern.as_bytes()).take(READ_PARTITIONS_MAX + 1).collect();
+    let matches = log.topics().matching(pattern.as_bytes());
+    let readable = matches.filter(|index| !log.hides_dead_letters(&[pattern], *index));
+    let mut found: Vec<u32> = readable.take(READ_PARTITIONS_MAX + 1).collect();
     if found.len() > READ_PARTITIONS_MAX {
         cursor::check_size(found.iter().map(|index| log.topics().get(*index).id))?;
     }
@@ -463,9 +464,11 @@ fn resume(
             (positions[*at].topic_id, positions[*at].number) == (entry.topic_id, entry.partition)
         };
         let Some(at) = (after..positions.len()).chain(0..after).find(is_match) else {
-            let known = log.topics().find_id(entry.topic_id).map(|index| log.topics().get(index));
+            let index = log.topics().find_id(entry.topic_id);
+            let known = index.map(|index| log.topics().get(index));
             if is_pattern(topic)
-                && known.is_none_or(|known| known.deleted_ns != 0 || known.has_restored_name())
+                && (known.is_none_or(|known| known.deleted_ns != 0 || known.has_restored_name())
+                    || index.is_some_and(|index| log.hides_dead_letters(&[topic], index)))
             {
                 continue; // a pattern outlives its topics
             }

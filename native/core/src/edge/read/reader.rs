@@ -446,7 +446,9 @@ impl Reader {
     pub fn adopt(&mut self, log: &Log, topic: u32) -> bool {
         let entry = log.topics().get(topic);
         let is_followed = match &self.awaited {
-            Some(awaited) => pattern_matches(awaited.as_bytes(), &entry.name),
+            Some(awaited) => {
+                pattern_matches(awaited.as_bytes(), &entry.name) && !log.hides_dead_letters(&[awaited], topic)
+            }
             None => self.positions.first().is_some_and(|position| position.topic_id == entry.id),
         };
         if entry.deleted_ns != 0 || !is_followed {
@@ -498,6 +500,10 @@ impl Reader {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
+        if let Some(pattern) = self.awaited.as_ref().filter(|_| log.dead_letters.is_enabled) {
+            // A topic can become another application's dead-letter topic during the read.
+            self.positions.retain(|position| !log.hides_dead_letters(&[pattern], position.topic));
+        }
         self.recheck(log);
         if self.unresolved(log).or_else(|| self.unfetched(log)).is_some()
             || divergence::lookup(log, &self.positions).is_some()

@@ -25,6 +25,7 @@ use std::sync::Arc;
 #[inline(never)]
 pub(crate) fn check(
     connection: &mut Connection,
+    log: &Log,
     head: &Head<'_>,
     fast_route: Option<&FastRoute<'_>>,
     received: &[u8],
@@ -37,6 +38,7 @@ pub(crate) fn check(
         }
     }
     let number = connection.requests;
+    let is_pipelined = connection.is_forwarding();
     let session = connection.session.as_deref_mut()?;
     let (is_ticket, value) = credential(head, fast_route);
     if !session.is_current(is_ticket, value, number) {
@@ -56,7 +58,11 @@ pub(crate) fn check(
         connection.requests += 1;
         return Some(Served::Step(head.consumed, Step::Cold(Box::new(Request::new(head, &[])))));
     }
-    let denial = admit(session, head, fast_route, received, number, now_ns).err()?;
+    let Err(denial) = admit(session, log, head, fast_route, received, number, now_ns) else {
+        // The request waits if too many different ones precede it.
+        let is_listed = session.open_requests.add(head, fast_route, is_pipelined);
+        return if is_listed { None } else { await_earlier_responses(connection) };
+    };
     await_earlier_responses(connection)
         .or_else(|| Some(deny(connection, head, denial, head.framing, head.consumed)))
 }
@@ -64,12 +70,13 @@ pub(crate) fn check(
 /// Checks the topic in the decoded body of a chunked legacy publish.
 pub(crate) fn check_chunked(
     connection: &mut Connection,
+    log: &Log,
     head: &Head<'_>,
     body: &[u8],
     consumed: usize,
 ) -> Option<Served> {
     let denial = match &connection.session.as_deref()?.verdict {
-        Verdict::Granted(grant) | Verdict::Forwarded(grant) => check_legacy(grant, body).err()?,
+        Verdict::Granted(grant) | Verdict::Forwarded(grant) => check_legacy(grant, log, body).err()?,
         _ => Denial::Credential,
     };
     Some(deny(connection, head, denial, Framing::None, consumed))
@@ -132,6 +139,7 @@ fn credential<'a>(head: &Head<'a>, fast_route: Option<&FastRoute<'_>>) -> (bool,
 
 fn admit(
     session: &mut Session,
+    log: &Log,
     head: &Head<'_>,
     fast_route: Option<&FastRoute<'_>>,
     received: &[u8],
@@ -143,7 +151,7 @@ fn admit(
     };
     let length = if let Framing::Length(length) = head.framing { length } else { 0 };
     let publishes = match fast_route {
-        Some(FastRoute::Publish(topic)) if !session.last_publish.check(grant, topic) => {
+        Some(FastRoute::Publish(topic)) if !session.last_publish.check(grant, log, topic) => {
             return Err(Denial::Publish(topic.to_string()))
         }
         Some(FastRoute::Publish(topic))
@@ -151,12 +159,12 @@ fn admit(
         {
             return Err(Denial::Import(topic.to_string()))
         }
-        Some(FastRoute::Fetch(topic)) if !grant.may_read(topic) => {
+        Some(FastRoute::Fetch(topic)) if !grant.may_read(log, topic) => {
             return Err(Denial::Read(topic.to_string()))
         }
         Some(FastRoute::LegacyPublish) => {
             let body = usize::try_from(length).ok().and_then(|length| received.get(..length));
-            check_legacy(grant, body.unwrap_or_default())?;
+            check_legacy(grant, log, body.unwrap_or_default())?;
             true
         }
         Some(FastRoute::Publish(_)) => true,
@@ -181,12 +189,14 @@ fn admit(
 }
 
 /// Checks the topic of a legacy publish. The handler rejects a body that does not parse.
-fn check_legacy(grant: &Grant, body: &[u8]) -> Result<(), Denial> {
+fn check_legacy(grant: &Grant, log: &Log, body: &[u8]) -> Result<(), Denial> {
     if grant.is_admin {
         return Ok(());
     }
     match parse_legacy(body) {
-        Ok(publish) if !grant.may_publish(&publish.topic) => Err(Denial::Publish(publish.topic.to_string())),
+        Ok(publish) if !grant.may_publish(log, &publish.topic) => {
+            Err(Denial::Publish(publish.topic.to_string()))
+        }
         Err(_) if !grant.may_publish_any() => Err(Denial::Publish(String::new())),
         _ => Ok(()),
     }

@@ -47,9 +47,14 @@ impl Edge {
             }
         }
         if connection.session.is_some() {
-            if let Some(served) =
-                access_check::check(connection, &head, fast_route.as_ref(), &input[head.consumed..], now_ns)
-            {
+            if let Some(served) = access_check::check(
+                connection,
+                &self.log,
+                &head,
+                fast_route.as_ref(),
+                &input[head.consumed..],
+                now_ns,
+            ) {
                 return Ok(served);
             }
         }
@@ -318,7 +323,9 @@ impl Edge {
         let head = head::parse(&head_bytes).map_err(HttpError::problem)?.expect("it was parsed before");
         let fast_route = route(&head).filter(|_| connection.is_hot);
         if matches!(fast_route, Some(FastRoute::LegacyPublish)) {
-            if let Some(denied) = access_check::check_chunked(connection, &head, &body, progress.consumed) {
+            if let Some(denied) =
+                access_check::check_chunked(connection, &self.log, &head, &body, progress.consumed)
+            {
                 return Ok(denied);
             }
         }

@@ -1,0 +1,137 @@
+//! The topics and patterns from which each default dead-letter topic receives messages.
+//!
+//! Access to a dead-letter topic depends on them; see "Dead-letter topics" in `docs/design/users.md`.
+//! They come from the subscriptions that exist, and from the topic's record, which outlives those.
+
+use super::topics::name_hash;
+use super::{Log, TaggedValue};
+use crate::access::pattern_covers;
+use crate::ids::original_name;
+use crate::trie::pattern_matches;
+use hashbrown::HashSet;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// The tagged setting that stores the sources, separated by commas.
+const DEAD_LETTER_SOURCES_SETTING: &str = "$dead_letter_sources";
+
+/// Returns true if a topic name or pattern has the suffix of a default dead-letter topic.
+#[inline]
+#[must_use]
+pub fn has_dead_letter_suffix(name: &[u8]) -> bool {
+    original_name(name).ends_with(b".dead")
+}
+
+/// The sources according to the subscriptions that exist.
+#[derive(Default)]
+pub struct DeadLetterSources {
+    /// Whether dead-letter topics are protected. They are not without authentication.
+    pub is_enabled: bool,
+    /// A source is repeated once for each time that it was added.
+    by_topic: BTreeMap<Box<[u8]>, Vec<String>>,
+}
+
+impl DeadLetterSources {
+    /// Adds the topics of a subscription.
+    pub fn add(&mut self, topic: &[u8], sources: Vec<String>) {
+        self.by_topic.entry(topic.into()).or_default().extend(sources);
+    }
+
+    /// Undoes one call of [`DeadLetterSources::add`].
+    pub fn remove(&mut self, topic: &[u8], sources: &[String]) {
+        let Some(known) = self.by_topic.get_mut(topic) else { return };
+        for source in sources {
+            if let Some(at) = known.iter().position(|it| it == source) {
+                known.swap_remove(at);
+            }
+        }
+        if known.is_empty() {
+            self.by_topic.remove(topic);
+        }
+    }
+}
+
+impl Log {
+    /// Returns the sources in the record of a live topic.
+    pub fn stored_dead_letter_sources(&self, topic: &[u8]) -> impl Iterator<Item = &str> {
+        let found = self.topics().find(topic, name_hash(topic)).map(|index| self.topics().get(index));
+        let tagged = found.and_then(|it| it.config.as_ref()?.tagged.as_ref());
+        let text = match tagged.and_then(|it| it.0.get(DEAD_LETTER_SOURCES_SETTING)) {
+            Some(TaggedValue::Text(text)) => text.as_str(),
+            _ => "",
+        };
+        text.split_terminator(',')
+    }
+
+    /// Returns the names and patterns whose rights protect `topic`, possibly with repetitions.
+    ///
+    /// For a pattern that ends in `.dead`, these are the dead-letter topics that it matches. Any other
+    /// pattern needs none, because it [skips](Log::hides_dead_letters) what it does not cover.
+    #[must_use]
+    pub fn dead_letter_sources<'a>(&'a self, topic: &'a [u8]) -> Vec<&'a str> {
+        if !self.dead_letters.is_enabled || !has_dead_letter_suffix(topic) {
+            return Vec::new();
+        }
+        if let Some(wildcard) = memchr::memchr(b'*', topic) {
+            // A read of the pattern also receives the topics that are created later.
+            let prefix = &topic[..wildcard];
+            let later =
+                self.dead_letters.by_topic.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            let declared = later.map(|(name, _)| &**name).take_while(|name| name.starts_with(prefix));
+            let declared = declared.filter(|name| pattern_matches(topic, name));
+            let existing = self.topics().matching(topic).map(|index| self.topics().get(index).name_str());
+            return declared.filter_map(|name| std::str::from_utf8(name).ok()).chain(existing).collect();
+        }
+        let declared = self.dead_letters.by_topic.get(original_name(topic));
+        let declared = declared.into_iter().flatten().map(String::as_str);
+        declared.chain(self.stored_dead_letter_sources(topic)).collect()
+    }
+
+    /// Returns true if `is_allowed` accepts all sources of `topic`, and the sources of those.
+    ///
+    /// The sources of a topic that `is_named` accepts are not examined.
+    pub(crate) fn allows_sources(
+        &self,
+        topic: &[u8],
+        is_named: impl Fn(&[u8]) -> bool,
+        is_allowed: impl Fn(&[u8]) -> bool,
+    ) -> bool {
+        let (mut pending, mut seen) = (vec![topic], HashSet::new());
+        while let Some(name) = pending.pop() {
+            if !has_dead_letter_suffix(name) || is_named(name) {
+                continue;
+            }
+            for source in self.dead_letter_sources(name).into_iter().map(str::as_bytes) {
+                if seen.insert(source) {
+                    if !is_allowed(source) {
+                        return false;
+                    }
+                    pending.push(source);
+                }
+            }
+        }
+        true
+    }
+
+    /// Returns true if a read of `patterns` must skip the messages of a topic that one of them matches.
+    ///
+    /// This does not depend on the caller, because the consumers of a subscription share its messages.
+    #[inline]
+    pub(crate) fn hides_dead_letters(&self, patterns: &[impl AsRef<str>], topic: u32) -> bool {
+        self.dead_letters.is_enabled && {
+            let name = &*self.topics().get(topic).name;
+            has_dead_letter_suffix(name) && !self.covers_sources(patterns, name)
+        }
+    }
+
+    #[cold]
+    fn covers_sources(&self, patterns: &[impl AsRef<str>], topic: &[u8]) -> bool {
+        let patterns = || patterns.iter().map(|pattern| pattern.as_ref().as_bytes());
+        // The caller's rights were checked for the topics that such a pattern matches.
+        let is_named = |name: &[u8]| {
+            let matches = |it| pattern_matches(it, name) || pattern_matches(it, original_name(name));
+            patterns().any(|it| has_dead_letter_suffix(it) && matches(it))
+        };
+        self.allows_sources(topic, is_named, |source| patterns().any(|it| pattern_covers(it, source)))
+    }
+}

@@ -1,0 +1,134 @@
+"""Keep track of the topics whose rights protect each default dead-letter topic.
+
+Every node registers the topics of all subscriptions with its engine. They are also stored in the
+dead-letter topic's record before it gets a letter, so that they outlast an edit or a deletion of the
+subscription. See "Dead-letter topics" in ``docs/design/users.md``.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from sprawl import jobs
+from sprawl._native import has_dead_letter_suffix, pattern_covers
+from sprawl.broker.engine import Engine
+from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operations.requests.topics import PutTopic
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.config import DEAD_LETTER_SOURCES
+from sprawl.broker.topics.names import check_topic_name, subscribed_names
+from sprawl.broker.topics.stats import leader_offsets
+from sprawl.client.message import Message
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import InvalidRequest, NotFound
+from sprawl.features import Feature
+from sprawl.limits import TOPICS_PAGE_MAX
+from sprawl.model import COORDINATOR_SLOT
+from sprawl.security.policy import KnownSubscription
+
+_BACKFILL_CHECK_S: Final = 5
+_BACKFILL_PAUSE_S: Final = 0.01
+
+
+class DeadLetterProtection:
+    """Implements ``policy.Subscriptions``. It exists only with authentication.
+
+    A topic lists itself among its stored sources once those cover all of its letters.
+    """
+
+    def __init__(self, engine: Engine, delivery: Subscriptions, router: OperationRouter) -> None:
+        self._engine: Final = engine
+        self._delivery: Final = delivery
+        self._router: Final = router
+        self._is_backfilled = False
+        self.on_protected: Callable[[], None] = lambda: None
+        """Called when a topic may have gained a source."""
+        engine.protect_dead_letters()
+        for one in (*delivery, *delivery.registry.all()):
+            self._track(one.name, one.config, True)
+        delivery.table.on_change = delivery.registry.on_change = self._track
+
+    def find(self, name: str) -> KnownSubscription | None:
+        """Return a subscription of any node, or None if it does not exist."""
+        found = self._delivery.table.by_name.get(name) or self._delivery.registry.find(name)
+        return None if found is None else KnownSubscription(found.config.topics, found.creator)
+
+    def dead_letter_sources(self, topic: str) -> Sequence[str]:
+        """Return the topics and patterns whose rights protect ``topic``."""
+        return self._engine.dead_letter_sources(topic)
+
+    async def store_sources(self, live: LiveSubscription) -> None:
+        """Add a subscription's topics to its dead-letter topic, which is created if necessary."""
+        topic = live.config.dead_letter
+        if topic != live.name + DEAD_LETTER_SUFFIX or not self._engine.supports(
+            Feature.DATA_RIGHTS
+        ):
+            return
+        stored = self._engine.stored_dead_letter_sources(topic)
+        topics = live.config.topics
+        if missing := [one for one in topics if not any(pattern_covers(it, one) for it in stored)]:
+            await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}))
+
+    async def run(self) -> None:
+        """Protect the letters from before the upgrade or before authentication was turned on."""
+        await jobs.every("broker.dead-letter-sources", _BACKFILL_CHECK_S, self._backfill)
+
+    def _track(self, name: str, config: SubscriptionConfig, is_added: bool) -> None:
+        if config.dead_letter != name + DEAD_LETTER_SUFFIX:
+            return
+        if is_added:
+            self._engine.add_dead_letter_sources(config.dead_letter, config.topics)
+            self.on_protected()
+        else:
+            self._engine.remove_dead_letter_sources(config.dead_letter, config.topics)
+
+    async def _backfill(self) -> None:
+        engine = self._engine
+        is_coordinator = engine.leads_all or engine.leads_slot(COORDINATOR_SLOT)
+        if self._is_backfilled or not (is_coordinator and engine.supports(Feature.DATA_RIGHTS)):
+            return
+        after = None
+        while True:
+            page, after = engine.topics_page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
+            for topic in filter(has_dead_letter_suffix, (one["name"] for one in page)):
+                if {topic, ">"}.isdisjoint(engine.stored_dead_letter_sources(topic)):
+                    with suppress(NotFound):
+                        await self._store_sources_of_letters(topic)
+            if after is None:
+                break
+            await asyncio.sleep(_BACKFILL_PAUSE_S)
+        self._is_backfilled = True
+
+    async def _store_sources_of_letters(self, topic: str) -> None:
+        if sources := await self._read_sources(topic):
+            added = [*sorted(sources), topic]
+            await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: added}, "update"))
+
+    async def _read_sources(self, topic: str) -> set[str]:
+        """Return the topics that a topic's letters came from. Other topics are only sampled."""
+        sources: set[str] = set()
+        for one in (await leader_offsets(self._router, topic)).partitions:
+            offset = one.start_offset
+            while offset < one.end_offset:
+                page = await read_partition(self._router, topic, one.partition, offset)
+                sources.update(filter(None, map(_source_of, page.messages)))
+                if page.next_offset <= offset or (page.messages and not sources):
+                    break
+                offset = page.next_offset
+                await asyncio.sleep(_BACKFILL_PAUSE_S)
+        return sources
+
+
+def _source_of(letter: Message) -> str | None:
+    """Return the topic that a message came from, if it is in its default dead-letter topic."""
+    subscription = letter.headers.get("dead-letter-subscription", "")
+    if subscription + DEAD_LETTER_SUFFIX not in subscribed_names(letter.topic):
+        return None
+    with suppress(InvalidRequest):
+        source = check_topic_name(letter.headers.get("dead-letter-topic", ""))
+        # No pattern covers an internal topic.
+        return min(subscribed_names(source), key=len) if pattern_covers(">", source) else None
+    return None

@@ -1,0 +1,21 @@
+"""Record the topics that publishes create in the audit log."""
+
+from typing import Final
+
+from sprawl import jobs
+from sprawl.broker.engine import Engine
+from sprawl.broker.pacing import paced
+from sprawl.security import audit
+
+_INTERVAL_S: Final = 1
+
+
+async def audit_auto_created_topics(engine: Engine, node_id: str) -> None:
+    """Write one record for each topic, until cancelled. The engine does not keep the publisher."""
+
+    async def record_new() -> None:
+        async for topic in paced(engine.take_auto_created_topics()):
+            fields = audit.request_fields(None, "", "-", f"/v1/topics/{topic}")
+            audit.record("auto_create_topic", "ok", fields | {"node": node_id})
+
+    await jobs.every("broker.creation-audit", _INTERVAL_S, record_new, run_first=True)

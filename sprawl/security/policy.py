@@ -1,0 +1,47 @@
+"""The settings and state of a node on which a principal's rights also depend."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol, cast
+
+from msgspec import Struct
+
+
+class KnownSubscription(NamedTuple):
+    """What access to a subscription depends on. ``creator`` is empty without authentication."""
+
+    topics: tuple[str, ...]
+    creator: str
+
+
+class Subscriptions(Protocol):
+    """This node's view of all subscriptions of the cluster."""
+
+    def find(self, name: str) -> KnownSubscription | None:
+        """Return a subscription, or None if it does not exist."""
+
+    def dead_letter_sources(self, topic: str) -> Sequence[str]:
+        """Return the topics and patterns whose rights protect a dead-letter topic."""
+
+
+class AccessPolicy(Struct, dict=True, eq=False):
+    """Shared by the principals of one node.
+
+    The attributes are not fields, so a principal is forwarded without them. The node that receives
+    it attaches its own policy.
+    """
+
+    is_strict = False
+    """The setting ``-strictAccess``."""
+    subscriptions = cast("Subscriptions | None", None)
+
+    def find_subscription(self, name: str) -> KnownSubscription | None:
+        """Return a subscription of any node, or None if it does not exist."""
+        return None if self.subscriptions is None else self.subscriptions.find(name)
+
+    def dead_letter_sources(self, topic: str) -> Sequence[str]:
+        """Return the topics and patterns whose rights protect ``topic``."""
+        return () if self.subscriptions is None else self.subscriptions.dead_letter_sources(topic)
+
+
+NO_POLICY: Final = AccessPolicy()
+"""Decides by names alone."""

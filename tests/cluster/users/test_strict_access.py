@@ -1,0 +1,109 @@
+"""The rules of ``-strictAccess``, and what depends on a restart or on a node's own auth file."""
+
+import shutil
+from contextlib import closing
+
+import httpx
+import pytest
+
+from sprawl.kafka.errors import ErrorCode
+from sprawl.security.auth_file import create_token
+from sprawl.security.principal import Principal
+from tests.support.kafka import acls
+from tests.support.kafka.nodes import connect
+from tests.support.kafka.wire import Wire, batch
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import StartFailed
+from tests.support.nodes.sprawlctl import run_ctl
+from tests.support.polling import until
+from tests.support.ports import free_port
+from tests.support.security.users import Admin, login_status, send
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    with closing(Nodes(tmp_path)) as made:
+        yield made
+
+
+def test_strict_rules(nodes, tmp_path):
+    admin, port = Admin(tmp_path), free_port()
+    settings = admin.settings(
+        SPRAWL_STRICT_ACCESS="true",
+        SPRAWL_KAFKA_LISTENERS=f"OPEN://127.0.0.1:{port}",
+        SPRAWL_KAFKA_LISTENER_PROTOCOLS="OPEN:PLAINTEXT",
+        SPRAWL_KAFKA_ANONYMOUS_LISTENERS="OPEN",
+    )
+    node, path = nodes.start("n", **settings), "/v1/subscriptions/mail"
+    owner = admin.create(node, "owner", read=["jobs"], manage=["jobs"])
+    reader = admin.create(node, "reader", read=["jobs"])
+    admin.call(node, "PUT", "/v1/topics/jobs")
+    assert send(node, owner, "PUT", path, {"topics": ["jobs"]}).status_code == 201
+    assert send(node, owner, "POST", f"{path}:pull", {"wait_s": 0}).status_code == 200
+    assert send(node, reader, "POST", f"{path}:pull", {"wait_s": 0}).status_code == 403
+    ticket = {"topics": ["jobs"], "subscription": "mail"}
+    assert send(node, reader, "POST", "/v1/tickets", ticket).status_code == 403
+    admin.call(node, "PATCH", "/v1/users/reader", subscriptions=["mail"])
+    assert send(node, reader, "POST", f"{path}:pull", {"wait_s": 0}).status_code == 200
+
+    with Wire(port) as anonymous, connect(node) as wire:
+        denied = anonymous.produce("jobs", batch(b"x")).error_code
+        assert denied == ErrorCode.topic_authorization_failed
+        assert not wire.login(admin.token).error_code
+        acls.create_acls(wire, "ANONYMOUS", "allow write topic jobs")
+        until(lambda: not anonymous.produce("jobs", batch(b"x")).error_code)
+        assert anonymous.fetch("jobs").error_code == ErrorCode.topic_authorization_failed
+
+    admin.request(node, "DELETE", "/v1/topics/jobs").raise_for_status()
+    assert send(node, owner, "POST", "/v1/topics/jobs:undelete").status_code == 403
+    admin.call(node, "POST", "/v1/topics/jobs:undelete")
+    send(node, owner, "DELETE", "/v1/topics/jobs").raise_for_status()
+    assert send(node, owner, "POST", "/v1/topics/jobs:undelete").status_code == 200
+
+
+def test_strict_access_needs_an_auth_file(nodes):
+    with pytest.raises(StartFailed, match="-strictAccess needs -authFile"):
+        nodes.start("n", SPRAWL_STRICT_ACCESS="true")
+
+
+def test_turning_authentication_on_protects_earlier_dead_letters(nodes, tmp_path):
+    admin, node, path = Admin(tmp_path), nodes.start("n"), "/v1/subscriptions/billing"
+    admin.call(node, "PUT", path, topics=["cards"])
+    for topic in ("cards", "billing.plain.dead"):
+        admin.call(node, "POST", f"/v1/topics/{topic}/messages", card=1)
+    (message,) = admin.call(node, "POST", f"{path}:pull", wait_s=30)["messages"]
+    admin.call(node, "POST", f"{path}:term", ack_ids=[message["ack_id"]])
+    until(lambda: admin.call(node, "GET", f"{path}/dead-letters")["messages"])
+    admin.request(node, "DELETE", path).raise_for_status()
+    node.stop()
+
+    token = create_token(admin.file, Principal("team", read=("billing.>",)))
+    node.settings["SPRAWL_AUTH_FILE"] = str(admin.file)
+    node.start()
+    until(lambda: send(node, token, "GET", "/v1/topics/billing.dead/messages").status_code == 403)
+    assert send(node, token, "GET", "/v1/topics/billing.plain.dead/messages").status_code == 200
+    doctor = run_ctl("doctor", "-n", node.url, "--token", admin.token)
+    assert "-strictAccess is off" in doctor.stdout and not doctor.returncode
+
+    admin.call(node, "POST", "/v1/topics/new/messages", n=1)
+    until(lambda: "auto_create_topic outcome=ok" in node.log.read_text())
+    ticket = admin.call(node, "POST", "/v1/tickets", topics=["cards"], ttl_s=3_600)["ticket"]
+    node.stop()
+    node.start()
+    assert httpx.get(f"{node.url}/v1/topics/cards/messages?ticket={ticket}").status_code == 200
+
+
+def test_a_revocation_names_a_node_whose_auth_file_still_has_the_user(nodes, tmp_path):
+    admin, stale = Admin(tmp_path), tmp_path / "stale.conf"
+    shutil.copy(admin.file, stale)
+    token = create_token(stale, Principal("shop", monitor=True))
+    first = nodes.start("a", **admin.settings())
+    second = nodes.start("b", first, **admin.settings(SPRAWL_AUTH_FILE=str(stale)))
+    until(lambda: "auth_files_differ" in admin.request(first, "GET", "/v1/cluster?load=true").text)
+    admin.create(first, "shop", token=token, monitor=True)
+    done = run_ctl("token", "revoke", "shop", "-n", first.url, "--token", admin.token)
+    assert "all nodes" not in done.stdout
+    assert f"the auth file differs on {second.node_id}" in done.stderr
+    assert login_status(first, token) == 401

@@ -1,0 +1,141 @@
+"""A default dead-letter topic has the protection of its sources, on every path."""
+
+from contextlib import ExitStack, suppress
+
+import httpx
+import pytest
+
+from sprawl.kafka.errors import ErrorCode
+from tests.support.kafka.deployment import unique
+from tests.support.kafka.wire import batch
+from tests.support.polling import until
+
+SECRET = "4111-1111"
+
+
+class Queue:
+    """An admin's subscription on another team's topic, whose dead letters get a user's prefix."""
+
+    def __init__(self, secured):
+        self.secured, self.name, self.source = secured, unique("billing"), unique("cards")
+        self.dead, self.path = f"{self.name}.dead", f"/v1/subscriptions/{self.name}"
+        self.own = [f"{self.name}.>"]
+        self.outsider = secured.user(publish=self.own, read=self.own, manage=self.own)
+
+    def subscribe(self):
+        self.secured.call("PUT", self.path, topics=[self.source], **{"from": "earliest"})
+
+    def fail_one(self):
+        call = self.secured.call
+        call("POST", f"/v1/topics/{self.source}/messages", card=SECRET)
+        (message,) = call("POST", f"{self.path}:pull", wait_s=30)["messages"]
+        call("POST", f"{self.path}:term", ack_ids=[message["ack_id"]])
+        (letter,) = until(lambda: call("GET", f"{self.path}/dead-letters")["messages"])
+        return letter
+
+
+@pytest.fixture
+def queue(secured):
+    return Queue(secured)
+
+
+def test_no_request_reaches_the_letters_of_a_forbidden_topic(secured, queue):
+    queue.subscribe()
+    letter, user, topic = queue.fail_one(), queue.outsider, f"/v1/topics/{queue.dead}"
+    forged = {"topic": queue.dead, "payload": "forged"}
+    for method, path, body in (
+        ("GET", f"{topic}/messages", {}),
+        ("GET", topic, {}),
+        ("POST", f"{topic}/messages", {"forged": True}),
+        ("POST", "/publish", forged),
+        ("POST", "/v1/transactions", {"messages": [forged]}),
+        ("PUT", f"/v1/schedules/{queue.name}", forged | {"every_s": 60}),
+        ("POST", f"{topic}:purge", {}),
+        ("DELETE", topic, {}),
+        ("POST", "/v1/tickets", {"topics": [queue.dead]}),
+        ("PUT", "/v1/subscriptions/@", {"topics": [queue.dead]}),
+        ("GET", f"{queue.path}/dead-letters", {}),
+    ):
+        assert user.status(method, path, **body) == 403, path
+    for path in (f"/v1/messages/{letter['id']}", f"/v1/messages/{letter['id']}:explain"):
+        assert user.status("GET", path) in (403, 404)
+    for member in ("tagged", "$dead_letter_sources"):
+        assert user.status("PUT", f"/v1/topics/{queue.name}.own", **{member: {}}) == 400
+    assert queue.dead not in user.request("GET", "/v1/topics").text
+    for node in secured.nodes:
+        with secured.kafka(user.token, node) as wire:
+            assert wire.fetch(queue.dead).error_code == ErrorCode.topic_authorization_failed
+            produced = wire.produce(queue.dead, batch(b"forged"))
+            assert produced.error_code == ErrorCode.topic_authorization_failed
+
+
+def test_a_pattern_skips_them_and_keeps_working(secured, queue):
+    queue.subscribe()
+    queue.fail_one()
+    user = queue.outsider
+    assert user.request("POST", f"/v1/topics/{queue.name}.own/messages", n=1).is_success
+    for node in secured.nodes:
+        page = user.request("GET", f"/v1/topics/{queue.name}.>/messages", node).json()
+        assert [one["topic"] for one in page["messages"]] == [f"{queue.name}.own"]
+    body = {"topics": queue.own, "from": "earliest"}
+    assert user.request("PUT", "/v1/subscriptions/@", **body).is_success
+    pulled = user.request("POST", "/v1/subscriptions/@:pull", wait_s=30).json()["messages"]
+    pulled += user.request("POST", "/v1/subscriptions/@:pull", wait_s=1).json()["messages"]
+    assert [one["topic"] for one in pulled] == [f"{queue.name}.own"]
+
+
+def test_a_right_on_the_source_or_for_dead_letters_suffices(secured, queue):
+    queue.subscribe()
+    queue.fail_one()
+    path = f"/v1/topics/{queue.dead}/messages"
+    reader = secured.user(read=[*queue.own, queue.source], publish=queue.own)
+    for user in (
+        reader,
+        secured.user(read=[queue.dead]),
+        secured.user(fetch=["*.dead"]),
+        secured.user(f"allow read topic {queue.dead}"),
+    ):
+        assert user.status("GET", path) == 200
+    assert secured.user(f"allow read topic {queue.name}*").status("GET", path) == 403
+    # A redrive would run its message as a job of the source.
+    assert reader.status("POST", path, forged=True) == 403
+
+
+def test_the_protection_outlasts_the_subscription_and_a_rename(secured, queue):
+    queue.subscribe()
+    queue.fail_one()
+    user, admin, topic = queue.outsider, secured.admin, f"/v1/topics/{queue.dead}"
+    assert admin.request(secured.nodes[0], "DELETE", queue.path).is_success
+    assert user.status("GET", f"{topic}/messages") == 403
+    assert user.status("PUT", queue.path, topics=[f"{queue.name}.own"]) == 403
+    assert admin.request(secured.nodes[0], "DELETE", topic).is_success
+    secured.call("PUT", topic)
+    restored = secured.call("POST", f"{topic}:undelete?rename=true")["name"]
+    assert user.status("GET", f"/v1/topics/{restored}/messages") == 403
+
+
+def test_streams_that_were_opened_earlier_get_no_letter(secured, queue):
+    user, node = queue.outsider, secured.nodes[-1]
+    secured.call("PUT", f"/v1/topics/{queue.dead}")
+    headers = user.headers | {"Accept": "application/x-ndjson"}
+    with ExitStack() as stack:
+        named, pattern = (
+            stack.enter_context(
+                httpx.stream(
+                    "GET",
+                    f"{node.url}/v1/topics/{one}/messages?follow=true",
+                    headers=headers,
+                    timeout=60,
+                )
+            )
+            for one in (queue.dead, *queue.own)
+        )
+        queue.subscribe()
+        queue.fail_one()
+        user.request("POST", f"/v1/topics/{queue.name}.own/messages", n=1)
+        first = next(line for line in pattern.iter_lines() if '"topic"' in line)
+        assert f"{queue.name}.own" in first
+        received = []
+        with suppress(httpx.RemoteProtocolError):
+            received.extend(named.iter_lines())
+        assert "dead-letter" not in "".join(received)
