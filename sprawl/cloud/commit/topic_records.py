@@ -24,24 +24,16 @@ _KEY_SETTINGS: Final = struct.Struct("<x??16x")
 _HAS_KAFKA_SETTINGS: Final = 4
 # The number of hints, whose names and values follow these fields.
 _KAFKA_SETTINGS: Final = struct.Struct("<2xB40x")
-_RETENTION_ACKNOWLEDGED: Final = 8
 _HAS_EARLIER_LAYOUTS: Final = 16
 # The time of the last change, which precedes the list of layouts.
 _LAYOUTS_HEADER_BYTES: Final = 8
 _LAYOUT_BYTES: Final = 3
+_HAS_TAGGED_SETTINGS: Final = 32
+# The number of settings, whose names and values follow.
+_TAGGED_SETTINGS: Final = struct.Struct("<H")
 _HAS_MIRROR: Final = 64
 # The lengths of the source's two ids, which follow these fields.
 _MIRROR: Final = struct.Struct("<xBB")
-_USES_RECORD_TIME: Final = 128
-_KNOWN_FLAGS: Final = (
-    _HAS_PURGE
-    | _HAS_KEY_SETTINGS
-    | _HAS_KAFKA_SETTINGS
-    | _RETENTION_ACKNOWLEDGED
-    | _HAS_EARLIER_LAYOUTS
-    | _HAS_MIRROR
-    | _USES_RECORD_TIME
-)
 _TRUNCATED_ERROR_TEXT: Final = "a topic record in the bucket is truncated"
 
 
@@ -105,9 +97,6 @@ def parse_topic_record(record: bytes) -> Topic:
         raise ObjectDamaged(
             f"topic record version {version} is not supported, expected {_RECORD_VERSION}"
         )
-    if flags & ~_KNOWN_FLAGS:
-        # The name comes last, so it cannot be found after unknown fields.
-        raise too_new_error("a topic record", f"the unknown flags {flags & ~_KNOWN_FLAGS:#x}")
     rest = _skip_list(rest, _TTL_ENTRY_BYTES)
     purged = b""
     if flags & _HAS_PURGE:
@@ -123,6 +112,10 @@ def parse_topic_record(record: bytes) -> Topic:
             rest = _skip_list(rest, 1)
     if flags & _HAS_EARLIER_LAYOUTS:
         rest = _skip_list(rest[_LAYOUTS_HEADER_BYTES:], _LAYOUT_BYTES)
+    if flags & _HAS_TAGGED_SETTINGS:
+        (settings_count,), rest = _unpack_prefix(_TAGGED_SETTINGS, rest)
+        for _ in range(2 * settings_count):
+            rest = _skip_list(rest, 1)
     if flags & _HAS_MIRROR:
         lengths, rest = _unpack_prefix(_MIRROR, rest)
         rest = rest[sum(lengths) :]

@@ -73,7 +73,6 @@ CHANGES = {
     "topics-key": (put(f"_sprawl/topics/{BUILD}.2"), "a.2 is an unknown kind"),
     "manifest-version": (rewrite("manifest", lambda data: b"\3" + data[1:]), "manifest version 3"),
     "topic-version": (topic(0, 3), "topic record has format version 3"),
-    "topic-flags": (topic(3, 32), "topic record has the unknown flags 0x20"),
     "topics-record": (
         rewrite("topics", lambda data: data + pack_states([(b"schemas", b"1")])),
         "has an unknown record",

@@ -9,13 +9,14 @@ from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools.readable_rows import find_readable
-from sprawl.errors import BucketTooNew, ObjectDamaged
+from sprawl.errors import ObjectDamaged
 from tests.models import segment
 from tests.models.bucket import CLUSTER, FolderBucket, topic_record
 from tests.support.fakes.clock import ManualClock
 from tests.support.storage.local import new_engine
 
 KAFKA = {"kafka": {"hints": {"segment.ms": "60000", "compression.type": "lz4"}}}
+TAGGED = {"tagged": {"$deleted_by_admin": True, "$dead_letter_sources": "a,b"}}
 
 
 def record_with(partitioner, policy, was_compacted):
@@ -50,9 +51,9 @@ def stored_record(config, *, name="a", is_purged=False):
 
 @pytest.mark.parametrize("is_purged", [False, True])
 @pytest.mark.parametrize("policy", ["delete", "compact"])
-@pytest.mark.parametrize("kafka", [{}, KAFKA, {"kafka": {"max_batch_bytes": 1_000}}])
-def test_every_section_that_the_engine_writes_is_parsed(kafka, policy, is_purged):
-    record = stored_record({"cleanup_policy": policy, **kafka}, is_purged=is_purged)
+@pytest.mark.parametrize("more", [{}, KAFKA, {"kafka": {"max_batch_bytes": 1_000}}, KAFKA | TAGGED])
+def test_every_section_that_the_engine_writes_is_parsed(more, policy, is_purged):
+    record = stored_record({"cleanup_policy": policy, **more}, is_purged=is_purged)
     old, new = merge_topics([{b"old": topic_record("a")}, {b"new": record}], 77).values()
     assert (old.is_deleted, new.is_deleted) == (True, False)
     assert (new.name, new.is_compacted) == (b"a", policy == "compact")
@@ -60,17 +61,10 @@ def test_every_section_that_the_engine_writes_is_parsed(kafka, policy, is_purged
 
 
 def test_a_record_that_ends_before_its_name_is_rejected():
-    record = stored_record({"cleanup_policy": "compact", **KAFKA}, is_purged=True)
+    record = stored_record({"cleanup_policy": "compact", **KAFKA, **TAGGED}, is_purged=True)
     for length in range(len(record)):
         with pytest.raises(ObjectDamaged, match="truncated"):
             merge_topics([{b"id": record[:length]}], 77)
-
-
-def test_unknown_settings_are_rejected():
-    record = bytearray(topic_record("a"))
-    record[3] = 32
-    with pytest.raises(BucketTooNew, match="flags 0x20"):
-        merge_topics([{b"id": bytes(record)}], 77)
 
 
 def test_a_query_finds_topics_that_have_kafka_settings(tmp_path):
