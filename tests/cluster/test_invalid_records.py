@@ -135,8 +135,11 @@ def test_an_unreadable_subscription_holds_all_topics_until_it_is_deleted(nodes, 
     until(lambda: payloads(node, "healthy") == [], "the retention age has passed")
     assert payloads(node, "new") == ["kept"]
     name = re.search(r"Subscription (\S+) does not run", nodes.all[-1].log.read_text())[1]
+    doctor = ctl(nodes.all[-1], "doctor")
+    assert doctor.returncode == 1 and f"subscription_invalid: subscription {name}" in doctor.stdout
     call(node, "DELETE", f"subscriptions/{name}")
     until(lambda: payloads(node, "new") == [], "the hold is released")
+    until(lambda: "subscription_invalid" not in ctl(nodes.all[-1], "doctor").stdout)
 
 
 def test_a_transaction_with_an_invalid_record_stays_open_until_an_admin_aborts_it(nodes, count):

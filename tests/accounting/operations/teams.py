@@ -91,6 +91,7 @@ def work_beside_exhausted_team(context: Context) -> None:
     quota = context.choose(list(attempts))
     method, path, options, status = attempts[quota]
     context.log(f"{quota} of {other.user.name}")
+    previous = other.admin.call("GET", other.user.path)["quotas"][quota]
     change_user(other, "PATCH", other.user.path, {"quotas": {quota: 1}})
     # Nodes exchange their usage every two seconds.
     context.sleep(5 * (quota == "stored_bytes"))
@@ -104,8 +105,7 @@ def work_beside_exhausted_team(context: Context) -> None:
             raise Violation(f"over its {quota}, {method} {path} got {response.text}", "isolation")
         context.client.call("GET", f"{own_topic.path}/messages?from=latest&wait=0", node=node)
         context.publish(own_topic)
-    restored = {quota: other.user.quotas.get(quota, 0)}
-    change_user(other, "PATCH", other.user.path, {"quotas": restored})
+    change_user(other, "PATCH", other.user.path, {"quotas": {quota: previous}})
 
 
 @operation(1.5, Uses.USER, Needs.AUTHENTICATION, in_rollback_test=False)
