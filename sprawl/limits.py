@@ -50,6 +50,8 @@ KEY_BYTES_MAX: Final = 4 * KIB
 RECORD_HEADERS_COUNT_MAX: Final = 64
 # Bytes of the names and values of one record's headers together.
 RECORD_HEADERS_BYTES_MAX: Final = 16 * KIB
+# Headers of one record that JSON shows. A Kafka record can have more.
+RECORD_HEADERS_SHOWN_MAX: Final = 10_000
 # Bytes of an idempotency key, or of an id that the client gives.
 IDEMPOTENCY_KEY_BYTES_MAX: Final = 255
 # Bytes of a content type.
@@ -77,6 +79,8 @@ SUBSCRIPTION_LEASES_DEFAULT: Final = 20_000
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
 # Messages that one progress record lists. Retries reach this only while a node runs 0.3.0.
 SUBSCRIPTION_OPEN_MAX: Final = 64_000
+# Rejected dead letters per subscription and partition that do not count towards `max_in_flight`.
+SUBSCRIPTION_PARKED_DEAD_MAX: Final = 1_000
 # Messages per subscription and partition that wait for a retry. New messages wait at the limit.
 SUBSCRIPTION_RETRIES_MAX: Final = 16_000_000
 # Keys per subscription and partition that take turns in fair delivery. Later keys wait in offset order.
@@ -221,6 +225,7 @@ SHARED: Final = (
     "SUBSCRIPTION_LEASES_MAX",
     "SUBSCRIPTION_IN_FLIGHT_MAX",
     "SUBSCRIPTION_OPEN_MAX",
+    "SUBSCRIPTION_PARKED_DEAD_MAX",
     "SUBSCRIPTION_RETRIES_MAX",
     "SUBSCRIPTION_FAIR_KEYS_MAX",
     "SUBSCRIPTION_CACHE_BYTES_MAX",
@@ -249,6 +254,7 @@ SHARED: Final = (
     "KEY_BYTES_MAX",
     "RECORD_HEADERS_COUNT_MAX",
     "RECORD_HEADERS_BYTES_MAX",
+    "RECORD_HEADERS_SHOWN_MAX",
     "IDEMPOTENCY_KEY_BYTES_MAX",
     "CONTENT_TYPE_BYTES_MAX",
     "PARTITIONS_MAX",

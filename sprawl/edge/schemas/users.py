@@ -77,8 +77,8 @@ class UserImport(Struct, forbid_unknown_fields=True):
     rules: Annotated[str, Meta(max_length=COLD_BODY_BYTES_MAX)] = ""
 
 
-class UserSummary(Rights):
-    """A user without its secrets. With `source` `both`, the auth file overrides an imported copy."""
+class _StoredUser(Rights):
+    """The fields that every response about a user has."""
 
     name: str
     source: Literal["cluster", "file", "both"]
@@ -91,13 +91,13 @@ class UserSummary(Rights):
     previous_secret_expires: Time | None
 
 
-class ListedUser(UserSummary):
-    """A user with the usage of its quotas."""
+class UserSummary(_StoredUser):
+    """A user without its secrets. With `source` `both`, the auth file overrides an imported copy."""
 
     usage: QuotaUsage | None
 
 
-class User(ListedUser):
+class User(UserSummary):
     """A user with its Kafka ACL bindings."""
 
     acls: list[dict[str, str]]
@@ -106,7 +106,7 @@ class User(ListedUser):
 class UserPage(TypedDict):
     """One page of users."""
 
-    users: list[ListedUser]
+    users: list[UserSummary]
     next_page_token: str | None
 
 
@@ -127,7 +127,7 @@ class RevokedUser(UserPropagation):
     revoked: Literal["user", "previous_token"]
 
 
-class ChangedUser(UserSummary, UserPropagation):
+class ChangedUser(_StoredUser, UserPropagation):
     """A user after a change. A new `token` is shown only here."""
 
     token: NotRequired[str]
