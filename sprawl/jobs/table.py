@@ -83,6 +83,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "cloud.trash": Job(RETRY, "empties the bucket's trash"),
     "cloud.upload": Job(FATAL, "uploads and drops windows"),
     "cloud.upload-requests": Job(RETRY, "asks other leaders to upload", backoff_s_max=0),
+    "cluster.address": Job(RETRY, "resolves the advertised host name again"),
     "cluster.balance": Job(RETRY, "balances leaders"),
     "cluster.certificates": _reload("the peer certificates", "keeping the previous certificates"),
     "cluster.drop-surplus": Job(RETRY_UNAVAILABLE, "drops slots that have moved to other nodes"),

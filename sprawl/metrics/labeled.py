@@ -124,7 +124,8 @@ _LIMIT_USAGE: Final = Metric(
 _CERTIFICATE_EXPIRY: Final = Metric(
     "sprawl_certificate_expiry_timestamp_seconds",
     "gauge",
-    "Unix time at which a loaded TLS certificate expires, by certificate (server or peer)",
+    "Unix time at which a loaded TLS certificate expires, by certificate (server, peer, or the "
+    "first of their CAs as server_ca and peer_ca)",
     "seconds",
 )
 _QUOTA_METRICS: Final = (

@@ -24,7 +24,7 @@ from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
-from sprawl.node.data.unused_data import reject_unused_restore
+from sprawl.node.data.unused_data import reject_unused_data
 from sprawl.node.network.peer_settings import (
     check_bootstrap_expect,
     check_peer_authentication,
@@ -59,7 +59,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_authentication(settings)
     check_peer_authentication(settings)
     check_bootstrap_expect(settings)
-    reject_unused_restore(settings)
+    reject_unused_data(settings)
     use_single_arena()
     if kafka_listeners(settings):
         retain_fetch_buffers()
@@ -88,7 +88,7 @@ def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
         return launch(own(loaded), lambda: own(reload()))
     settings = loaded.settings
     check_group(settings)
-    reject_unused_restore(settings)
+    reject_unused_data(settings)
     # Bind exclusively once, or the processes could share the HTTP port with another group.
     with contextlib.closing(bind_ports(settings)) as ports, _open_directory(settings) as directory:
         node_id, path, port = directory.identity.node_id, directory.path, ports.http_port

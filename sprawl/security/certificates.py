@@ -6,16 +6,23 @@ reload fails, the previous ones stay in use. A certificate is loaded only if a p
 ``ca.crt`` would accept it, both as a server and as a client.
 """
 
+import base64
+import re
 import ssl
 import time
+from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import StartError
-from sprawl.pem import PemError, describe, load_authorities, load_key_pair
+from sprawl.pem import PemError, describe, load_authorities, load_key_pair, read_pem
 from sprawl.tls import client_context, peer_context
 
+if TYPE_CHECKING:
+    from cryptography import x509
+
+_PEM_BODY: Final = re.compile(r"CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END")
 _CHAIN_FILE_NAME, _KEY_FILE_NAME, _CA_FILE_NAME = "tls.crt", "tls.key", "ca.crt"
 # Warn this long before expiry, or for the last fifth of the validity period if that is shorter.
 _EXPIRY_WARNING_NS: Final = 7 * 86_400 * SECOND_NS
@@ -68,12 +75,16 @@ class Certificates:
 
     The server context, ``accepting``, stays valid across reloads. The client context, ``dialing``,
     is replaced by ``renew``. ``end_ns`` is the Unix time at which the certificate in ``chain``
-    expires, or 0 if unknown.
+    expires, or 0 if unknown. ``authorities`` has the trusted CAs in DER, and ``first_authority``
+    the validity of the one that expires first.
     """
 
     def __init__(self, folder: Path) -> None:
         self.chain: Final = folder / _CHAIN_FILE_NAME
         self.end_ns = 0
+        self.authorities: frozenset[bytes] = frozenset()
+        self.first_authority: Validity | None = None
+        self.authorities_file: Final = folder / _CA_FILE_NAME
         self._warn_at_ns = 0
         self._folder: Final = folder
         self._file_stats = self._stat_files()
@@ -120,6 +131,7 @@ class Certificates:
             for context in contexts:
                 chain = load_key_pair(context, str(self.chain), str(self._folder / _KEY_FILE_NAME))
                 load_authorities(context, str(self._folder / _CA_FILE_NAME))
+            ca_pem = read_pem(str(self.authorities_file), "CERTIFICATE")
         except PemError as error:
             raise _unusable_certificates_error(error) from error
         validity = read_validity(chain.encode())
@@ -127,6 +139,8 @@ class Certificates:
         if rejection and not (may_be_expired and rejection.code == EXPIRED):
             raise _unusable_certificates_error(self._explain_rejection(rejection, validity))
         _, self._warn_at_ns, self.end_ns = validity or (0, 0, 0)
+        self.authorities = frozenset(_der_blocks(ca_pem))
+        self.first_authority = first_authority_validity(ca_pem, chain)
         return contexts
 
     def _explain_rejection(self, rejection: Rejection, validity: "Validity | None") -> str:
@@ -161,12 +175,56 @@ def read_validity(chain: bytes) -> Validity | None:
     from cryptography import x509
 
     try:
-        certificate = x509.load_pem_x509_certificate(chain)
-        start_ns = int(certificate.not_valid_before_utc.timestamp()) * SECOND_NS
-        end_ns = int(certificate.not_valid_after_utc.timestamp()) * SECOND_NS
+        return _validity_of(x509.load_pem_x509_certificate(chain))
     except ValueError:
         # This parser is stricter than OpenSSL, which already accepted the file.
         return None
+
+
+def first_authority_validity(*pem_files: str) -> Validity | None:
+    """Return the validity of the CA certificate that expires first, or None if there is none.
+
+    A CA that was renewed under the same name counts with its latest certificate.
+    """
+    from cryptography import x509
+
+    latest: dict[bytes, Validity] = {}
+    for der in _der_blocks("\n".join(pem_files)):
+        with suppress(ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+            certificate = x509.load_der_x509_certificate(der)
+            is_old_root = certificate.version is x509.Version.v1 and (
+                certificate.subject == certificate.issuer
+            )
+            extensions = certificate.extensions
+            if is_old_root or extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
+                name, validity = certificate.subject.public_bytes(), _validity_of(certificate)
+                latest[name] = max(latest.get(name, validity), validity, key=_end_ns)
+    return min(latest.values(), key=_end_ns, default=None)
+
+
+def authority_warning(validity: Validity | None, files: str, now_ns: int) -> str:
+    """Describe a CA in ``files`` that has expired or soon will, or return an empty string."""
+    if validity is None or now_ns < validity.warn_at_ns:
+        return ""
+    verb = "expired" if validity.end_ns <= now_ns else "expires"
+    return f"a CA certificate in {files} {verb} at {rfc3339(validity.end_ns)}"
+
+
+def _der_blocks(pem: str) -> list[bytes]:
+    blocks = []
+    for body in _PEM_BODY.findall(pem):
+        with suppress(ValueError):
+            blocks.append(base64.b64decode(body))
+    return blocks
+
+
+def _end_ns(validity: Validity) -> int:
+    return validity.end_ns
+
+
+def _validity_of(certificate: "x509.Certificate") -> Validity:
+    start_ns = int(certificate.not_valid_before_utc.timestamp()) * SECOND_NS
+    end_ns = int(certificate.not_valid_after_utc.timestamp()) * SECOND_NS
     return Validity(start_ns, end_ns - min(_EXPIRY_WARNING_NS, (end_ns - start_ns) // 5), end_ns)
 
 

@@ -14,11 +14,18 @@ _NO_SECRET: Final = b"sprawl: peers of this host"
 
 
 class KeyRing:
-    """The cluster secrets. With none, ``is_secret`` is False and only local peers may connect."""
+    """The cluster secrets. Unless ``is_secret``, only local peers may connect.
 
-    def __init__(self, secrets: Sequence[bytes] = ()) -> None:
-        self.is_secret: Final = bool(secrets)
-        self._secrets: Final = tuple(secrets) or (_NO_SECRET,)
+    While a cluster gets its first secret, ``mode`` keeps the public key of a node that has none:
+    ``allow`` still sends with it, and ``prefer`` only accepts it.
+    """
+
+    def __init__(self, secrets: Sequence[bytes] = (), mode: str = "require") -> None:
+        self.is_secret: Final = bool(secrets) and mode == "require"
+        ordered = list(secrets)
+        if not self.is_secret:
+            ordered.insert(0 if mode == "allow" else len(ordered), _NO_SECRET)
+        self._secrets: Final = tuple(ordered)
 
     def derive(self, purpose: bytes, context: bytes = b"") -> tuple[bytes, ...]:
         """Derive a key of ``KEY_BYTES`` from each secret, starting with the primary key.

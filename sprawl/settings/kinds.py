@@ -231,7 +231,8 @@ def _split_list(text: str) -> tuple[str, ...]:
 
 
 def _parse_seeds(_: Setting, text: str) -> tuple[str, ...]:
-    return tuple(map(_parse_seed, _split_list(text)))
+    # An empty value cannot clear the list, because scripts pass unset variables as empty flags.
+    return () if text == "none" else tuple(map(_parse_seed, _split_list(text)))
 
 
 def _parse_seed(text: str) -> str:

@@ -132,7 +132,8 @@ def load(
             empty_sources.setdefault(row.name, origin.where)
         if cleaned and row.name not in origins:
             if empty := empty_sources.get(row.name):
-                warnings.append(f"{empty} is empty, so it does not override {origin.where}")
+                hint = "; the value none does" if row.kind == "seeds" else ""
+                warnings.append(f"{empty} is empty, so it does not override {origin.where}{hint}")
             values[row.name] = row.parse(text, origin.where)
             origins[row.name] = origin
             if origin.source == "environment" and (syntax := _env_file_syntax(row, cleaned)):

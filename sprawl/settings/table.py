@@ -16,6 +16,8 @@ from sprawl.settings.kinds import Kind, Setting, Value, camel
 Source = Literal["flag", "environment", "file", "default"]
 
 _NO_PUBLISH_QUEUE: Final = "in-flight publishes are limited by bytes, not by count"
+# With "allow" a node still connects without the protection, and with "prefer" it uses it.
+_PEER_MODES: Final = ("allow", "prefer", "require")
 _NO_REFRESH: Final = "slot table changes are pushed immediately"
 
 _PORT_MAX: Final = 65_535
@@ -132,7 +134,7 @@ class Settings:
     seeds: tuple[str, ...] = _option(
         (),
         "seeds",
-        "comma-separated host:port list of nodes to join",
+        "comma-separated host:port list of nodes to join, or none",
         "SPRAWL_CLUSTER_SEEDS",
         "SEEDS",
     )
@@ -551,11 +553,25 @@ class Settings:
         "file containing the cluster secret; reloaded when it changes",
         "SPRAWL_CLUSTER_SECRET_FILE",
     )
+    cluster_secret_mode: str = _option(
+        "require",
+        "choice",
+        "allow or prefer also accept peers without the secret, while you introduce it",
+        "SPRAWL_CLUSTER_SECRET_MODE",
+        choices=_PEER_MODES,
+    )
     cluster_tls_dir: str = _option(
         "",
         "path",
         "directory with tls.crt, tls.key and ca.crt for mutual TLS between nodes",
         "SPRAWL_CLUSTER_TLS_DIR",
+    )
+    cluster_tls_mode: str = _option(
+        "require",
+        "choice",
+        "allow or prefer also accept peers without TLS, while you introduce it",
+        "SPRAWL_CLUSTER_TLS_MODE",
+        choices=_PEER_MODES,
     )
     cluster_refresh_interval: float = _option(
         30,

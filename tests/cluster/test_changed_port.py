@@ -48,7 +48,11 @@ def test_a_restore_is_not_bypassed_by_another_port(nodes, sprawlctl, tmp_path):
     assert sprawlctl("-n", right.url, "topic", "ls", "-o=raw").out == "kept\n"
     assert right.stop() == 0
 
-    # Once the directory has been used, it may be shared on purpose. Every start still warns.
+    with pytest.raises(StartFailed, match="holds the data of a stopped node"):
+        wrong.start()
+
+    # The directory may be shared on purpose. Every start still warns.
+    (target / str(wrong.bind_port)).mkdir()
     for count in (1, 2):
         wrong.start()
         until(lambda count=count: wrong.log.read_text().count(" ready: ") == count)

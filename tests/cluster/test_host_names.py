@@ -58,3 +58,21 @@ def test_nodes_under_one_seed_name_form_one_cluster(nodes, tmp_path):
     made[0].spawn()
     until(lambda: "started without its data" in made[0].log.read_text())
     assert publish(made[0], "t", "lost").status_code == 503
+
+
+@pytest.mark.long
+def test_peers_follow_an_advertised_name_to_its_new_address(nodes, tmp_path):
+    write_hosts(hosts := tmp_path / "hosts.json", {"two.test": ["127.0.0.1"]})
+    secret = {"SPRAWL_CLUSTER_SECRET": "s" * 32}
+    first = nodes.start("one", **secret)
+    second = nodes.make(
+        "two", first, SPRAWL_ADVERTISE_ADDR="two.test", TEST_HOSTS=str(hosts), **secret
+    )
+    second.program, second.bind_address = "hosts-file", "0.0.0.0"
+    second.start()
+    store(first, "t", "before")
+    write_hosts(hosts, {"two.test": ["127.0.0.22"]})
+    until(lambda: "127.0.0.22" in {one["address"] for one in ask(first, "/v1/cluster")["members"]})
+    until(second.is_ready)
+    store(second, "t", "after")
+    assert payloads(first, "t") == ["before", "after"]

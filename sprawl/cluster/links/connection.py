@@ -146,6 +146,10 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self.stage = Stage.HANDSHAKE
         self.peer: Identity | None = None
         self.host = ""
+        self.handshake_key = b""
+        """The key of the cluster secret that authenticated the peer."""
+        self.authorities: frozenset[bytes] = frozenset()
+        """The CAs that this node trusted when the connection began."""
         self.error: SprawlError | None = None
         self.has_lost_probe = False
         """Whether the connection closed after its handshake, but before the MTU probe returned."""
@@ -422,7 +426,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
                 raise LinkBroken(f"unexpected {kind.name} message in the handshake")
 
     def _start_link(self, peer: Hello, keys: Keys) -> None:
-        self.peer = peer.identity
+        self.peer, self.handshake_key = peer.identity, keys.handshake
         self.stage = Stage.AUTHENTICATED
         self._link = Link(keys.sealing, keys.opening, peer.channel_max)
         self._dialer = self._acceptor = None

@@ -39,10 +39,14 @@ PRIVATE_BYTES: Final = 32
 
 
 class Keys(Struct, frozen=True):
-    """The session keys that encrypt outgoing and decrypt incoming records."""
+    """The session keys that encrypt outgoing and decrypt incoming records.
+
+    ``handshake`` is the key of the cluster secret that authenticated the session.
+    """
 
     sealing: bytes
     opening: bytes
+    handshake: bytes = b""
 
 
 class KeyMaterial(Struct, frozen=True):
@@ -67,7 +71,8 @@ def take_greeting(received: bytearray) -> tuple[Greeting, bytes] | None:
     """
     if bytes(received[:1]) in _TLS_FIRST_BYTES:
         raise LinkBroken(
-            "only one of the two nodes uses TLS: set SPRAWL_CLUSTER_TLS_DIR on both or neither"
+            "only one of the two nodes uses TLS: set SPRAWL_CLUSTER_TLS_DIR on both or neither, "
+            "or use -clusterTlsMode to change it one node at a time"
         )
     if not MAGIC.startswith(received[: len(MAGIC)]):
         raise LinkBroken("the peer does not use the link protocol")
@@ -131,7 +136,7 @@ class Dialer:
             self._key, self._private_key, peer, self._hello.nonce + peer.nonce, transcript
         )
         proof = greeting(Greeting.PROOF, _hmac_tag(self._key, Greeting.PROOF, transcript))
-        return peer, Keys(ours, theirs), proof
+        return peer, Keys(ours, theirs, self._key), proof
 
 
 class Acceptor:
@@ -165,7 +170,7 @@ class Acceptor:
         self._transcript = _digest(self._dial_body + body)
         nonces = self.peer.nonce + hello.nonce
         theirs, ours = _derive_session_keys(self._key, private, self.peer, nonces, self._transcript)
-        self._keys = Keys(ours, theirs)
+        self._keys = Keys(ours, theirs, self._key)
         return greeting(Greeting.ACCEPT, body)
 
     def proved(self, body: bytes) -> Keys:

@@ -26,6 +26,7 @@ from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, 
 from sprawl.cluster.links.heartbeats import Heartbeats
 from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
+from sprawl.cluster.links.optional_tls import OptionalTlsServer
 from sprawl.cluster.links.trust import PeerTrust
 from sprawl.errors import (
     Closed,
@@ -122,6 +123,7 @@ class Links:
         self.probe: Final = self._heartbeats.probe
         self._identity = identity
         self._certificates: Final = trust.certificates
+        self._tls_mode: Final = trust.tls_mode
         self._keys = trust.ring.derive(PURPOSE)
         self._is_open_to_all = trust.ring.is_secret or trust.is_insecure
         self._local_addresses: Final = trust.local_addresses
@@ -135,7 +137,7 @@ class Links:
         self._loop = asyncio.get_running_loop()
         self._message_handlers: dict[int, MessageHandler] = {}
         self._request_handlers: dict[int, RequestHandler] = {}
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[asyncio.Server | OptionalTlsServer] = []
         self._peers: dict[str, _Peer] = {}
         self.established_count = 0
         """The number of links that have been established since startup."""
@@ -147,6 +149,7 @@ class Links:
         self._accepted: Final[WeakSet[Connection]] = WeakSet()
         self._throttle = LogThrottle()
         self._heartbeat_task: asyncio.Task[None] | None = None
+        self._reauthentication: asyncio.Task[None] | None = None
         self._next_mtu_probe_s = 0.0
         self._is_stopped = False
 
@@ -229,6 +232,12 @@ class Links:
         """Take ownership of bound TCP sockets, listen on them, and start sending heartbeats."""
         known = self._certificates
         for bound in sockets:
+            if known and self._tls_mode != "require":
+                factory = self._new_incoming_connection
+                self._servers.append(
+                    OptionalTlsServer(bound, factory, known.accepting, self._spawn)
+                )
+                continue
             server = await self._loop.create_server(
                 self._new_incoming_connection,
                 sock=bound,
@@ -245,6 +254,9 @@ class Links:
         for server in self._servers:
             server.close()
         tasks = {peer.task for peer in self._peers.values()} | {self._heartbeat_task}
+        if self._reauthentication:
+            self._reauthentication.cancel()
+            tasks.add(self._reauthentication)
         for node_id in tuple(self._peers):
             self.forget(node_id)
         for connection in (*self._links.values(), *self._pending_connections):
@@ -273,6 +285,7 @@ class Links:
             self._probe_mtu()
         for connection in tuple(self._pending_connections):
             connection.keep_alive()
+        self._check_credentials()
         self._report_overdue()
         self._events.on_heartbeat(is_late)
         if (unresponsive := self.unresponsive) != self._unresponsive:
@@ -292,7 +305,7 @@ class Links:
                 connection.close(rejection_error(Rejection.WRONG_CLUSTER))
 
     def use_ring(self, ring: KeyRing) -> None:
-        """Use new cluster secrets for later handshakes. Established links stay up."""
+        """Use new cluster secrets. Peers that used a removed one must authenticate again."""
         self._keys = ring.derive(PURPOSE)
 
     def connect(self, node_id: str, address: Address) -> None:
@@ -546,8 +559,44 @@ class Links:
 
     def _new_incoming_connection(self) -> Connection:
         connection = Connection(self, is_dialer=False)
+        connection.authorities = self._authorities
         self._accepted.add(connection)
         return connection
+
+    @property
+    def _authorities(self) -> frozenset[bytes]:
+        return self._certificates.authorities if self._certificates else frozenset()
+
+    def _check_credentials(self) -> None:
+        """Start to authenticate a peer again if its link relied on a removed secret or CA."""
+        if self._is_stopped or (self._reauthentication and not self._reauthentication.done()):
+            return
+        keys, authorities = self._keys, self._authorities
+        for link in self._links.values():
+            if link.handshake_key not in keys or not link.authorities <= authorities:
+                work = self._reauthenticate(link)
+                self._reauthentication = self._spawn("links.reauthenticate", work)
+                return
+
+    async def _reauthenticate(self, link: Connection) -> None:
+        """Close a link unless its peer passes a new handshake.
+
+        Its session keys do not depend on the old credentials alone, so it need not be interrupted.
+        """
+        assert link.peer is not None, "a link knows its peer"
+        connection: Connection | None = None
+        try:
+            async with asyncio.timeout(LINK_HANDSHAKE_S):
+                connection = await self._open(link.peer.address, is_one_shot=True)
+                await connection.up
+            if connection.peer != link.peer:
+                raise rejection_error(Rejection.WRONG_NODE)
+            link.handshake_key, link.authorities = connection.handshake_key, connection.authorities
+        except (SprawlError, TimeoutError):
+            link.close(ConnectionFailed("its secret or CA was removed", code="connection_lost"))
+        finally:
+            if connection:
+                connection.close(Closed("the handshake is complete"))
 
     def _probe_mtu(self) -> None:
         """Probe the other links when one stalls, so that a wrong MTU fails them all at once."""
@@ -581,8 +630,9 @@ class Links:
     async def _open(
         self, address: Address, *, expected: str = "", is_one_shot: bool = False
     ) -> Connection:
-        known = self._certificates
+        known = None if self._tls_mode == "allow" else self._certificates
         connection = Connection(self, is_dialer=True, expected=expected, is_one_shot=is_one_shot)
+        connection.authorities = self._authorities
         try:
             await self._loop.create_connection(
                 lambda: connection,

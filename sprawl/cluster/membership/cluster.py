@@ -154,7 +154,7 @@ class Cluster:
         await self._links.stop()
 
     def use_ring(self, ring: KeyRing) -> None:
-        """Use new cluster secrets for gossip and handshakes. Established links stay up."""
+        """Use new cluster secrets for gossip and links."""
         self._trust = replace(self._trust, ring=ring)
         self._links.use_ring(ring)
         if self._peers.gossip is not None:

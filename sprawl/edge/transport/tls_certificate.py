@@ -11,8 +11,14 @@ from typing import Any, Final
 from sprawl import jobs
 from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import SettingsError
-from sprawl.pem import PemError
-from sprawl.security.certificates import Validity, allows_server_auth, read_validity
+from sprawl.pem import PemError, read_pem
+from sprawl.security.certificates import (
+    Validity,
+    allows_server_auth,
+    authority_warning,
+    first_authority_validity,
+    read_validity,
+)
 from sprawl.security.subjects import CertificateNames, format_subject
 from sprawl.tls import server_context
 
@@ -26,6 +32,7 @@ class ServerCertificate:
     """The TLS context for new connections. Raises PemError if the files are unusable.
 
     A reload replaces ``context``. Open connections keep the one that they started with.
+    ``first_authority`` is the validity of the first CA to expire, in the chain or the client CA file.
     """
 
     def __init__(
@@ -43,7 +50,7 @@ class ServerCertificate:
         self.requires_client: Final = requires_client
         self._now_ns: Final = now_ns
         self._loaded_file_versions = self._file_versions()
-        self.context, self._validity, self._key_usage_error = self._load()
+        self.context, self._validity, self._key_usage_error, self.first_authority = self._load()
 
     @property
     def end_ns(self) -> int:
@@ -55,12 +62,12 @@ class ServerCertificate:
         versions = self._file_versions()
         if versions == self._loaded_file_versions:
             return False
-        context, validity, usage_problem = self._load()
+        context, validity, usage_problem, first_authority = self._load()
         problem = usage_problem or self._validity_problem(validity)
         if problem and not (self._key_usage_error or self._validity_problem(self._validity)):
             raise PemError(problem)
         self.context, self._validity, self._key_usage_error = context, validity, usage_problem
-        self._loaded_file_versions = versions
+        self.first_authority, self._loaded_file_versions = first_authority, versions
         return True
 
     async def watch(self) -> None:
@@ -81,8 +88,8 @@ class ServerCertificate:
 
         await jobs.every("edge.certificate", _POLL_S, check, run_first=True)
 
-    def _load(self) -> tuple[ssl.SSLContext, Validity | None, str]:
-        """Return the context, its validity and, if it is not a server certificate, an error."""
+    def _load(self) -> tuple[ssl.SSLContext, Validity | None, str, Validity | None]:
+        """Return the context, its validity, any error in its key usage, and the first CA's validity."""
         context, chain = server_context(
             self._cert_file,
             self._key_file,
@@ -94,7 +101,9 @@ class ServerCertificate:
             problem = (
                 f"certificate {self._cert_file} does not allow serverAuth, so clients reject it"
             )
-        return context, read_validity(chain.encode()), problem
+        client_cas = self._client_ca_file and read_pem(self._client_ca_file, "CERTIFICATE")
+        first_authority = first_authority_validity(chain, client_cas)
+        return context, read_validity(chain.encode()), problem, first_authority
 
     def _file_versions(self) -> list[tuple[int, int, int]]:
         paths = filter(None, (self._cert_file, self._key_file, self._client_ca_file))
@@ -115,7 +124,10 @@ class ServerCertificate:
         validity = self._validity
         if validity and validity.warn_at_ns <= self._now_ns() < validity.end_ns:
             return f"certificate {self._cert_file} expires at {rfc3339(validity.end_ns)}"
-        return self._validity_problem(validity)
+        files = " or ".join(filter(None, (self._cert_file, self._client_ca_file)))
+        return self._validity_problem(validity) or authority_warning(
+            self.first_authority, files, self._now_ns()
+        )
 
 
 def client_name(session: ssl.SSLObject) -> CertificateNames | None:

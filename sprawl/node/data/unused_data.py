@@ -20,10 +20,11 @@ from sprawl.node.data.selection import LOCK_NAME
 from sprawl.settings import Settings
 
 
-def reject_unused_restore(settings: Settings) -> None:
-    """Raise StartError instead of starting an empty cluster next to a restore that never ran.
+def reject_unused_data(settings: Settings) -> None:
+    """Raise StartError instead of starting an empty cluster next to data for another port.
 
-    A node with seeds may start, because it can join the restored node.
+    That is a restore that never ran, or a stopped node's data in the configured directory itself.
+    A node with seeds may start, because it can join that node.
     """
     base, port = Path(settings.directory), settings.bind_port
     if settings.seeds or not settings.has_disk or os.path.lexists(base / str(port)):
@@ -43,6 +44,15 @@ def reject_unused_restore(settings: Settings) -> None:
                 "another -diskStoragePath",
                 code="directory_unreadable",
             )
+    owner = _identity_of(base)
+    if owner is not None and owner.bind_port != port and _is_stopped(base):
+        raise StartError(
+            f"{base} holds the data of a stopped node with -bindPort={owner.bind_port}, so a node "
+            f"with -bindPort={port} would start empty. Start with -bindPort={owner.bind_port}, or "
+            f"move that data to {base / str(port)}. For an empty node, create that directory or "
+            "give another -diskStoragePath",
+            code="directory_unreadable",
+        )
 
 
 def unused_data_warnings(settings: Settings, directory: Directory) -> list[str]:

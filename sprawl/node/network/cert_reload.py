@@ -9,6 +9,7 @@ from typing import Final
 from sprawl import jobs
 from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.security import Certificates
+from sprawl.security.certificates import authority_warning
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -25,11 +26,16 @@ _EXPIRES_SOON_MESSAGE: Final = (
 
 async def watch_certificates(certificates: Certificates, clock: Clock) -> None:
     """Poll the certificate files and load replacements. Run until cancelled."""
-    warned = ""
+    warned, last_ca_warning = "", ("", 0)
 
     def check() -> None:
-        nonlocal warned
-        warned = _warn_of_expiry(certificates, clock.now_ns(), warned)
+        nonlocal warned, last_ca_warning
+        now_ns, files = clock.now_ns(), f"{certificates.authorities_file} or {certificates.chain}"
+        warned = _warn_of_expiry(certificates, now_ns, warned)
+        warning = authority_warning(certificates.first_authority, files, now_ns), now_ns // _DAY_NS
+        if warning[0] and warning != last_ca_warning:
+            _log.warning("%s: replace it, or remove it if it is no longer used", warning[0])
+        last_ca_warning = warning
         if certificates.renew():
             _log.info("cluster certificates reloaded")
 

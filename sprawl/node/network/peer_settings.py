@@ -24,6 +24,7 @@ from sprawl.text import BYTE_ORDER_MARK, decode_file
 if TYPE_CHECKING:
     from sprawl.security import Certificates
 
+_REQUIRE: Final = "require"
 WILDCARDS: Final = ("0.0.0.0", "::", "")
 _LOOPBACK: Final = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
 # Documentation addresses (RFC 5737, RFC 3849), used only to look up a route. Nothing is sent.
@@ -35,14 +36,15 @@ _RESOLVED_VARIABLE: Final = "_SPRAWL_ADVERTISED"
 def advertised_host(settings: Settings, bound: socket.socket) -> str:
     """Return the address to advertise to peers. ``bound`` is a socket on the cluster port.
 
-    A host name is resolved only at startup, since DNS may be unavailable later. Raises StartError
-    if it does not resolve.
+    Peers get an IP address, so that they do not depend on DNS. Raises StartError if a host name
+    does not resolve.
     """
     if settings.advertise_addr:
         return _resolve(settings.advertise_addr, bound.family)
     if settings.bind_addr not in WILDCARDS:
         return str(bound.getsockname()[0])
-    is_open = settings.cluster_secret or settings.cluster_secret_file or settings.insecure
+    has_secret = settings.cluster_secret or settings.cluster_secret_file
+    is_open = (has_secret and settings.cluster_secret_mode == _REQUIRE) or settings.insecure
     family = socket.AddressFamily(bound.family)
     return _routable_local_address(family, settings.seeds) if is_open else _LOOPBACK[family]
 
@@ -73,6 +75,11 @@ def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
 
 def check_peer_authentication(settings: Settings) -> None:
     """Raise SettingsError if joining the cluster would bypass client authentication."""
+    if settings.auth_file and settings.cluster_secret_mode != _REQUIRE:
+        raise SettingsError(
+            f"with -clusterSecretMode={settings.cluster_secret_mode}, anyone could join and read "
+            "all messages; add -authFile in the restart that sets it to require"
+        )
     if (
         settings.auth_file
         and (settings.seeds or settings.insecure)
@@ -119,6 +126,16 @@ def secret_warnings(settings: Settings) -> tuple[str, ...]:
         for secret in cluster_secrets(settings)
         if len(secret) < CLUSTER_SECRET_BYTES_MIN
     ]
+    for flag, value, what in (
+        ("-clusterSecretMode", settings.cluster_secret_mode, "the cluster secret"),
+        ("-clusterTlsMode", settings.cluster_tls_mode, "TLS"),
+    ):
+        if value != _REQUIRE:
+            step = "prefer" if value == "allow" else _REQUIRE
+            warnings.append(
+                f"{flag}={value} accepts peers without {what}; once all nodes have this setting, "
+                f"restart each with {flag}={step}"
+            )
     files = [file for file in (settings.cluster_secret_file, settings.tls_key) if file]
     if settings.cluster_tls_dir:
         files.append(f"{settings.cluster_tls_dir}/tls.key")

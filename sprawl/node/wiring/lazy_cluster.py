@@ -23,6 +23,7 @@ from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
 from sprawl.model import start_of
 from sprawl.node.components import ClusterService
+from sprawl.node.network import address_watch
 from sprawl.node.network.cert_reload import watch_certificates
 from sprawl.node.network.peer_settings import (
     accepted_secrets,
@@ -159,6 +160,12 @@ class LazyCluster:
         if self._forecasts is not None:
             self._tasks.start("predictor.slots", self._forecasts.run())
         settings, view = self._settings, self._view
+        # A restart would lose the messages of a node without a log.
+        if self._storage is not None and address_watch.is_host_name(settings.advertise_addr):
+            watch = address_watch.AddressWatch(
+                settings.advertise_addr, view.address, self._tasks.request_restart
+            )
+            self._tasks.every("cluster.address", address_watch.INTERVAL_S, watch.check)
         self._cluster = Cluster(
             LocalNode(
                 directory=self._directory.path,
@@ -180,7 +187,10 @@ class LazyCluster:
             ),
             sockets,
             PeerTrust(
-                KeyRing(accepted_secrets(self._secrets)), self._certificates, settings.insecure
+                KeyRing(accepted_secrets(self._secrets), settings.cluster_secret_mode),
+                self._certificates,
+                settings.insecure,
+                tls_mode=settings.cluster_tls_mode,
             ),
             LocalData(
                 engine=self._engine,
@@ -245,7 +255,8 @@ class LazyCluster:
 
         before, self._secrets = self._secrets, secrets
         if self._cluster is not None:
-            self._cluster.use_ring(KeyRing(accepted_secrets(secrets)))
+            mode = self._settings.cluster_secret_mode
+            self._cluster.use_ring(KeyRing(accepted_secrets(secrets), mode))
         _log.warning(
             "cluster secrets reloaded: %d added, %d removed; the secret that encrypts %s",
             len(set(secrets) - set(before)),
@@ -318,9 +329,19 @@ class LazyCluster:
         return {} if self._cluster is None else self._cluster.follower_lags()
 
     def certificate_expiries_s(self) -> Mapping[str, int]:
-        """Return the Unix time at which this node's ``server`` and ``peer`` certificates expire."""
-        loaded = (("server", self._server_certificate), ("peer", self._certificates))
-        return {use: one.end_ns // SECOND_NS for use, one in loaded if one and one.end_ns}
+        """Return the Unix time at which this node's certificates, and their first CAs, expire."""
+        ends_ns = {}
+        for use, one in ("server", self._server_certificate), ("peer", self._certificates):
+            if one is not None:
+                ends_ns[use] = one.end_ns
+                ends_ns[f"{use}_ca"] = one.first_authority.end_ns if one.first_authority else 0
+        return {use: end_ns // SECOND_NS for use, end_ns in ends_ns.items() if end_ns}
+
+    def _first_certificate_expiry_s(self) -> int | None:
+        """Skip an expired CA, which is often left in a bundle and then causes no failure."""
+        now_s, expiries = self._view.clock.now_ns() // SECOND_NS, self.certificate_expiries_s()
+        ends_s = (end_s for use, end_s in expiries.items() if end_s > now_s or "_ca" not in use)
+        return min(ends_s, default=None)
 
     def _current_load(self) -> Load:
         bucket_state, bucket_error = ("", "") if self._cloud is None else self._cloud.fault()
@@ -363,7 +384,7 @@ class LazyCluster:
             failing_jobs=jobs.current_supervisor().failing_jobs(),
             shared_settings=self._shared_settings,
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
-            certificate_expires_at_s=min(self.certificate_expiries_s().values(), default=None),
+            certificate_expires_at_s=self._first_certificate_expiry_s(),
             version=self._view.version,
             supported_feature_level=SUPPORTED_FEATURE_LEVEL,
         )

@@ -21,9 +21,9 @@ def test_expiry_is_reported_until_the_certificate_is_renewed(tmp_path, sprawlctl
     peer_ca.issue("tls", age_days=31)
     node = TlsNode(tmp_path, SPRAWL_CLUSTER_TLS_DIR=folder, SPRAWL_CLUSTER_SECRET="s" * 32)
 
-    def days_left():
+    def days_left(uses="server|peer"):
         text = httpx.get(f"http://127.0.0.1:{node._health_port}/metrics", timeout=60).text
-        found = re.findall(r'expiry_timestamp_seconds{certificate="(\w+)"} (\S+)', text)
+        found = re.findall(rf'expiry_timestamp_seconds{{certificate="({uses})"}} (\S+)', text)
         return {use: round((float(end_s) - time.time()) / 86_400) for use, end_s in found}
 
     def doctor(check):
@@ -34,6 +34,7 @@ def test_expiry_is_reported_until_the_certificate_is_renewed(tmp_path, sprawlctl
     with node:
         node.start()
         assert days_left() == {"server": 30, "peer": -1}
+        assert days_left(r"\w+_ca").keys() == {"peer_ca"}
         assert doctor("certificate_expired").startswith("exit 1, critical")
 
         peer_ca.issue("tls")

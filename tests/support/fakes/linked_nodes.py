@@ -50,7 +50,12 @@ class Node:
         self.address: tuple[str, int] = self.socket.getsockname()
         self.links = Links(
             Identity(node_id, boot, more.pop("advertised", self.address), cluster),
-            PeerTrust(ring, more.pop("certificates", None), more.pop("is_insecure", False)),
+            PeerTrust(
+                ring,
+                more.pop("certificates", None),
+                more.pop("is_insecure", False),
+                tls_mode=more.pop("tls_mode", "require"),
+            ),
             LinkEvents(
                 on_up=lambda peer: self.events.append(("up", peer.node_id)),
                 on_down=lambda node_id: self.events.append(("down", node_id)),

@@ -6,7 +6,7 @@ import ssl
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +16,8 @@ import uvloop
 from sprawl.clock import SECOND_NS
 from sprawl.errors import StartError
 from sprawl.security import Certificates
+from sprawl.security.authority import create_authority
+from sprawl.security.certificates import authority_warning, first_authority_validity
 from tests.support.programs.push_receiver import Authority
 
 GREETING: Final = b"hello"
@@ -159,3 +161,16 @@ def test_expiry_warning_starts_days_in_advance(tmp_path: Path, old: Authority) -
         near(timedelta(hours=-1))
     assert not known.is_near_end(time.time_ns())
     assert Certificates(tmp_path / "own").is_near_end(time.time_ns())
+
+
+def test_the_first_ca_to_expire_is_reported_unless_it_was_renewed() -> None:
+    def pem(name: str, age_days: int) -> str:
+        return create_authority(name, datetime.now(UTC) - timedelta(age_days)).certificate_pem
+
+    def warning(*files: str) -> str:
+        return authority_warning(first_authority_validity(*files), "ca.crt", time.time_ns())
+
+    ending, fresh = pem("first", 3_648), pem("second", 0)
+    assert warning(fresh, ending).startswith("a CA certificate in ca.crt expires at ")
+    assert " expired at " in warning(pem("first", 4_000))
+    assert warning(fresh) == warning(ending + pem("first", 0)) == warning("") == ""

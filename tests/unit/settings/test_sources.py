@@ -108,7 +108,11 @@ def test_empty_value_is_unset() -> None:
 def test_empty_flag_warns_that_another_source_applies() -> None:
     read = loaded("-seeds=", "-settings=f.toml", file=b'seeds = "a:1"')
     assert read.settings.seeds == ("a:1",)
-    assert read.warnings == ("-seeds is empty, so it does not override f.toml: seeds",)
+    assert read.warnings == (
+        "-seeds is empty, so it does not override f.toml: seeds; the value none does",
+    )
+    cleared = loaded("-seeds=none", "-settings=f.toml", file=b'seeds = "a:1"', SEEDS="b:1")
+    assert (cleared.settings.seeds, cleared.warnings) == ((), ())
     assert not loaded("-seeds=").warnings
     assert not loaded("-seeds=a:1", "-settings=f.toml", file=b"seeds = []").warnings
 

@@ -41,7 +41,7 @@ def data_loss_message(data: str, seed: str) -> str:
     """Explain that joining the cluster at ``seed`` would lose the described local data."""
     return (
         f"this node holds {data} and would lose them in the cluster of {seed}: start it without "
-        "seeds to run standalone (remove them from its flags, environment and settings files), "
+        "seeds to run standalone (-seeds=none overrides the environment and settings files), "
         "or with another -diskStoragePath to join as a new node"
     )
 
