@@ -77,13 +77,18 @@ def lower_retention(context: Context) -> None:
             [one for one in excess if not any(one is it or one.follows(it) for it in delayed)],
         )
     context.configure_topic(topic, retention={name: None})
-    _use_subscriptions(context, topic, edit)
+    _use_subscriptions(context, topic, _read_statistics, edit)
+
+
+def _read_statistics(context: Context, subscription: Subscription) -> None:
+    """Make a subscription notice a removal, without delivering anything."""
+    context.client.call("GET", subscription.path)
 
 
 def _use_subscriptions(
     context: Context, topic: Topic, *actions: Callable[[Context, Subscription], None]
 ) -> None:
-    """Apply some actions to a topic's subscriptions, before a check lets them see a removal."""
+    """Apply some actions to a topic's subscriptions, between two checks."""
     for subscription, action in product(context.model.subscriptions, actions):
         if subscription.reads(topic) and context.random.random() < 0.6:
             action(context, subscription)
