@@ -1,12 +1,15 @@
 """Redrive and purge dead letters."""
 
-from tests.accounting.context import Context
+from contextlib import suppress
+
+from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import DeadLetter, Subscription, Violation
 from tests.accounting.operations.jobs import lease_some
 from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.subscriptions import change_topics, edit
 
 
-@operation(3, Uses.CONSUMER | Uses.CONVERGED)
+@operation(3, Uses.USER | Uses.CONVERGED)
 def redrive(context: Context) -> None:
     subscription, letters = _run_dead_letter_job(context, "redrive")
     for letter in letters:
@@ -15,7 +18,7 @@ def redrive(context: Context) -> None:
     lease_some(context, subscription)
 
 
-@operation(1.5, Uses.CONSUMER | Uses.CONVERGED)
+@operation(1.5, Uses.USER | Uses.CONVERGED)
 def purge_dead_letters(context: Context) -> None:
     for letter in _run_dead_letter_job(context, "purge-dead-letters")[1]:
         letter.state = "purged"
@@ -23,7 +26,11 @@ def purge_dead_letters(context: Context) -> None:
 
 def _run_dead_letter_job(context: Context, action: str) -> tuple[Subscription, list[DeadLetter]]:
     subscription = context.choose([one for one in context.model.subscriptions if one.listed])
-    letters = context.choose_some(subscription.listed)
+    if context.has_job_state and context.random.random() < 0.5:
+        # An operator often corrects a subscription before handling its dead letters.
+        with suppress(NotApplicable):
+            context.choose([edit, change_topics])(context, subscription)
+    letters = context.choose([subscription.listed, context.choose_some(subscription.listed)])
     body: dict[str, object] = {"id": context.step_id}
     if len(letters) < len(subscription.listed):
         body["filter"] = {"ids": [letter.id for letter in letters]}

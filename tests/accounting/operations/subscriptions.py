@@ -80,11 +80,12 @@ def _replace_config(
 
 
 @operation(1.5, Uses.USER | Uses.CONVERGED, in_rollback_test=False)
-def change_topics(context: Context) -> None:
+def change_topics(context: Context, subscription: Subscription | None = None) -> None:
     """Remove one of a subscription's two topics, or add the other one. Its dead letters stay."""
     model, names = context.model, list(context.user.topics)
+    candidates = [subscription] if subscription else model.subscriptions
     subscription = context.choose(
-        [one for one in model.subscriptions if set(one.config["topics"]) <= set(names)]
+        [one for one in candidates if set(one.config["topics"]) <= set(names)]
     )
     # Unsettled copies would make the request fail.
     if not _has_stable_topics(context) or any(one.is_copy for one in subscription.active):
