@@ -87,8 +87,9 @@ def change_topics(context: Context, subscription: Subscription | None = None) ->
     subscription = context.choose(
         [one for one in candidates if set(one.config["topics"]) <= set(names)]
     )
-    # Unsettled copies would make the request fail.
-    if not _has_stable_topics(context) or any(one.is_copy for one in subscription.active):
+    # Redriven copies make the request fail, until some time after they are settled.
+    has_copies = any(one.is_copy for one in subscription.deliveries.values())
+    if not _has_stable_topics(context) or has_copies:
         raise NotApplicable
     had_both = len(subscription.config["topics"]) > 1
     before = [one for one in model.topics if subscription.reads(one)]
