@@ -21,7 +21,13 @@ from sprawl.configs.subscription import SUBSCRIPTION_SETTINGS
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.jobs.supervisor import Supervisor
-from sprawl.metrics.labeled import job_families, labeled_families, mirror_families, quota_families
+from sprawl.metrics.labeled import (
+    backup_family,
+    job_families,
+    labeled_families,
+    mirror_families,
+    quota_families,
+)
 from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, families
 from sprawl.settings.table import IGNORED, TABLE
 
@@ -284,6 +290,7 @@ def metrics() -> str:
         *quota_families({}),
         *labeled_families({}, {}, {}, {}, {}, {}),
         *mirror_families({}),
+        backup_family(0),
         *job_families(Supervisor()),
     )
     suffixes = {"counter": "_total", "info": "_info"}

@@ -846,6 +846,8 @@ class Replicas:
         """Return whether this node is a replica or a learner of a slot."""
     def isolate(self, slots: Sequence[int]) -> None:
         """Set the led slots without a quorum, and abandon the responses that wait for them."""
+    def set_lost_slots(self, slots: Sequence[int], at_ns: int) -> None:
+        """Make ``lead`` skip the offsets that these slots may have assigned before ``at_ns``."""
     def expect_offset_reuse(self, now_ns: int) -> None:
         """Record that committed messages may be lost, so that readers check older cursors."""
     def caught_up(self, peer: int, slots: Sequence[int], entries_max: int) -> list[int]:
@@ -1843,6 +1845,9 @@ class Engine:
         Deleted topics are included until they are purged.
         """
 
+    def active_mirror_ids(self) -> list[int]:
+        """Return the ids of the mirrors that were not promoted, including deleted ones."""
+
     def mirror_topic(self, name: str) -> tuple[str, int, int, str, str] | None:
         """Return a mirror's name, id, partition count, source cluster id and source topic id.
 
@@ -1928,6 +1933,9 @@ class Engine:
 
     is_caught_up: bool
     """Whether the log is unreplicated or ``is_in_sync``."""
+
+    def oldest_unsealed_ns(self, slots: Sequence[int]) -> int | None:
+        """Return the oldest append time among the messages of ``slots`` that are not sealed."""
 
     def led_slots(self) -> list[int]:
         """Return the slots that this node serves as leader, in ascending order."""
@@ -2166,6 +2174,17 @@ class TransactionIndex:
 
 def abort_open_transactions(state: _Buffer) -> _TransactionCheckpoint:
     """Abort the open transactions of a stored state record. Raises LogDamaged."""
+
+def skip_offsets(
+    state: _Buffer | None, end: int, age_ns: int, is_reported: bool
+) -> tuple[bytes, int]:
+    """Hide the offsets after ``end`` that a partition of this age may have assigned.
+
+    Return its new state record and its next offset. With ``is_reported``, readers get a gap.
+    """
+
+def hide_offsets(state: _Buffer | None, ranges: Sequence[tuple[int, int]]) -> bytes:
+    """Add ranges to the hidden offsets of a state record. Raises LogDamaged."""
 
 def summarize_hidden_offsets(state: _Buffer, end: int | None = None) -> bytes:
     """Reduce a state record to at most 256 spans of hidden offsets. Raises LogDamaged.
@@ -3265,6 +3284,9 @@ class RemoteReads:
 
     def offsets(self, key: _PartitionKey, slot: int) -> _Offsets | None:
         """Return the local offsets if they are current; all 0 for a led but unknown partition."""
+
+    def skip_around(self, key: _PartitionKey, offset: int) -> int | None:
+        """Return the start of the offsets that a restore has skipped, if ``offset`` is inside them."""
 
     def offset_at(
         self, key: _PartitionKey, ns: int, searched_end: int | None

@@ -95,6 +95,8 @@ class Feature(IntEnum):
     PREVIEWS = 12  # The operations that compute the effects of a change.
     PUBLISHER_QUOTAS = 12  # Quotas are enforced for users that manage no topics.
     PUSH_BACKOFF = 12  # A subscription's record stores its webhook's `Retry-After`.
+    OFFSET_SKIPS = 12  # Leaders append skip entries after a forced removal.
+    RECOVERY_POINT = 12  # The metadata object has the time up to which all messages are uploaded.
     SETTLED_RANGES = 12  # Records that make offsets above the log start offset obsolete.
     SUBSCRIPTION_OPERATIONS = 12  # Requests to subscriptions are forwarded as operations.
     SHARED_ACLS = 12  # A forwarded principal has only the digest of the bindings of `User:*`.

@@ -241,6 +241,16 @@ groups:
           summary: "{{ $value }} credentials expire within 7 days."
           description: Find them with sprawlctl token list, and renew them with token rotate --expires.
 
+      - alert: SprawlBackupOld
+        # For daily backups. It stays silent until the first backup, after which the metric is not 0.
+        expr: time() - max by (job) (max_over_time(sprawl_last_backup_timestamp_seconds[1h]) > 0) > 26 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last good backup is {{ $value | humanizeDuration }} old."
+          description: Run sprawlctl backup create, and check the job that normally does.
+
       - alert: SprawlCertificateExpiring
         # Lower the threshold if short-lived certificates are renewed automatically.
         expr: min by (job, instance) (sprawl_certificate_expiry_timestamp_seconds) - time() < 14 * 86400

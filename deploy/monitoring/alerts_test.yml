@@ -274,6 +274,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="SprawlDiskCorrupt", instance="a"}', value: 1}
 
+  - name: a daily backup is missed and then taken
+    interval: 1m
+    input_series:
+      - {series: 'sprawl_last_backup_timestamp_seconds{job="sprawl", instance="a"}', values: 60x1620 97200x10}
+      - {series: 'sprawl_last_backup_timestamp_seconds{job="sprawl", instance="b"}', values: 0x1630}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 25h, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1600m
+        exp_samples:
+          - {labels: '{alertname="SprawlBackupOld"}', value: 1}
+      - {expr: ALERTS, eval_time: 1625m, exp_samples: []}
+
   - name: a certificate enters its last 14 days and is renewed
     interval: 1m
     input_series:

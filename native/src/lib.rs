@@ -114,7 +114,8 @@ mod _native {
     use super::subscription::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, ForwardedAcks};
     #[pymodule_export]
     use super::transaction_checkpoint::{
-        abort_open_transactions, aborted_ranges_without, summarize_hidden_offsets, TransactionIndex,
+        abort_open_transactions, aborted_ranges_without, hide_offsets, skip_offsets,
+        summarize_hidden_offsets, TransactionIndex,
     };
     #[pymodule_export]
     use super::ttl_index::TtlIndex;

@@ -62,6 +62,12 @@ impl Replicas {
         self.engine.get().lock().edge.log.expect_offset_reuse(now_ns);
     }
 
+    fn set_lost_slots(&self, slots: Vec<u16>, at_ns: i64) {
+        let slots = slots.into_iter().collect();
+        self.engine.get().lock().edge.log.replication.lost_slots =
+            sprawl_core::log::LostSlots { slots, at_ns };
+    }
+
     fn stores(&self, slot: u16) -> bool {
         self.engine.get().lock().edge.log.replication.stores(slot)
     }

@@ -56,6 +56,22 @@ pub fn abort_open_transactions(state: View) -> PyResult<PyCheckpoint> {
 }
 
 #[pyfunction]
+pub fn skip_offsets(
+    state: Option<View>,
+    end: u64,
+    age_ns: i64,
+    is_reported: bool,
+) -> PyResult<(Vec<u8>, u64)> {
+    let next = sprawl_core::log::offset_after_skip(end, age_ns);
+    Ok((checkpoint::skip(state.as_deref(), end..next, is_reported).map_err(corrupt)?, next))
+}
+
+#[pyfunction]
+pub fn hide_offsets(state: Option<View>, ranges: Vec<(u64, u64)>) -> PyResult<Vec<u8>> {
+    checkpoint::hide(state.as_deref(), ranges.into_iter().map(|(start, end)| start..end)).map_err(corrupt)
+}
+
+#[pyfunction]
 #[pyo3(signature = (state, end = None))]
 pub fn summarize_hidden_offsets(state: View, end: Option<u64>) -> PyResult<Vec<u8>> {
     checkpoint::summarize_hidden(&state, end).map_err(corrupt)

@@ -56,7 +56,7 @@ class BaseBackup:
         if hashlib.sha256(data).hexdigest() != self.files[name].sha256:
             raise ObjectDamaged(
                 f"backup {self._path} is corrupt: {name}: checksum mismatch; "
-                "add --verify-base, or take a backup without --base"
+                "take a backup without --no-verify-base, or without --base"
             )
         return data
 

@@ -34,6 +34,7 @@ _DECODE_LOCK: Final = threading.Lock()
 _NO_RETRY: Final = Retry(tries_max=1, timeout_s=SNAPSHOT_HOLD_S)
 _RETRY_BY_STEP: Final[dict[Step, Retry]] = {
     "abort": Retry(tries_max=1, timeout_s=5),
+    "complete": Retry(tries_max=3, timeout_s=15),
     "list_objects": Retry(tries_max=5, timeout_s=5 * SNAPSHOT_HOLD_S),
     "read_object": Retry(tries_max=5, timeout_s=5 * SNAPSHOT_HOLD_S),
 }
@@ -107,6 +108,10 @@ class BackupClient:
     def end_export(self) -> None:
         """Confirm that a leader still stores its slots, and end its session."""
         self.call(None, "end")
+
+    def report_completion(self, recovery_point_ns: int) -> None:
+        """Tell the node that an intact backup exists, for its metric."""
+        self.call(None, "complete", position=recovery_point_ns)
 
     def object_keys(self) -> Iterator[str]:
         """Yield the keys of the cluster's cloud objects."""

@@ -7,6 +7,8 @@ downloaded. An incremental backup takes what is unchanged from its base instead.
 import shutil
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple, Protocol
@@ -24,9 +26,9 @@ from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.objects import ObjectCopy
 from sprawl.backup.protocol import Started
 from sprawl.backup.segment_trim import SegmentTrimmer
-from sprawl.clock import Clock, rfc3339
+from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.cloud.tools.progress import Progress
-from sprawl.errors import LogDamaged, NotFound, Unavailable
+from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
 from sprawl.log.catalogue.manifest_records import manifest_states
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore
@@ -88,7 +90,7 @@ def create_backup(
         archive.commit(staging, manifest)
         return manifest
 
-    with archive.staging_directory(path) as staging:
+    def attempt_repeatedly(staging: Path) -> Manifest:
         for _ in range(_BACKUP_ATTEMPTS_MAX - 1):
             try:
                 return attempt(staging)
@@ -101,6 +103,15 @@ def create_backup(
                 progress.start(f"Retrying in {_RETRY_DELAY_S} s: {error.detail}")
                 time.sleep(_RETRY_DELAY_S)
         return attempt(staging)
+
+    with archive.staging_directory(path) as staging:
+        manifest = attempt_repeatedly(staging)
+    if not manifest.skipped:
+        point_ns = int(datetime.fromisoformat(manifest.recovery_point).timestamp()) * SECOND_NS
+        # The backup is complete, even if the node is too old for this step or has stopped.
+        with suppress(SprawlError):
+            BackupClient(url).report_completion(point_ns)
+    return manifest
 
 
 class _Backup:

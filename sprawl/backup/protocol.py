@@ -9,7 +9,9 @@ Versions up to 0.3.0 lack ``pause``; a session that starts with ``begin`` pauses
 An incremental backup adds two steps before the log. ``offer`` sends pages of the offset ranges that
 its base has, and ``compare`` is repeated until the leader says which of them are unchanged.
 
-``list_objects`` and ``read_object`` need no session because cloud objects are immutable.
+``list_objects`` and ``read_object`` need no session because cloud objects are immutable. Nor does
+``complete``, which reports the recovery point of an intact backup in ``position``. Versions up to 0.5.0
+reject it.
 """
 
 from typing import Annotated, Final, Literal, NamedTuple
@@ -34,6 +36,7 @@ Step = Literal[
     "pause",
     "offer",
     "compare",
+    "complete",
 ]
 
 OFFERED_RANGES_MAX: Final = 8_192

@@ -1,7 +1,7 @@
 """Turn a backup into the log and the cloud objects of a new cluster's first node.
 
 The new cluster gets its own id and therefore its own prefix in the bucket. It shares no files or
-objects with the source cluster, which may still be running.
+objects with the source cluster, which may still be running, and skips the offsets that it may have used.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,6 @@ from sprawl.backup import archive
 from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, OBJECTS_PREFIX, Manifest
 from sprawl.backup.feature_level import read_level
 from sprawl.backup.log_archive import load_log
-from sprawl.backup.users import restored_users_warning
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import History
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
@@ -33,6 +32,7 @@ from sprawl.log.catalogue.bucket_identity import (
     TAKEOVER_STATE,
     new_history,
 )
+from sprawl.log.checkpoint.offset_skips import pending_skip_state
 from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
@@ -77,8 +77,6 @@ def restore_log(
                     "a node or sprawlctl of version 0.3.0 took part in this backup, so transactions "
                     "that committed while it began may be partially restored"
                 )
-            if warning := restored_users_warning(store):
-                warn(warning)
     owner = History(1, cluster_id, new_history().hex(), read_level(backup, manifest))
     _assign_identity(folder, manifest, owner, boot_number, clock)
     if bucket is not None:
@@ -93,7 +91,7 @@ def _assign_identity(
 
     ``owner`` has the new ids that tie the log to its cloud objects, if it has any.
     """
-    states = boot_state(boot_number, manifest.end_lsn)
+    states = boot_state(boot_number, manifest.end_lsn) | pending_skip_state(clock.now_ns())
     if manifest.object_keys:
         states[HISTORY_STATE] = bytes.fromhex(owner.history)
         states[CLUSTER_STATE] = bytes.fromhex(owner.cluster_id)

@@ -23,12 +23,15 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import REPLICAS_WANTED_COUNT, SNAPSHOT_PAGE_BYTES
+from sprawl.log.store.state_store import encode_counter
 from sprawl.log.tier import DiskTier
 
 if TYPE_CHECKING:
     # A node imports these only if it has a cloud tier or peers.
     from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.backup_rpc import BackupRpc
+
+_LAST_BACKUP_STATE: Final = b"last-backup"
 
 
 class BackupServer:
@@ -47,6 +50,8 @@ class BackupServer:
         )
         self._disk: Final = disk
         self._cloud: Final = cloud
+        self.last_backup_ns = disk.store.state.get_counter(_LAST_BACKUP_STATE)
+        """The recovery point of the newest intact backup that was taken through this node, or 0."""
         disk.pins.is_backup_running = lambda: self.leader.is_active
         if cloud is not None:
             cloud.revisions.is_backup_running = disk.pins.is_backup_running
@@ -83,6 +88,9 @@ class BackupServer:
         """
         if request.step in ("list_objects", "read_object"):
             return msgspec.msgpack.encode(await self._read_bucket(request))
+        if request.step == "complete" and not request.node:
+            await self._record_backup(request.position)
+            return msgspec.msgpack.encode(None)
         if request.node:
             body = msgspec.msgpack.encode(request)
             if self.relay is None:
@@ -91,6 +99,12 @@ class BackupServer:
         if request.step != "abort":
             raise NotFound("the backup session does not exist: name its leader in node")
         return msgspec.msgpack.encode(None)
+
+    async def _record_backup(self, recovery_point_ns: int) -> None:
+        point_ns = max(self.last_backup_ns, min(recovery_point_ns, self._disk.now_ns()))
+        state = {_LAST_BACKUP_STATE: encode_counter(point_ns)}
+        await self._disk.committer.execute(partial(self._disk.store.state.put, state))
+        self.last_backup_ns = point_ns
 
     async def _read_bucket(self, request: BackupRequest) -> list[str] | bytes:
         """Return a page of keys, or part of an object, from below the cluster's prefix."""

@@ -128,6 +128,12 @@ _CERTIFICATE_EXPIRY: Final = Metric(
     "first of their CAs as server_ca and peer_ca)",
     "seconds",
 )
+_LAST_BACKUP: Final = Metric(
+    "sprawl_last_backup_timestamp_seconds",
+    "gauge",
+    "Unix time of the recovery point of the last intact backup through this node, or 0",
+    "seconds",
+)
 _QUOTA_METRICS: Final = (
     Metric("sprawl_quota_used_partitions", "gauge", "partitions under a quota, by user"),
     Metric("sprawl_quota_used_bytes", "gauge", "stored bytes under a quota, by user", "bytes"),
@@ -161,6 +167,11 @@ def job_families(supervisor: Supervisor) -> Iterator[Family]:
     }
     # Prometheus uses the label "job" for the scrape target.
     return _families(_JOB_METRICS, "name", rows)
+
+
+def backup_family(last_backup_s: int) -> Family:
+    """Return the family with the time of the last backup."""
+    return Family(_LAST_BACKUP, (Sample("", (), last_backup_s),))
 
 
 def mirror_families(mirrors: Mapping[str, MirrorValues]) -> Iterator[Family]:

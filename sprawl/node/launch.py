@@ -24,6 +24,11 @@ from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
+from sprawl.node.data.restored import (
+    require_authentication,
+    restrict_settings,
+    restriction_warnings,
+)
 from sprawl.node.data.unused_data import reject_unused_data
 from sprawl.node.network.peer_settings import (
     check_bootstrap_expect,
@@ -52,7 +57,7 @@ _log: Final = logging.getLogger("sprawl.node")
 
 def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     """Run a node until it stops, and return its exit status or ``RESTART``."""
-    settings = loaded.settings
+    settings = restrict_settings(loaded.settings)
     if settings.has_cloud:
         # Validate the settings before any side effect.
         object_store(settings)
@@ -106,7 +111,8 @@ async def run_node(
     """Acquire the ports and data directory, run the node, and release them."""
 
     def fitted(given: Loaded) -> Loaded:
-        return replace(given, settings=fit_to_memory(given.settings, platform.memory_bytes()))
+        restricted = restrict_settings(given.settings)
+        return replace(given, settings=fit_to_memory(restricted, platform.memory_bytes()))
 
     current_threads.set(platform.threads())
     loaded = fitted(loaded)
@@ -123,6 +129,7 @@ async def run_node(
             with inspect_directory(settings.directory, settings.bind_port) as (path, _):
                 undo_interrupted_import(path / FOLDER_NAME)
                 require_usable(path, has_cloud=settings.has_cloud)
+                require_authentication(settings, path)
         store_check = None
         if settings.has_cloud:
             from sprawl.node.store_check import StoreCheck
@@ -144,6 +151,7 @@ async def run_node(
             *ports.warnings,
             *directory.warnings,
             *secret_warnings(settings),
+            *restriction_warnings(settings, directory.path),
         )
         _log_settings(loaded, (*warnings, *([place] if place else [])))
 

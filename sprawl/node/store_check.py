@@ -14,7 +14,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from sprawl.clock import Clock
-from sprawl.cloud.fencing.history import check_before_start
+from sprawl.cloud.fencing.history import ForeignPrefix, check_before_start
 from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, StoreUnreachable
@@ -86,7 +86,11 @@ class StoreCheck:
         # the wait ends early and the worker keeps starting.
         await asyncio.gather(reach(place), store.load())
         async with asyncio.timeout(CLOUD_ACCESS_CHECK_TIMEOUT_S):
-            await check_before_start(store, cluster_id, claim)
+            try:
+                await check_before_start(store, cluster_id, claim)
+            except ForeignPrefix:
+                if not settings.start_fenced:
+                    raise
 
     def _spawn(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = asyncio.create_task(work, name=name)

@@ -253,6 +253,12 @@ class Settings:
     cloud_enabled: bool = _option(
         False, "boolean", "enable the cloud tier", "SPRAWL_STORAGE_CLOUD_ENABLED"
     )
+    start_fenced: bool = _option(
+        False,
+        "boolean",
+        "start although a restored cluster has taken over the bucket; calls no webhooks",
+        "SPRAWL_START_FENCED",
+    )
     s3_endpoint: str = _option(
         "",
         "text",

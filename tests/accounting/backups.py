@@ -1,14 +1,24 @@
 """Restore a backup or the bucket of the deployment on a new node."""
 
+import json
 import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from sprawl._native import SegmentManifest, topic_id_text
+from sprawl.cloud.commit.inventory import decode_inventory
 from sprawl.cloud.commit.metadata import METADATA_KEY, decode_metadata
-from sprawl.cloud.store.layout import MANIFESTS_PREFIX, TOPICS_PREFIX, is_merge_record_key
-from tests.accounting.context import Context
+from sprawl.cloud.store.layout import (
+    HISTORY_KEY,
+    INVENTORY_PREFIX,
+    MANIFESTS_PREFIX,
+    TOPICS_PREFIX,
+    is_merge_record_key,
+    manifest_key,
+)
+from tests.accounting.context import Context, NotApplicable
 from tests.support.nodes.process import NodeProcess
 
 
@@ -62,6 +72,47 @@ def restore_bucket(context: Context) -> NodeProcess:
     target = "--path", node.directory, "--bindPort", node.bind_port
     deployment.sprawlctl("tier", "restore", "--s3-endpoint", endpoint, *target)
     return node
+
+
+def rehearse_last_backup(context: Context) -> tuple[NodeProcess, dict[str, Any]]:
+    """Restore the backup that ``restore_backup`` has left. Return the node and the report."""
+    node = context.deployment.make_separate_node(f"restored-{context.step}")
+    if (backup := next(node.directory.parent.glob("*.backup"), None)) is None:
+        raise NotApplicable
+    return node, _rehearse(context, node, "backup", "restore", backup)
+
+
+def rehearse_bucket(context: Context) -> tuple[NodeProcess, dict[str, Any]]:
+    """Restore a copy of the bucket as it is now. Return the node and the report."""
+    deployment, bucket = context.deployment, context.deployment.bucket
+    assert bucket is not None
+    if deployment.is_simulated:
+        # Each leader's uploads are due at other times.
+        time.sleep(context.random.choice([0, 1, 5, 20]))
+    node = deployment.make_separate_node(f"restored-{context.step}")
+    copy = node.directory.with_suffix(".bucket")
+    prefix = Path("sprawl-messages/sprawl", deployment.call("GET", "/v1/cluster")["cluster_id"])
+    if not (bucket / prefix / HISTORY_KEY).exists():
+        raise NotApplicable
+    context.wait_until(
+        "the bucket is copied", lambda: _copy_if_unchanged(bucket / prefix, copy / prefix)
+    )
+    inventories = sorted((copy / prefix / INVENTORY_PREFIX).glob("*"))
+    keys = [key for path in inventories for key in decode_inventory(path.read_bytes())]
+    options = ["--s3-endpoint", f"file://{copy}"]
+    if keys and context.random.random() < 0.3:
+        context.log(f"deleting {(key := context.random.choice(keys))}")
+        for name in (key, manifest_key(key)):
+            (copy / prefix / name).unlink(missing_ok=True)
+        options.append("--skip-damaged")
+    node.settings["SPRAWL_S3_ENDPOINT"] = f"file://{copy}"
+    return node, _rehearse(context, node, "tier", "restore", *options)
+
+
+def _rehearse(context: Context, node: NodeProcess, *words: object) -> dict[str, Any]:
+    target = "--path", node.directory, "--bindPort", node.bind_port
+    done = context.deployment.sprawlctl(*words, *target, "--rehearse", "-o", "json")
+    return json.loads(done.stdout)
 
 
 def _copy_if_unchanged(source: Path, target: Path) -> bool:

@@ -127,9 +127,6 @@ def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
         for place, deliveries in partitions.items():
             least, most = _backlog_bounds(subscription, deliveries, stats)
             most += sum(model.may_reappear(one.message) for one in deliveries)
-            if model.has_skipped_offsets and "backlog" in stats["estimated"]:
-                # An estimate across the gap is limited only by the partition's messages.
-                most = max(most, sum(one.state != "removed" for one in deliveries))
             if not least <= found[place] <= most:
                 pending = [one.message.payload for one in deliveries if one.is_active]
                 yield Violation(

@@ -477,8 +477,6 @@ class Model:
     slot_epoch: int = 0
     is_restored: bool = False
     """Whether it describes a node that was restored from a backup or the bucket."""
-    has_skipped_offsets: bool = False
-    """Whether a restore from the bucket has left a gap in every partition."""
 
     @property
     def epoch(self) -> tuple[int, int]:

@@ -54,7 +54,7 @@ def test_restore_returns_messages_topics_and_subscription_progress(source, backu
     restored = restore_and_start(nodes.make("restored"), backup)
     assert_filled(restored)
     read = "/v1/topics/jobs/messages"
-    assert ask(restored, read) == ask(source, read)
+    assert ask(restored, read)["messages"] == ask(source, read)["messages"]
     assert ask(restored, "/v1/cluster")["cluster_id"] != ask(source, "/v1/cluster")["cluster_id"]
 
 

@@ -174,7 +174,7 @@ def test_verify_base_finds_corruption_that_keeps_the_size_and_time(nodes, tmp_pa
     os.utime(file, (1, 1))
     rejected = sprawlctl("backup", "create", backup, "-n", node.url, "--verify-base", status=2)
     assert "--verify-base needs --base" in rejected.stderr
-    create_backup(node, backup, "--base", base, "--verify-base")
+    create_backup(node, backup, "--base", base)
     assert_restores(nodes, node, backup)
 
 

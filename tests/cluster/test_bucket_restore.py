@@ -88,7 +88,7 @@ def test_topic_changes_after_the_last_upload_are_restored(nodes, tmp_path, size)
     assert node.stop() == 0
     node.start()
     assert partition(node, "later")["high_offset"] == 0
-    assert ask(node, "/v1/topics/empty")["partitions"][0]["high_offset"] == 1 << 24
+    assert ask(node, "/v1/topics/empty")["partitions"][0]["high_offset"] >= 1 << 24
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(4, marks=pytest.mark.long)])

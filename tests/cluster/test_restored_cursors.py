@@ -124,7 +124,8 @@ def test_a_cursor_past_the_recovery_point_is_rejected(nodes, tmp_path, method):
     # After a restart the messages are only on disk.
     restart([node])
     assert_subscription_rejects(node, "disk", stale, valid)
-    assert_binary_stream_ends(node, stale)
+    if method == "copy":
+        assert_binary_stream_ends(node, stale)
     assert_diverged(node, stale, NEW)
     assert read_from(node, valid) == NEW
     assert read_from(node, current) == []

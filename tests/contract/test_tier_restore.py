@@ -59,7 +59,7 @@ def test_uploaded_messages_are_restored_and_rest_is_a_gap(
     with node_in_directory(node, tmp_path / "again") as new:
         report = restored(cloud, new.directory, new.bind_port)
         assert (report["records"], report["topics"], report["unfinished_builds"]) == (43, 2, 0)
-        assert report["recovery_point"] >= max(message["timestamp"] for message in kept)[:19]
+        assert report["newest"] >= max(message["timestamp"] for message in kept)[:19]
         new.start()
         assert messages(new, "a") == kept
         assert ask(new, "/v1/topics/a")["config"] == config
@@ -72,12 +72,13 @@ def test_uploaded_messages_are_restored_and_rest_is_a_gap(
 
         publish(new, "b", 1)
         page = read(new, "b").json()
-        assert [m["offset"] for m in page["messages"]] == [0, 1, 2, 3 + LOST_OFFSETS]
-        assert [(gap["from"], gap["to"]) for gap in page["gaps"]] == [(3, 3 + LOST_OFFSETS)]
+        *offsets, resumed = (message["offset"] for message in page["messages"])
+        assert offsets == [0, 1, 2] and resumed >= 3 + LOST_OFFSETS
+        assert [(gap["from"], gap["to"]) for gap in page["gaps"]] == [(3, resumed)]
 
         done = sub(new, "b")
         assert (done.returncode, len(done.stdout.splitlines())) == (1, 3)
-        assert f"offsets 3 to {2 + LOST_OFFSETS} of partition 0 (damaged)" in done.stderr
+        assert f"offsets 3 to {resumed - 1} of partition 0 (damaged)" in done.stderr
         done = sub(new, "b", "--skip-gaps")
         assert (done.returncode, len(done.stdout.splitlines()), done.stderr) == (0, 4, "")
         last = ctl_offline({}, "sub", "b", "-n", new.url, "--last=3", "-e", "-o=ndjson")
@@ -102,7 +103,7 @@ def test_restored_node_uploads_and_can_be_restored_again(
             assert len(messages(node, "a")) == 10 * life
             publish(node, "a", 10)
             end = partition(node, "a")["high_offset"]
-            assert end == 10 + life * (10 + LOST_OFFSETS)
+            assert end >= 10 + life * (10 + LOST_OFFSETS)
             to_cloud(node, "a")
             assert len(messages(node, "a")) == 10 * (life + 1)
             node.kill()

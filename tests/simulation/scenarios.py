@@ -19,6 +19,7 @@ from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
+from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
@@ -156,6 +157,7 @@ SCENARIOS: Final = {
         *(bucket_errors, backup_and_kafka, join_and_decommission),
         snapshots_from_several_leaders,
         *MEMBERSHIP_SCENARIOS,
+        *RESTORE_SCENARIOS,
     )
 }
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)

@@ -32,6 +32,11 @@ impl Engine {
         slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::SlotLeader::Here).collect()
     }
 
+    fn oldest_unsealed_ns(&self, mut slots: Vec<u16>) -> Option<i64> {
+        slots.sort_unstable();
+        self.lock().edge.log.oldest_unsealed_ns(&slots)
+    }
+
     fn unused_slots(&self, slots: Vec<u16>) -> Vec<u16> {
         let log = &self.lock().edge.log;
         let mut unused: std::collections::BTreeSet<u16> = slots.into_iter().collect();

@@ -31,6 +31,12 @@ impl Engine {
         self.lock().edge.log.topics().mirrors_with_deleted().filter_map(describe).collect()
     }
 
+    fn active_mirror_ids(&self) -> Vec<u64> {
+        let log = &self.lock().edge.log;
+        let mirrors = log.topics().mirrors_with_deleted().filter(|topic| topic.active_mirror().is_some());
+        mirrors.map(|topic| topic.id).collect()
+    }
+
     fn mirror_topic(&self, name: &str) -> Option<PyMirror> {
         let log = &mut self.lock().edge.log;
         let index = log.topic(name.as_bytes())?;

@@ -43,7 +43,9 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     broker_ids: dict[str, int] = {}
     """The Kafka broker id of each member."""
     mirror_gaps: list[tuple[int, int, int, bytes]] = []
-    """Slot, topic id, partition and hidden offsets of current and promoted mirrors."""
+    """Slot, topic id, partition and hidden offsets of each partition that has any."""
+    recovery_point_ns: int | msgspec.UnsetType = msgspec.UNSET
+    """Every message from before this time is uploaded. Needs feature level 12."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

@@ -17,6 +17,7 @@ from sprawl.cloud.commit.slot_requests import GetCovers, GetState, Seal
 from sprawl.cloud.commit.slot_scans import iter_topics
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.features import Feature
 from sprawl.log.checkpoint.offset_history import count_later
 from sprawl.log.checkpoint.records import load_subscriptions
 
@@ -34,6 +35,7 @@ _FLUSH_TIMEOUT_S: Final = 6.0
 _FLUSH_TIMEOUT_WHILE_FAILING_S: Final = 2.0
 # A leader that cannot seal its log must not keep the topics from being uploaded.
 _SEAL_TIMEOUT_S: Final = 2.0
+_CLOCK_SKEW_NS: Final = SECOND_NS
 
 
 class MetadataWriter:
@@ -198,9 +200,13 @@ class MetadataWriter:
         # The point itself changes all the time, and matters only when it passes a commit.
         late_count = await asyncio.to_thread(count_later, state.subscriptions, request.point_ns)
         broker_ids = self._broker_ids()
+        recovery_point_ns = self._select_recovery_point(uploaded.uploaded_until_ns, started_ns)
+        # An idle cluster's point follows the clock, which is no reason for an upload.
+        is_current = recovery_point_ns > started_ns - _CLOCK_SKEW_NS
+        times = local_ns, None if is_current else recovery_point_ns
         # The epoch counts because another coordinator may have replaced the object in between.
         digest = await asyncio.to_thread(
-            _digest, epoch, contents, pending, local_ns, late_count, broker_ids, state.mirror_gaps
+            _digest, epoch, contents, pending, times, late_count, broker_ids, state.mirror_gaps
         )
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
@@ -213,9 +219,16 @@ class MetadataWriter:
                 transaction_recovery_point_ns=self._transaction_recovery_point_ns,
                 broker_ids=broker_ids,
                 mirror_gaps=state.mirror_gaps,
+                recovery_point_ns=recovery_point_ns or msgspec.UNSET,
             )
             await self._upload(metadata, epoch)
             self._uploaded_digest, self._has_uploaded = digest, True
+
+    def _select_recovery_point(self, uploaded_until_ns: int, started_ns: int) -> int:
+        """Return the recovery point to store, or 0 while the tools of 0.5.0 must read the object."""
+        if self._recorder.bucket_level.node_level() < Feature.RECOVERY_POINT:
+            return 0
+        return min(uploaded_until_ns, started_ns)
 
     def _log_upload_failure(self, reason: str) -> None:
         # An unavailable or fenced bucket is already reported by the tier.

@@ -35,7 +35,7 @@ class Append(_Message, tag=1):
 
 
 class GetCovers(_Message, tag=2):
-    """Report ``covers`` and, if requested, ``oldest_local_ns`` and ``upload_target_ns``."""
+    """Report ``covers`` and, if requested, the times from which the recovery points follow."""
 
     with_transactions: bool = False
 
@@ -200,11 +200,15 @@ class SlotReport(Struct, omit_defaults=True):
     """The append time of the oldest transactional batch to upload, if any. 0 means unknown."""
     upload_target_ns: int = 0
     """The time up to which all leaders should upload their transactional batches."""
+    uploaded_until_ns: int = 0
+    """A time before which all messages are uploaded. 0 means unknown."""
 
     def merge(self, other: "SlotReport") -> None:
         """Add the result for further slots."""
         times = [one.oldest_local_ns for one in (self, other) if one.slots] or [0]
         self.oldest_local_ns = min((one for one in times if one is not None), default=None)
+        uploaded = (one.uploaded_until_ns for one in (self, other) if one.slots)
+        self.uploaded_until_ns = min(uploaded, default=0)
         self.upload_target_ns = max(self.upload_target_ns, other.upload_target_ns)
         self.slots += other.slots
         self.covers |= other.covers

@@ -51,9 +51,7 @@ def scan_subscription_records(
     for key, value in load_bucket_records(store, slots, point_ns).items():
         records.setdefault(slot_of_subscription_key(key), {})[key] = value
     offsets = _offsets_by_slot(engine) if with_offsets else {}
-    gaps = (
-        hidden_offsets_by_slot(store.state, set(engine.mirror_topic_ids())) if with_offsets else {}
-    )
+    gaps = hidden_offsets_by_slot(store.state, set(slots)) if with_offsets else {}
     report, size = SlotReport(), 0
     for slot in slots:
         report.slots.append(slot)

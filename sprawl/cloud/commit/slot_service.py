@@ -14,6 +14,7 @@ from sprawl.cloud.commit.recovery_point import RecoveryPoint
 from sprawl.cloud.commit.segment_expiry import expire_segments
 from sprawl.cloud.commit.segment_usage import scan_usage
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
+from sprawl.cloud.commit.upload_scans import UploadScanner
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import Unavailable
@@ -44,6 +45,7 @@ class SlotService:
         self._log_store: Final = log.store
         self._catalogue: Final = log.catalogue
         self._window_queries: Final = window_queries
+        self._upload_scanner: Final = UploadScanner(log, window_queries)
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
 
     async def handle(self, body: bytes) -> bytes:
@@ -136,10 +138,10 @@ class SlotService:
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, slots)
                 if with_transactions:
                     led = self.log.led_epochs()
-                    times = await self._recovery_point.report(
-                        {s: led[s] for s in slots if s in led}
-                    )
+                    epochs = {slot: led[slot] for slot in slots if slot in led}
+                    times = await self._recovery_point.report(epochs)
                     report.oldest_local_ns, report.upload_target_ns = times
+                    report.uploaded_until_ns = await self._upload_scanner.uploaded_until_ns(epochs)
             case requests.ListSequences(ranges):
                 report = await asyncio.to_thread(
                     segment_scans.list_sequences, catalogue, slots, ranges

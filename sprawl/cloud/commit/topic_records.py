@@ -32,8 +32,8 @@ _HAS_TAGGED_SETTINGS: Final = 32
 # The number of settings, whose names and values follow.
 _TAGGED_SETTINGS: Final = struct.Struct("<H")
 _HAS_MIRROR: Final = 64
-# The lengths of the source's two ids, which follow these fields.
-_MIRROR: Final = struct.Struct("<xBB")
+# Whether it was promoted, and the lengths of the source's two ids, which follow these fields.
+_MIRROR: Final = struct.Struct("<?BB")
 _TRUNCATED_ERROR_TEXT: Final = "a topic record in the bucket is truncated"
 
 
@@ -49,6 +49,7 @@ class Topic(NamedTuple):
     """Whether compaction may have removed records."""
     purged_below: tuple[int, ...] = ()
     """The offset below which each partition was purged."""
+    is_active_mirror: bool = False
 
 
 def latest_topics(
@@ -116,13 +117,23 @@ def parse_topic_record(record: bytes) -> Topic:
         (settings_count,), rest = _unpack_prefix(_TAGGED_SETTINGS, rest)
         for _ in range(2 * settings_count):
             rest = _skip_list(rest, 1)
+    is_active_mirror = False
     if flags & _HAS_MIRROR:
-        lengths, rest = _unpack_prefix(_MIRROR, rest)
-        rest = rest[sum(lengths) :]
+        (is_promoted, *lengths), rest = _unpack_prefix(_MIRROR, rest)
+        rest, is_active_mirror = rest[sum(lengths) :], not is_promoted
     if not rest:
         raise ObjectDamaged(_TRUNCATED_ERROR_TEXT)
     purged_below = tuple(offset for (offset,) in _PURGE_ENTRY.iter_unpack(purged))
-    return Topic(record, rest, partitions, created_ns, deleted_ns != 0, is_compacted, purged_below)
+    return Topic(
+        record,
+        rest,
+        partitions,
+        created_ns,
+        deleted_ns != 0,
+        is_compacted,
+        purged_below,
+        is_active_mirror,
+    )
 
 
 def _unpack_prefix(fields: struct.Struct, data: bytes) -> tuple[tuple[int, ...], bytes]:

@@ -96,6 +96,8 @@ class Fencing:
 
     async def start_fork(self) -> None:
         """Start copying all objects to a new prefix. Raises InvalidRequest unless fenced."""
+        if self._recorder.prefix.remote.is_read_only:
+            raise InvalidRequest("a rehearsal cannot write to the bucket", code="invalid_parameter")
         if self._recorder.epoch is None:
             await self.sync(starts_fork=True)
         elif not self.is_forking:

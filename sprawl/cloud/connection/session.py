@@ -16,10 +16,11 @@ from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.marker_recovery import recover_marker
 from sprawl.cloud.fencing.history import (
+    ForeignPrefix,
     missing_history_error,
     put_history,
     read_history,
-    read_marker,
+    replace_marker,
     require_history,
     split_claim,
 )
@@ -60,6 +61,11 @@ from sprawl.log.catalogue.bucket_identity import (
 from sprawl.log.catalogue.manifest_records import original_key
 
 _log: Final = logging.getLogger("sprawl.log")
+_SUPERSEDED_MESSAGE: Final = (
+    "another cluster has taken over {prefix}, so uploads and deletes are stopped. Export the "
+    "messages that were not uploaded with `sprawlctl sub` or `sprawlctl backup create`. To continue "
+    "with this cluster under a new prefix, run `sprawlctl tier fork`"
+)
 
 
 class BucketSession:
@@ -102,6 +108,8 @@ class BucketSession:
         self._must_claim_prefix = False
         self._stored_fork_id = ""
         self._first_attempt_done: Final = asyncio.Event()
+        self.may_start_fenced = False
+        """Whether a prefix with another log's marker fences the tier, instead of stopping the node."""
         self.is_connected = False
         self.has_claimed = False
         """Whether the log had claimed the prefix at the last successful connection check."""
@@ -113,7 +121,8 @@ class BucketSession:
 
     def is_bound(self) -> bool:
         """Return whether the last check reached the bucket and found it marked as this log's."""
-        return self.is_connected and self.has_claimed and not self._predecessor_history_id
+        is_foreign = self._predecessor_history_id or self._ownership.is_locked_out
+        return self.is_connected and self.has_claimed and not is_foreign
 
     async def open(self) -> None:
         """Make the first connection attempt, for at most ``CLOUD_OPEN_TIMEOUT_S``.
@@ -222,6 +231,8 @@ class BucketSession:
         Raises StartError if they uploaded data that this log lacks. If the store is unreachable,
         that check runs on reconnect.
         """
+        if self._ownership.is_locked_out:
+            return
         if self.binding.is_waiting:
             if not self.binding.claim:
                 # The former peers may still bind to a history id that this node wrote.
@@ -272,6 +283,10 @@ class BucketSession:
         """
         if self.binding.is_waiting:
             raise Unavailable("waiting for the other nodes", retry_after_s=1)
+        if self._object_store.is_read_only:
+            await self._object_store.prepare(may_create=False)
+            self.is_connected = True
+            return
         # These can change during the awaits below. The next call sees the new values.
         cluster_id, history, predecessor = (
             self.cluster_id,
@@ -346,10 +361,15 @@ class BucketSession:
                 return
             if not await self._ownership.is_vacant():
                 return
-            # The predecessor's objects remain, so the bucket keeps its level.
-            _, level = await read_marker(store, path)
-            await put_history(store, self.cluster_id, history, level=level, create_only=False)
-        await require_history(store, self._prefix.path, history)
+            await replace_marker(store, path, predecessor, history=history)
+        try:
+            await require_history(store, self._prefix.path, history)
+        except ForeignPrefix:
+            if not self.may_start_fenced:
+                raise
+            if path == self._prefix.path:
+                self._ownership.lock_out(_SUPERSEDED_MESSAGE.format(prefix=path))
+            return
         if predecessor:
             await self._disk.put_states({}, [TAKEOVER_STATE])
             self._predecessor_history_id = ""

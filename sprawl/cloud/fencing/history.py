@@ -29,6 +29,10 @@ CLAIM: Final = re.compile(r"[0-9a-f]{64}")
 _ID_LENGTH: Final = 32
 
 
+class ForeignPrefix(StartError):
+    """The prefix's marker names another log."""
+
+
 async def check_before_start(remote: RemoteStore, cluster_id: str, claim: BucketIdentity) -> None:
     """Check before startup that this log may use the bucket.
 
@@ -62,14 +66,15 @@ async def require_history(
     """Check that the prefix's marker object names the log with the id ``history``.
 
     ``predecessor``, the id of a log that this one may take over from, is accepted too. Raises
-    StartError for any other id, and ObjectNotFound if there is no marker.
+    ForeignPrefix for any other id, and ObjectNotFound if there is no marker.
     """
     found = await read_history(remote, prefix)
     if not found or found not in {history, predecessor}:
-        raise StartError(
+        raise ForeignPrefix(
             f"bucket {remote.place.bucket} at {remote.place.url} holds objects of another log "
             f"under {prefix}: use another bucket, or join the cluster that uses this one with an "
-            "empty data directory; if that cluster is gone, run sprawlctl tier restore",
+            "empty data directory; if that cluster is gone, run sprawlctl tier restore. If a "
+            "restore has taken the bucket over, -startFenced lets you read this node's messages",
             location="MINIO_ENDPOINT",
         )
 
@@ -84,7 +89,10 @@ async def read_history(remote: RemoteStore, prefix: str) -> str:
 
 async def read_marker(remote: RemoteStore, prefix: str) -> tuple[str, int]:
     """Return the result of ``read_history``, and the feature level that the bucket requires."""
-    data = bytes(await remote.get(prefix + HISTORY_KEY))
+    return _parse_marker(remote, bytes(await remote.get(prefix + HISTORY_KEY)))
+
+
+def _parse_marker(remote: RemoteStore, data: bytes) -> tuple[str, int]:
     try:
         level = marker_level(data)
     except BucketTooNew as error:
@@ -119,6 +127,26 @@ async def put_history(
     return True
 
 
+async def replace_marker(
+    remote: RemoteStore, prefix: str, owner: str, *, history: str, level: int = UNMARKED_LEVEL
+) -> None:
+    """Make the marker name ``history`` and require at least ``level``, if it names ``owner``.
+
+    The write is conditional, so a takeover and a finalization cannot undo each other. Raises
+    Unavailable if the marker names another log or changes meanwhile.
+    """
+    stored = bytes(await remote.get(prefix + HISTORY_KEY))
+    found, stored_level = _parse_marker(remote, stored)
+    if found != owner:
+        raise Unavailable(f"{prefix} belongs to another log", retry_after_s=1)
+    if history != owner or stored_level < level:
+        marker = History(1, cluster_id_of(prefix), history, max(level, stored_level))
+        try:
+            await remote.replace(prefix + HISTORY_KEY, stored, msgspec.json.encode(marker))
+        except ObjectExists as error:
+            raise Unavailable(f"{prefix}{HISTORY_KEY} has changed", retry_after_s=1) from error
+
+
 class BucketLevel:
     """Raises the feature level in the marker of the prefix that this cluster owns.
 
@@ -148,12 +176,7 @@ class BucketLevel:
         if not self.is_outdated:
             return
         path, history, level = self._prefix.path, self._history_id(), self.node_level()
-        remote = self._prefix.remote
-        owner, stored_level = await read_marker(remote, path)
-        if owner != history:
-            raise Unavailable(f"{self._prefix} belongs to another log", retry_after_s=1)
-        if stored_level < level:
-            await put_history(remote, cluster_id_of(path), history, level=level, create_only=False)
+        await replace_marker(self._prefix.remote, path, history, history=history, level=level)
         self._recorded = path, history, level
 
 

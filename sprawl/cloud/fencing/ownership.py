@@ -109,6 +109,8 @@ class Ownership:
         """This cluster is known to be the prefix's writer. Followers share it for failover."""
         self.is_newly_claimed = False
         """Whether this node has claimed the prefix, and the janitor has yet to list all of it."""
+        self.is_locked_out = False
+        """Whether the prefix is another log's, so that only a fork can lift the fence."""
         self.fence_reason = ""
         """Why this cluster must not write, with instructions for the operator; otherwise empty."""
 
@@ -156,6 +158,8 @@ class Ownership:
 
     def set_fence(self, reason: str) -> None:
         """Block this node's bucket writes for ``reason``, or allow them again if it is empty."""
+        if self.is_locked_out:
+            return
         if reason and reason != self.fence_reason:
             # One line per sentence, because the log truncates long messages.
             for sentence in reason.split(". "):
@@ -165,6 +169,11 @@ class Ownership:
         self.fence_reason = reason
         if reason:
             self.is_owner = False
+
+    def lock_out(self, reason: str) -> None:
+        """Block this node's writes under the current prefix for good."""
+        self.set_fence(reason)
+        self.is_locked_out = True
 
     async def poll(self) -> None:
         """Detect another writer of the prefix, and send or respond to ownership probes.
@@ -266,6 +275,7 @@ class Ownership:
     def forget_previous_prefix(self) -> None:
         """Forget what was read under the previous prefix."""
         self._latest_generation = self._checked_epoch = None
+        self.is_locked_out = False
         self.set_fence("")
 
     async def _check_ownership(self) -> int | None:
@@ -273,6 +283,8 @@ class Ownership:
         self._valid_check_number = 0
         epoch = self._coordinator.epoch
         self._coordinator.require_leading(epoch)
+        if self.is_locked_out:
+            raise Unavailable(self.fence_reason, retry_after_s=1)
         is_new_term = self._checked_epoch != epoch
         if is_new_term:
             await self._coordinator.catch_up()
@@ -413,6 +425,8 @@ class Ownership:
     async def _require_bucket_connection(self) -> None:
         if why := await self._check_bucket_connection():
             raise Unavailable(why, retry_after_s=1)
+        if self.is_locked_out:
+            raise Unavailable(self.fence_reason, retry_after_s=1)
 
 
 def _now_s() -> float:

@@ -24,8 +24,9 @@ WORK_MODULE: Final = "sprawl.cloud.upload.worker"
 """The module from which the worker loads its handlers."""
 
 _WRITE_REQUESTS: Final = frozenset(
-    {"objects.put", "objects.conditional", "objects.delete", "segments.put"}
+    {"objects.put", "objects.conditional", "objects.delete", "objects.replace", "segments.put"}
 )
+_MODIFYING_REQUESTS: Final = _WRITE_REQUESTS | {"objects.copy", "objects.abort"}
 
 
 class RemoteStore:
@@ -41,6 +42,8 @@ class RemoteStore:
     ) -> None:
         self.place: Final = place
         self.worker = worker
+        self.is_read_only = False
+        """Whether the methods that change objects raise StoreRefused."""
         self._timeout_s = timeout_s
         self._upload_bytes_per_s = upload_bytes_per_s
         self.failed_writes_count = 0
@@ -69,6 +72,10 @@ class RemoteStore:
         """Store an object durably. With ``create_only``, raise ObjectExists if it exists."""
         response = await self._call("put", {"key": key, "create_only": create_only}, data)
         return msgspec.convert(response.members, prepared(ObjectInfo))
+
+    async def replace(self, key: str, expected: bytes, data: bytes) -> None:
+        """Overwrite a small object if it still has the ``expected`` content, or raise ObjectExists."""
+        await self._call("replace", {"key": key, "expected": expected.hex()}, data)
 
     async def keeps_versions(self, key: str) -> bool:
         """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
@@ -154,6 +161,8 @@ class RemoteStore:
 
         Reopens the store if the worker has restarted. Raises like ``Worker.call``.
         """
+        if self.is_read_only and name in _MODIFYING_REQUESTS:
+            raise StoreRefused(f"a rehearsal cannot write to bucket {self.place.bucket}")
         wait_s = self._timeout_s if timeout_s is None else timeout_s
 
         async def call() -> Response:

@@ -9,6 +9,7 @@ Only ``prepare`` creates the bucket directory, so writes fail if a network share
 
 import contextlib
 import errno
+import fcntl
 import io
 import os
 import secrets
@@ -102,6 +103,18 @@ class FolderStore:
                 written.unlink(missing_ok=True)
             sync_folder(path.parent)
             return _object_info(key, path.stat())
+
+    def replace(self, key: str, expected: bytes, data: bytes, deadline: Deadline) -> None:
+        """Overwrite an object that has the ``expected`` content, under a lock on the bucket."""
+        with self._translating_os_errors(f"replace {key}"):
+            handle = os.open(self._root, os.O_RDONLY | os.O_CLOEXEC)
+            try:
+                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                if self.get(key, deadline) != expected:
+                    raise ObjectExists(f"object {key} at {self._display_name} has changed")
+                self.put(key, data, deadline)
+            finally:
+                os.close(handle)
 
     def put_unverified(
         self, key: str, data: Bytes, deadline: Deadline, *, sha256: bytes | None = None

@@ -144,6 +144,12 @@ class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
         A directory store changes nothing. S3 can only find out by creating the bucket.
         """
 
+    def replace(self, key: str, expected: bytes, data: bytes, deadline: Deadline) -> None:
+        """Overwrite a small object if it has the ``expected`` content, or raise ObjectExists.
+
+        On servers without conditional puts, the comparison and the write are not atomic.
+        """
+
     def keeps_versions(self, key: str, deadline: Deadline) -> bool:
         """Return whether deleted objects may remain as versions. ``key`` is a recent object."""
 

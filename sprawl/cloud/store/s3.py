@@ -96,6 +96,7 @@ _PERMANENT_TLS_ERRORS: Final = (
     "record layer failure",
     "certificate verify failed",
 )
+_IF_ABSENT: Final = ("If-None-Match", "*")
 _PART_BYTES: Final = max(OBJECT_BYTES_MAX, 5 * MIB)
 _MESSAGE_CHARS_MAX: Final = 200
 _SHA256_HEADER: Final = "x-amz-content-sha256"
@@ -135,9 +136,10 @@ class _Attempt(threading.local):
     """Per-thread request state shared between the store and its connection pool."""
 
     deadline: Deadline
-    create_only = False
     had_md5 = False
     """Whether the last request had a Content-MD5 header."""
+    condition: tuple[str, str] | None = None
+    """The header that makes a put conditional."""
     status = 0
     """HTTP status of the last response, or 0 if the attempt has had none."""
 
@@ -167,9 +169,10 @@ class _Pool(VerifiedPool):
         wait_s = min(STORE_IDLE_TIMEOUT_S, deadline.left_s)
         if wait_s == 0:
             raise _DeadlineExceeded
-        if method == "PUT" and self._attempt.create_only:
-            headers["If-None-Match"] = "*"
         self._attempt.had_md5 = "Content-MD5" in (headers or {})
+        if method == "PUT" and self._attempt.condition:
+            name, value = self._attempt.condition
+            headers[name] = value
         response = super().urlopen(
             method,
             url,
@@ -355,7 +358,7 @@ class S3Store:
             tries += 1
             if create_only:
                 self._require_absent(key)
-            return self._put_object(key, data, create_only=create_only)
+            return self._put_object(key, data, _IF_ABSENT if create_only else None)
 
         own_etag = hashlib.md5(data, usedforsecurity=False).hexdigest()
         try:
@@ -371,6 +374,17 @@ class S3Store:
                 "but stored different bytes"
             )
         return ObjectInfo(key, len(data), etag, self._clock.now_ns())
+
+    def replace(self, key: str, expected: bytes, data: bytes, deadline: Deadline) -> None:
+        """Overwrite an object with ``If-Match``, if it has the ``expected`` content."""
+        # The ETag is read first, so that a later change fails the comparison or the put.
+        condition = "If-Match", f'"{self.head(key, deadline).etag}"'
+        if self.get(key, deadline) == expected:
+            # A retry fails if the first attempt has succeeded, so the content decides.
+            with contextlib.suppress(ObjectExists):
+                self._call(f"put {key}", deadline, partial(self._put_object, key, data, condition))
+        if self.get(key, deadline) != data:
+            raise ObjectExists(f"object {key} at {self._display_name} has changed")
 
     def put_unverified(
         self, key: str, data: Bytes, deadline: Deadline, *, sha256: bytes | None = None
@@ -446,7 +460,7 @@ class S3Store:
         require_key(key)
 
         def put() -> str:
-            return self._put_object(key, b"", create_only=True)
+            return self._put_object(key, b"", _IF_ABSENT)
 
         try:
             # The first put may create the object.
@@ -543,9 +557,9 @@ class S3Store:
         """Close all connections."""
         self._pool.clear()
 
-    def _put_object(self, key: str, data: Bytes, *, create_only: bool) -> str:
+    def _put_object(self, key: str, data: Bytes, condition: tuple[str, str] | None) -> str:
         """Send a put and return its ETag. Omit the condition if the server does not implement it."""
-        self._attempt.create_only = create_only
+        self._attempt.condition = condition
         try:
             response = self._client.put_object(
                 bucket_name=self._bucket,
@@ -555,11 +569,11 @@ class S3Store:
                 part_size=_PART_BYTES,
             )
         except MinioException:
-            if not create_only or self._attempt.status != HTTPStatus.NOT_IMPLEMENTED:
+            if not condition or self._attempt.status != HTTPStatus.NOT_IMPLEMENTED:
                 raise
-            return self._put_object(key, data, create_only=False)
+            return self._put_object(key, data, None)
         finally:
-            self._attempt.create_only = False
+            self._attempt.condition = None
         return response.etag or ""
 
     def _stat(self, key: str) -> Object:

@@ -51,6 +51,7 @@ class ObjectHandlers:
             "objects.open": self.open,
             "objects.try": self.check_creatable,
             "objects.put": self.put,
+            "objects.replace": self.replace,
             "objects.conditional": self.supports_conditional_put,
             "objects.versions": self.keeps_versions,
             "objects.rules": self.read_rules,
@@ -102,6 +103,12 @@ class ObjectHandlers:
         return _object_info_response(
             self.store.put(_key(call), call.body, deadline, create_only=create_only)
         )
+
+    def replace(self, call: Call) -> Response:
+        """Store the request body under ``key`` if that object has the content ``expected``."""
+        expected = bytes.fromhex(msgspec.convert(call.members["expected"], str))
+        self.store.replace(_key(call), expected, bytes(call.body), self._deadline(call))
+        return Response()
 
     def keeps_versions(self, call: Call) -> Response:
         """Check whether the bucket of the object ``key`` is versioned."""

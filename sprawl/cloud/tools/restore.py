@@ -4,19 +4,18 @@ The restore writes topics, log start offsets, upload watermarks and manifests. I
 and ignores incomplete builds. Offsets and slot sequences resume well above the restored values,
 because consumers may have seen numbers that were never uploaded.
 
-The bucket is not modified. The restored log takes it over when a node starts.
+The bucket is not modified. Unless it is a rehearsal, the restored log takes it over when a node starts.
 """
 
 import hashlib
-import math
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from sprawl._native import SegmentManifest, state_entries
+from sprawl._native import SegmentManifest, slot_of, state_entries
 from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
-from sprawl.cloud.commit.topic_records import latest_topics
+from sprawl.cloud.commit.topic_records import Topic, latest_topics
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import (
     METADATA_KEY,
@@ -28,6 +27,7 @@ from sprawl.cloud.store.layout import (
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.transaction_index import BuildTransactions, decode_index
 from sprawl.cloud.tools.concurrency import read_concurrently, run_concurrently
+from sprawl.cloud.tools.inventory_check import check_inventory
 from sprawl.cloud.tools.listing import (
     Fault,
     list_segments,
@@ -48,6 +48,7 @@ from sprawl.log.catalogue.manifest_records import (
 )
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.node_time import time_state
+from sprawl.log.checkpoint.offset_skips import PartitionEnd, age_covering, skip_states
 from sprawl.log.checkpoint.records import (
     sequence_states,
     start_offset_states,
@@ -65,17 +66,13 @@ _SLOT_KEY_STRUCT: Final = struct.Struct(">H")
 _PUT_BYTES_MAX: Final = 8 * MIB
 # An LSN after every lost batch and before the first new one.
 _LOST_LSN: Final = 1
-# Each position marked as lost advances offsets by this much (``LOST_TAIL_OFFSETS`` in the engine).
-_JUMP_OFFSETS: Final = 1 << 24
-# The marked positions must lie within the header of the first entry that will be appended.
-_JUMPS_MAX: Final = 64
 # The window end recorded for restored segments. It precedes all future appends.
 _RESTORED_WINDOW_END_LSN: Final = 0
 
 
 @dataclass(slots=True)
 class RestoreSummary:
-    """A restore summary. ``newest_ns``, the newest message's append time, is the recovery point.
+    """A restore summary. ``oldest_ns`` and ``newest_ns`` are append times of restored messages.
 
     ``unfinished_builds`` counts interrupted uploads, whose messages are not restored.
     """
@@ -93,6 +90,11 @@ class RestoreSummary:
     newest_ns: int = 0
     metadata_ns: int = 0
     """Time of the metadata object, or 0 if the bucket has none."""
+    recovery_point_ns: int = 0
+    """Every message that was committed before this time is restored, or was in a skipped object."""
+    recovery_point_exact: bool = False
+    """False if the bucket has no recovery point, so that ``newest_ns`` stands in for it."""
+    skipped_objects: int = 0
     hidden_records: int = 0
     """The records that readers skip, because their transactions may be only partly uploaded."""
     rewound_offsets: int = 0
@@ -107,6 +109,8 @@ def restore_states(
     start: int,
     fault: Fault,
     *,
+    now_ns: int,
+    takes_over: bool = True,
     keeps_partial_transactions: bool = False,
     progress: Progress = NO_PROGRESS,
 ) -> RestoreSummary:
@@ -129,6 +133,14 @@ def restore_states(
 
     segments = list_segments(bucket, skip, progress).segments
     topics = {one.build: one.topics for one in segments if one.topics is not None}
+    progress.start("Checking the inventory")
+    check_inventory(
+        bucket,
+        skip,
+        has_manifest={one.manifest_key for one in segments}.__contains__,
+        is_finished=topics.__contains__,
+        reports_lone_files=True,
+    )
     time_index = TimeIndexBuilder()
     for cover, manifest, parts, spans in read_segments(bucket, segments, skip, progress):
         time_index.add(manifest, spans)
@@ -156,7 +168,10 @@ def restore_states(
     found.transactions_atomic = totals.hidden.proves_atomicity and not skipped
     for hidden_states in totals.hidden.states():
         states.put(hidden_states)
-    _restore_metadata(bucket, states, totals, topics, found, fault)
+    found.skipped_objects = len(skipped)
+    _set_recovery_point(found, totals.metadata)
+    restored, ends = _restore_metadata(bucket, states, totals, topics, found, fault)
+    _skip_offsets(store, states, restored, ends, totals, now_ns)
     states.put(
         {
             WATERMARK_STATE + _SLOT_KEY_STRUCT.pack(s): encode_counter(last)
@@ -170,7 +185,9 @@ def restore_states(
     ]
     states.put(sequence_states((slot, last + LOST_SEQUENCES, 0) for slot, last in enumerate(lasts)))
     # A new history id locks out former nodes, which would delete objects unknown to them.
-    states.put({HISTORY_STATE: new_history(), **takeover_state(history.history, {})})
+    states.put({HISTORY_STATE: new_history()})
+    if takes_over:
+        states.put(takeover_state(history.history, {}))
     states.put(boot_state(start, 0))
     states.flush()
     if bucket.check_format() != level:
@@ -229,6 +246,8 @@ class _UploadedRanges:
         """End offset of each partition."""
         self.starts: Final[dict[tuple[int, int], int]] = {}
         """First offset of each partition."""
+        self.known_partitions: Final[set[tuple[int, int]]] = set()
+        """The partitions that had a segment when the metadata object was written."""
         self.covered: Final[dict[int, int]] = {}
         """Last covered sequence of each slot."""
         self._parts_and_newest_ns_by_build: dict[str, tuple[int, int]] = {}
@@ -261,6 +280,8 @@ class _UploadedRanges:
         self._parts_and_newest_ns_by_build[cover] = parts, max(newest_ns, manifest.newest_ns)
         for span in spans:
             place = span.partition_id
+            if span.slot not in self._newer_slots:
+                self.known_partitions.add(place)
             self.starts[place] = min(self.starts.get(place, span.first), span.first)
             self.ends[place] = max(self.ends.get(place, 0), span.last + 1)
         return True
@@ -294,10 +315,11 @@ def _restore_metadata(
     topics_objects: Mapping[str, ObjectInfo],
     found: RestoreSummary,
     fault: Fault,
-) -> None:
+) -> tuple[dict[bytes, Topic], dict[tuple[int, int], int]]:
     """Restore topics, subscriptions and offsets from the metadata object and later uploads.
 
     ``topics_objects`` maps each upload's name to its topics object. Updates the counts in ``found``.
+    Return the topics, and the end offsets that are not 0.
     """
     metadata = totals.metadata
     now_ns = found.newest_ns or metadata.taken_ns
@@ -321,11 +343,10 @@ def _restore_metadata(
     # Compaction removes a partition's first records without advancing its log start offset.
     compacted = {int.from_bytes(key, "big") for key, topic in topics.items() if topic.is_compacted}
     starts = {place: start for place, start in totals.starts.items() if place[0] not in compacted}
-    missing = 0
-    for topic_id, partition, start, end in metadata.offsets:
-        place = topic_id, partition
-        starts[place] = max(start, starts.get(place, 0))
-        missing = max(missing, end - max(start, totals.ends.get(place, 0)))
+    # Where the metadata has the true start offset, missing first segments must remain a gap.
+    starts |= dict.fromkeys(starts if found.skipped_objects else totals.known_partitions, 0)
+    for topic_id, partition, start, _ in metadata.offsets:
+        starts[topic_id, partition] = max(start, starts.get((topic_id, partition), 0))
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
     ends = starts | {place: max(end, starts.get(place, 0)) for place, end in totals.ends.items()}
     states.put(hidden_offset_states(metadata.mirror_gaps, ends))
@@ -345,13 +366,43 @@ def _restore_metadata(
     )
     for records in merge_receipts(read_state_objects(bucket, receipts, fault), is_uploaded):
         states.put(subscription_states(records))
-    # Jump past offsets that are known to have been assigned, for example after an earlier restore.
-    jumps = min(1 + math.ceil(missing / _JUMP_OFFSETS), _JUMPS_MAX)
-    states.put(corruption_state(range(_LOST_LSN, _LOST_LSN + jumps)))
-    created_ns = max((topic.created_ns for topic in topics.values()), default=0)
-    states.put({RESTORED_STATE: encode_counter(created_ns)})
     # The time since the recovery point counts as downtime, which retention ignores.
     states.put(time_state(now_ns))
+    return topics, ends
+
+
+def _skip_offsets(
+    store: LogStore,
+    states: _StateWriter,
+    topics: Mapping[bytes, Topic],
+    ends: Mapping[tuple[int, int], int],
+    totals: _UploadedRanges,
+    now_ns: int,
+) -> None:
+    """Make every partition continue above the offsets of the messages that were not uploaded."""
+    states.flush()
+    assigned = {(topic_id, number): end for topic_id, number, _, end in totals.metadata.offsets}
+    for key, topic in topics.items():
+        topic_id, age_ns = int.from_bytes(key, "big"), now_ns - topic.created_ns
+        for number in () if topic.is_active_mirror else range(topic.partitions):
+            slot, end = slot_of(topic.name.decode(), number), ends.get((topic_id, number), 0)
+            known_end = assigned.get((topic_id, number), 0)
+            partition = PartitionEnd(slot, topic_id, number, end, age_covering(known_end, age_ns))
+            ranges = totals.hidden.ranges.get((topic_id, number), ())
+            states.put(skip_states(store.state, partition, reports_gap=True, hidden=ranges)[0])
+    if any(topic.is_active_mirror for topic in topics.values()):
+        # Imports can fill the offsets that a partition jumps over after a corrupt position.
+        created_ns = max(topic.created_ns for topic in topics.values())
+        states.put(corruption_state([_LOST_LSN]) | {RESTORED_STATE: encode_counter(created_ns)})
+
+
+def _set_recovery_point(found: RestoreSummary, metadata: BucketMetadata) -> None:
+    if point_ns := metadata.recovery_point_ns:
+        # Later transactions are hidden.
+        found.recovery_point_ns = min(point_ns, metadata.transaction_recovery_point_ns or point_ns)
+        found.recovery_point_exact = True
+    else:
+        found.recovery_point_ns = found.newest_ns
 
 
 def _add_to_summary(found: RestoreSummary, manifest: SegmentManifest) -> None:

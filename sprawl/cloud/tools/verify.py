@@ -18,7 +18,6 @@ from typing import Final
 import xxhash
 
 from sprawl._native import SegmentManifest, topic_id_text
-from sprawl.cloud.commit.inventory import decode_inventory
 from sprawl.cloud.commit.metadata import decode_metadata
 from sprawl.cloud.commit.topic_records import parse_topic_record
 from sprawl.cloud.store.bucket_reader import (
@@ -29,18 +28,15 @@ from sprawl.cloud.store.compatibility import parse_manifest
 from sprawl.cloud.store.layout import (
     DATA_PREFIX,
     HISTORY_KEY,
-    INVENTORY_PREFIX,
     METADATA_KEY,
     RECEIPTS_PREFIX,
     SUBSCRIPTIONS_KEY,
-    TOPICS_PREFIX,
-    build_name,
     first_part,
     manifest_key,
-    topics_key,
 )
 from sprawl.cloud.store.transaction_index import INDEX_KEY_PREFIX
 from sprawl.cloud.tools.concurrency import read_concurrently, run_concurrently
+from sprawl.cloud.tools.inventory_check import check_inventory
 from sprawl.cloud.tools.listing import (
     Fault,
     ListedSegment,
@@ -56,9 +52,6 @@ from sprawl.log.catalogue.manifest_records import original_key
 _PASSES_MAX: Final = 20
 _PARTITION_KEY: Final = struct.Struct(">QH")
 _OFFSET_STRUCT: Final = struct.Struct(">Q")
-_MISSING_SEGMENT_MESSAGE: Final = (
-    "missing data: the segment was committed and never released, but is not in the bucket"
-)
 _CREATE_TABLES_SQL: Final = """
     create table parts (cover text, part integer, parts integer, covers blob, key text);
     create table totals (records integer, size integer, oldest integer, newest integer, key text);
@@ -118,7 +111,9 @@ def verify(bucket: Bucket, fault: Fault, progress: Progress = NO_PROGRESS) -> Ve
         for key, why in ledger.faults():
             report(key, why)
         found.unnamed_objects = _check_segments_without_manifest(bucket, ledger, report)
-        found.missing_segments = _check_inventory(bucket, ledger, report)
+        found.missing_segments = check_inventory(
+            bucket, report, has_manifest=ledger.has, is_finished=ledger.is_finished
+        )
         found.builds, found.partitions, found.topics = ledger.counts()
         found.unfinished_builds, found.removed_segments = ledger.missing()
     # The level can rise during the run.
@@ -290,46 +285,6 @@ def _check_subscription_records(bucket: Bucket, report: Fault) -> None:
             continue  # Deleted since the listing.
         except (LogDamaged, ObjectDamaged) as error:
             report(info.key, error.detail)
-
-
-def _check_inventory(bucket: Bucket, ledger: "_ManifestDatabase", report: Fault) -> int:
-    """Report committed segments that a restore would miss. Return how many are gone entirely."""
-    count = 0
-    for info, data in read_concurrently(bucket, bucket.objects(INVENTORY_PREFIX)):
-        try:
-            losses = {
-                key: _describe_missing_objects(bucket, ledger, key)
-                for key in decode_inventory(data.result())
-            }
-            # A running node unlists a segment before deleting it.
-            listed = decode_inventory(bucket.read(info.key)) if any(losses.values()) else []
-        except ObjectNotFound:
-            continue
-        except ObjectDamaged as error:
-            report(info.key, error.detail)
-            continue
-        for key in listed:
-            if why := losses.get(key):
-                count += why == _MISSING_SEGMENT_MESSAGE
-                report(key, why)
-    return count
-
-
-def _describe_missing_objects(bucket: Bucket, ledger: "_ManifestDatabase", key: str) -> str:
-    """Describe what is missing for the committed segment ``key``.
-
-    Return "" if nothing is, or if another check reports it.
-    """
-    manifest, build = manifest_key(key), build_name(key)
-    if not (ledger.has(manifest) or bucket.has(manifest) or bucket.has(key)):
-        return _MISSING_SEGMENT_MESSAGE
-    if not (ledger.is_finished(build) or bucket.has(topics_key(key))):
-        # The build may have been committed since the first listing.
-        for info in bucket.objects(TOPICS_PREFIX):
-            if info.key.endswith(build):
-                return ""
-        return "the topic configurations of this committed segment are missing"
-    return ""
 
 
 def _check_segments_without_manifest(

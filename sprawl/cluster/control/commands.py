@@ -183,9 +183,11 @@ class ForceRemove(Struct, frozen=True, array_like=True, tag=15):
     """Removes permanently lost members, even if no other replica has their acknowledged entries.
 
     A slot that has no replica left is assigned to another storage node, and starts empty.
+    ``at_ns`` is the time of the request. It takes effect from feature level 12.
     """
 
     node_ids: Annotated[tuple[NodeId, ...], Meta(max_length=MEMBERS_COUNT_MAX)]
+    at_ns: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
 
 
 class OverrideLeaders(Struct, frozen=True, array_like=True, tag=16):

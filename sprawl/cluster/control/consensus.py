@@ -393,6 +393,8 @@ class Consensus:
                 "force_removed": metadata.force_removed,
                 "broker_ids": metadata.broker_ids,
                 "leader_overrides": metadata.leader_overrides,
+                "lost_slots": metadata.lost_slots,
+                "lost_at_ns": metadata.lost_at_ns,
             }
         state = dataclasses.replace(
             last,

@@ -53,6 +53,8 @@ class ClusterState:
     force_removed: tuple[str, ...] = ()
     broker_ids: Mapping[str, int] = field(default_factory=dict)
     leader_overrides: Mapping[int, str] = field(default_factory=dict)
+    lost_slots: tuple[int, ...] = field(default=(), repr=False)
+    lost_at_ns: int = 0
     slot_index: SlotIndex = field(default=EMPTY_INDEX, repr=False, compare=False)
     """The index of ``table``. An index of another table is brought up to date."""
 

@@ -101,6 +101,9 @@ class State(Struct, array_like=True):
     """The Kafka broker ids of current and former members. Any other member has a derived one."""
     leader_overrides: dict[int, str] = {}
     """The preferred leader of each slot that was moved to spread a topic."""
+    lost_slots: tuple[int, ...] = ()
+    """The slots in which a forced removal may have lost messages, the last time at ``lost_at_ns``."""
+    lost_at_ns: int = 0
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -243,8 +246,8 @@ class Machine:
                 return self._change_placement(added, removed)
             case Decommission():
                 return self._decommission(command)
-            case ForceRemove(node_ids):
-                return self._force_remove(node_ids)
+            case ForceRemove(node_ids, at_ns):
+                return self._force_remove(node_ids, at_ns)
             case OverrideLeaders(leaders):
                 return self._override_leaders(dict(leaders))
 
@@ -437,7 +440,7 @@ class Machine:
         self._drop_members({node_id}, slots)
         return Outcome("ok", count=len(assigned))
 
-    def _force_remove(self, node_ids: Sequence[str]) -> Outcome:
+    def _force_remove(self, node_ids: Sequence[str], at_ns: int) -> Outcome:
         state = self.state
         lost = state.members.keys() & node_ids
         for name, member in state.members.items():
@@ -459,6 +462,10 @@ class Machine:
         state.feature_level = max(state.feature_level, Feature.FORCED_REMOVAL)
         state.force_removed = (*state.force_removed, *sorted(lost))[-MEMBERS_COUNT_MAX:]
         self._drop_members(lost, slots)
+        if at_ns and all(one.supports(Feature.OFFSET_SKIPS) for one in state.members.values()):
+            unsafe = (slot for slot in changed if len(slots[slot][2]) <= 1)
+            state.lost_slots = tuple(sorted({*state.lost_slots, *unsafe}))
+            state.lost_at_ns = max(state.lost_at_ns, at_ns)
         return Outcome("ok", count=len(changed))
 
     def _drop_members(self, gone: Collection[str], slots: list[Entry]) -> None:

@@ -70,6 +70,9 @@ class LocalPartitions:
         if target.at_ns < 0:
             request = ReadRequest(*target.key, offset=0, since_ns=target.at_ns, end=0, records=1)
             return (await self._load_page(request)).first_record
+        # A cursor among skipped offsets has diverged at their start.
+        if (start := self._native.skip_around(target.key, target.offset)) is not None:
+            return start
         searched_end = None
         while isinstance(
             found := self._native.offset_at(target.key, target.at_ns, searched_end), tuple

@@ -103,5 +103,5 @@ class RemotePages:
 
 def _target(want: ReadRequest) -> Target:
     if want.since_ns:
-        return Target(want.partition_id, at_ns=want.since_ns)
+        return Target(want.partition_id, at_ns=want.since_ns, offset=want.offset)
     return Target(want.partition_id, offset=want.offset, records=want.records)

@@ -26,7 +26,7 @@ _METRIC_BY_RESULT: Final = {
 
 
 class PushManager:
-    """Runs all push subscriptions on this node, beginning with ``start``."""
+    """Runs all push subscriptions on this node, beginning with ``start``, if ``is_enabled``."""
 
     def __init__(
         self,
@@ -37,7 +37,9 @@ class PushManager:
         now_ns: Callable[[], int],
         rng: Random,
         shared_connections_max: int = PUSH_SHARED_CONNECTIONS_MAX,
+        is_enabled: bool = True,
     ) -> None:
+        self._is_enabled = is_enabled
         self._subscriptions = subscriptions
         self._connector = connector
         self._spawn = spawn
@@ -129,7 +131,7 @@ class PushManager:
         subscriptions = self._subscriptions
         push = (
             None
-            if subscriptions.table.is_draining or name not in subscriptions
+            if subscriptions.table.is_draining or name not in subscriptions or not self._is_enabled
             else subscriptions.table.get(name).config.push
         )
         if push is None:

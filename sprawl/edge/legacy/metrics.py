@@ -8,6 +8,7 @@ from starlette.responses import Response
 from sprawl import jobs
 from sprawl.broker.groups.access import may_describe_group
 from sprawl.broker.storage.usage import store_report
+from sprawl.clock import SECOND_NS
 from sprawl.edge.request.accept import best
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_gauges
@@ -20,6 +21,7 @@ from sprawl.metrics.exposition import (
 )
 from sprawl.metrics.labeled import (
     OTHER,
+    backup_family,
     job_families,
     labeled_families,
     mirror_families,
@@ -82,6 +84,7 @@ def _metric_families(call: Call) -> Iterator[Family]:
         {} if broker.peers is None else broker.peers.certificate_expiries_s(),
     )
     yield from mirror_families(broker.mirrors.metrics(partial(rights.may_describe, call.principal)))
+    yield backup_family(0 if broker.backups is None else broker.backups.last_backup_ns // SECOND_NS)
     yield from job_families(jobs.current_supervisor())
 
 

@@ -11,7 +11,7 @@ Applying a window again changes nothing. The native code defines the values.
 """
 
 import struct
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl._native import (
@@ -39,6 +39,11 @@ ForgottenAborts = tuple[int, int, int, list[tuple[int, int]]]
 def slot_prefix(slot: int) -> bytes:
     """Return the prefix of the keys of a slot's partitions."""
     return _SLOT_KEY.pack(TRANSACTION_STATE, slot)
+
+
+def partition_key(slot: int, topic_id: int, partition: int) -> bytes:
+    """Return the key of a partition's state, which is the prefix of its other records' keys."""
+    return _PARTITION_KEY.pack(TRANSACTION_STATE, slot, topic_id, partition)
 
 
 def slot_of_key(name: bytes) -> int | None:
@@ -98,17 +103,13 @@ def records_of_slots(store: StateStore, slots: Iterable[int]) -> Iterator[tuple[
 
 
 def hidden_offsets_by_slot(
-    store: StateStore, topic_ids: Collection[int]
+    store: StateStore, slots: Container[int]
 ) -> dict[int, list[HiddenOffsets]]:
-    """Summarize the hidden offsets of each partition of some topics. Raises LogDamaged."""
+    """Summarize the hidden offsets of each partition in ``slots``. Raises LogDamaged."""
     found: dict[int, list[HiddenOffsets]] = {}
-    for name in store.names(TRANSACTION_STATE) if topic_ids else ():
+    for name in store.names(TRANSACTION_STATE):
         _, slot, topic_id, partition = _PARTITION_KEY.unpack_from(name)
-        if (
-            len(name) == _PARTITION_KEY.size
-            and topic_id in topic_ids
-            and (state := store.get(name))
-        ):
+        if len(name) == _PARTITION_KEY.size and slot in slots and (state := store.get(name)):
             summary = summarize_hidden_offsets(state)
             found.setdefault(slot, []).append((slot, topic_id, partition, summary))
     return found

@@ -30,6 +30,7 @@ from sprawl.log.checkpoint.job_ids import restore_job_ids
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.node_time import load_lag, load_time, time_state
+from sprawl.log.checkpoint.offset_skips import apply_pending_skip
 from sprawl.log.checkpoint.records import (
     cleaned_state,
     dedup_state_names,
@@ -193,6 +194,7 @@ def _load_log(
     else:
         reserve_sequences(snapshots, store.state, subscriptions)
     restore_skipped_offsets(snapshots, store.state)
+    apply_pending_skip(engine, store)
 
     # Purge deleted topics after everything that refers to them is loaded, and before serving.
     while engine.sweep(began_ns):

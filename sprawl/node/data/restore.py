@@ -9,10 +9,11 @@ import shutil
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl.backup.producer_fencing import fence_producers
 from sprawl.backup.users import restored_users_warning
+from sprawl.backup.webhooks import active_webhooks, pause_webhooks
 from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.listing import (
@@ -22,15 +23,24 @@ from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore import RestoreSummary, read_metadata, restore_states
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
+from sprawl.cluster.rehearsal import OBJECTS_NAME, REHEARSAL_NAME
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import LogStore
 from sprawl.model import node_id_of
 from sprawl.node.data.directory import new_directory
 from sprawl.node.data.identity import NODE_NAME, Identity
+from sprawl.node.data.restored import RESTORED_USERS_NAME
 from sprawl.node.data.selection import LOCK_NAME
 
 _STAGING_NAME: Final = "restoring"
+
+
+class RestoreMode(NamedTuple):
+    """What the restored node may do. A rehearsal has no effect outside its data directory."""
+
+    is_rehearsal: bool = False
+    pauses_webhooks: bool = False
 
 
 def restore_directory(
@@ -42,6 +52,7 @@ def restore_directory(
     version: str,
     clock: Clock,
     fault: Fault,
+    mode: RestoreMode = RestoreMode(),  # noqa: B008 - it is immutable
     keeps_partial_transactions: bool = False,
     progress: Progress = NO_PROGRESS,
     warn: Callable[[str], None] = lambda _: None,
@@ -65,6 +76,8 @@ def restore_directory(
             clock,
             broker_ids=broker_ids,
             feature_level=level,
+            mode=mode,
+            warn=warn,
         ) as (
             staging,
             identity,
@@ -76,12 +89,12 @@ def restore_directory(
             store,
             identity.boot_counter,
             fault,
+            now_ns=clock.now_ns(),
+            takes_over=not mode.is_rehearsal,
             keeps_partial_transactions=keeps_partial_transactions,
             progress=progress,
         )
         fence_producers(store)
-        if warning := restored_users_warning(store):
-            warn(warning)
         return summary
 
 
@@ -96,6 +109,8 @@ def restoring(
     *,
     broker_ids: Mapping[str, int],
     feature_level: int,
+    mode: RestoreMode,
+    warn: Callable[[str], None],
 ) -> Iterator[tuple[Path, Identity]]:
     """Create a data directory, and yield a folder in which to write its log, and its identity.
 
@@ -120,6 +135,7 @@ def restoring(
             directory.record_broker_ids(broker_ids)
             staging.mkdir()
             yield staging, directory.identity
+            _restrict_restored_log(staging, mode, clock, warn)
             write_first_epoch(directory.path, clock.now_ns())
         except BaseException:
             _remove_partial_restore(directory.path, is_made=is_made)
@@ -130,10 +146,32 @@ def restoring(
         directory.record_clean_stop()
 
 
+def _restrict_restored_log(
+    staging: Path, mode: RestoreMode, clock: Clock, warn: Callable[[str], None]
+) -> None:
+    """Pause the webhooks or warn about them, and write the directory's marker files."""
+    with LogStore(staging, disk_bytes_max=0, is_new=False, clock=clock) as store:
+        if mode.is_rehearsal or mode.pauses_webhooks:
+            pause_webhooks(store)
+        elif count := len(active_webhooks(store)):
+            warn(
+                f"the restored node will call the endpoints of {count} webhooks, and repeat the "
+                "deliveries since the recovery point; to prevent that, restore again with "
+                "--rehearse or --pause-webhooks"
+            )
+        if warning := restored_users_warning(store):
+            warn(warning)
+            (staging.parent / RESTORED_USERS_NAME).touch()
+    if mode.is_rehearsal:
+        (staging.parent / REHEARSAL_NAME).touch()
+    sync_folder(staging.parent)
+
+
 def _remove_partial_restore(path: Path, *, is_made: bool) -> None:
     """Remove the files of a failed restore, and the directory if the restore created it."""
     shutil.rmtree(path / _STAGING_NAME, ignore_errors=True)
-    for name in (FIRST_EPOCH_NAME, NODE_NAME, LOCK_NAME):
+    shutil.rmtree(path / OBJECTS_NAME, ignore_errors=True)
+    for name in (REHEARSAL_NAME, RESTORED_USERS_NAME, FIRST_EPOCH_NAME, NODE_NAME, LOCK_NAME):
         (path / name).unlink(missing_ok=True)
     if is_made:
         path.rmdir()

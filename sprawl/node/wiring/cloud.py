@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from sprawl import limits
 from sprawl.cluster.alone import has_joined
+from sprawl.cluster.rehearsal import rehearses_bucket
 from sprawl.features import Feature
 from sprawl.node.object_store import object_store
 from sprawl.node.process.memory import cloud_cache_bytes
@@ -46,6 +47,7 @@ def build_cloud_tier(
         timeout_s=limits.COLD_TIMEOUT_S,
         upload_bytes_per_s=settings.cloud_upload_rate,
     )
+    remote.is_read_only = rehearses_bucket(directory.path)
     host, count = context.platform, settings.processes
     cloud = CloudTier(
         LocalLog(
@@ -85,6 +87,9 @@ def build_cloud_tier(
         locate=disk.reader.read_unverified,
         compact_keys=partial(disk.compactor.compact, is_requested=True),
     )
+    cloud.session.may_start_fenced = settings.start_fenced
+    if remote.is_read_only:
+        cloud.recorder.ownership.lock_out("this node is a rehearsal, which only reads the bucket")
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)
     disk.sealer.on_checkpointed = cloud.receipts.track_changes

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from sprawl import limits
+from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.descriptors import connection_budget
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.storage import Storage
@@ -64,6 +65,7 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
             settings.push_allow, settings.push_secrets_dir, proxy_url=settings.push_proxy
         ),
         shared_connections_max=connection_budget(settings.connections_max).shared_webhooks,
+        is_enabled=not (settings.start_fenced or is_rehearsal(context.directory.path)),
         spawn=context.tasks.start,
         now_ns=now_ns,
         rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter

@@ -64,7 +64,12 @@ from tests.accounting.operations.publishing import (
     resend,
 )
 from tests.accounting.operations.registry import ENTRIES, OPERATIONS, Operation, Uses, operation
-from tests.accounting.operations.restores import back_up, restore_bucket
+from tests.accounting.operations.restores import (
+    back_up,
+    restore_bucket,
+    restore_bucket_as_it_is,
+    restore_earlier_backup,
+)
 from tests.accounting.operations.retention import (
     compact,
     erase,

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
+from typing import Any
 
 from tests.accounting import backups
 from tests.accounting.context import Context, NotApplicable
@@ -15,6 +16,7 @@ from tests.accounting.operations.publishing import publish, resend
 from tests.accounting.operations.registry import Needs, Uses, operation
 from tests.accounting.operations.retention import lower_retention
 from tests.accounting.operations.subscriptions import seek
+from tests.accounting.recovery_points import check_recovery_point
 from tests.accounting.visible_state import VisibleState, differences, read_visible_state
 from tests.support.nodes.process import NodeProcess
 
@@ -22,7 +24,7 @@ from tests.support.nodes.process import NodeProcess
 @operation(1, Uses.ALONE)
 def back_up(context: Context) -> None:
     require_all_nodes(context)
-    _check_restore(context, backups.restore_backup, skips_offsets=False)
+    _check_restore(context, backups.restore_backup, is_from_bucket=False)
 
 
 @operation(1, Uses.ALONE, Needs.BUCKET)
@@ -30,36 +32,64 @@ def restore_bucket(context: Context) -> None:
     require_all_nodes(context)
     if not context.deployment.has_bucket:
         raise NotApplicable
-    _check_restore(context, backups.restore_bucket, skips_offsets=True)
+    _check_restore(context, backups.restore_bucket, is_from_bucket=True)
+
+
+@operation(1, Uses.ALONE, in_rollback_test=False)
+def restore_earlier_backup(context: Context) -> None:
+    """Restore the last backup, which lacks whatever has happened since."""
+    _check_rehearsal(context, backups.rehearse_last_backup)
+
+
+@operation(2, Uses.ALONE, Needs.BUCKET, in_rollback_test=False)
+def restore_bucket_as_it_is(context: Context) -> None:
+    """Restore the bucket without waiting for uploads, and sometimes without one of its segments."""
+    if not context.deployment.has_bucket:
+        raise NotApplicable
+    _check_rehearsal(context, backups.rehearse_bucket)
+
+
+def _check_rehearsal(
+    context: Context, rehearse: Callable[[Context], tuple[NodeProcess, dict[str, Any]]]
+) -> None:
+    node, report = rehearse(context)
+    context.log(f"the recovery point is {report['recovery_point']}")
+    node.start()
+    check_recovery_point(context, node, report)
+    node.kill()
 
 
 def _check_restore(
-    context: Context, restore: Callable[[Context], NodeProcess], *, skips_offsets: bool
+    context: Context, restore: Callable[[Context], NodeProcess], *, is_from_bucket: bool
 ) -> None:
     """Start a restored node, and check it against a copy of each user's model."""
     sources = context, *context.neighbors
-    states = [read_visible_state(one.client, one.model) for one in sources]
+    states = [_without_offsets(read_visible_state(one.client, one.model)) for one in sources]
     node = restore(context)
     node.start()
     for source, state in zip(sources, states, strict=True):
-        client = replace(source.client, node=node, allows_gaps=skips_offsets)
-        model = _restored_model(source.model, skips_offsets=skips_offsets)
+        client = replace(source.client, node=node, allows_gaps=is_from_bucket)
+        model = _restored_model(source.model, is_from_bucket=is_from_bucket)
         context.log(f"checking the restored node as {source.user.name or 'the only user'}")
         restored = replace(context, user=source.user, model=model, restored_client=client)
         _check_user(replace(restored, neighbors=[]), state)
     node.kill()
 
 
-def _restored_model(source: Model, *, skips_offsets: bool) -> Model:
+def _without_offsets(state: VisibleState) -> VisibleState:
+    return {place: value for place, value in state.items() if not place.endswith(" high_offset")}
+
+
+def _restored_model(source: Model, *, is_from_bucket: bool) -> Model:
     model = deepcopy(source)
-    model.is_restored, model.has_skipped_offsets = True, skips_offsets
+    model.is_restored = True
     model.reload()
     for subscription in model.subscriptions:
         # The ack ids of the original cluster are not valid on the new one.
         for one in subscription.leased:
             subscription.has_unknown_leases = True
             subscription.release(one)
-    for message in model.messages if skips_offsets else ():
+    for message in model.messages if is_from_bucket else ():
         message.request = None
     return model
 

@@ -5,6 +5,7 @@ import pytest
 from tests.compat.builds import release, with_release
 from tests.support.api.backups import create_backup, sprawlctl
 from tests.support.cloud.queries import settings_of
+from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 from tests.support.programs.child_process import ROOT
@@ -34,6 +35,10 @@ def test_users_survive_a_crash_and_a_restore(nodes, tmp_path, source):
         assert node.stop() == 0
         done = ctl_tier(cloud, "restore", *target)
     assert "restored users: kept, recent\n" in done.stderr
+    auth_file = restored.settings.pop("SPRAWL_AUTH_FILE")
+    with pytest.raises(StartFailed, match="restored from a cluster with users"):
+        restored.start()
+    restored.settings["SPRAWL_AUTH_FILE"] = auth_file
     restored.start()
     assert [login_status(restored, token) for token in tokens] == [200, 401, 200]
 

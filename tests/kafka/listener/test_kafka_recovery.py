@@ -41,7 +41,7 @@ def read(consumer, count):
     return [one.value() for one in found]
 
 
-def test_a_consumer_rewinds_to_the_recovery_point_of_a_backup(nodes, tmp_path):
+def test_a_consumer_past_the_recovery_point_of_a_backup_misses_no_new_record(nodes, tmp_path):
     node = nodes.make("a")
     node.start()
     produce(node, *[b"kept"] * 21)
@@ -60,7 +60,9 @@ def test_a_consumer_rewinds_to_the_recovery_point_of_a_backup(nodes, tmp_path):
     node.start()
     with connect(node) as wire:
         end = wire.epoch_end("t", epoch, wire.leader_epoch("t"))
-        assert (end.error_code, end.leader_epoch, end.end_offset) == (0, epoch, 21)
+        first_new = wire.offset("t", -1).offset - len(new)
+        assert (end.error_code, end.leader_epoch, end.end_offset) == (0, epoch, first_new)
+        assert first_new > 2**24
 
 
 def test_a_consumer_crosses_the_offset_jump_of_a_bucket_restore(nodes, tmp_path, monkeypatch):

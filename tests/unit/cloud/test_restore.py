@@ -59,7 +59,8 @@ def test_restored_state_matches_the_bucket(tmp_path: Path) -> None:
     assert all(v == covered.get(k, 0) + LOST_SEQUENCES for k, v in sequences.items())
     assert found[b"heir"] == bytes.fromhex(HISTORY)
     assert len(found[b"history"]) == 16 and found[b"history"] != found[b"heir"]
-    assert found[b"damaged"] == struct.pack("<QQ", 1, 1)
+    resumed = [number(b"base:", value) for value in named(found, b"base:").values()]
+    assert len(resumed) == len(named(found, b"txn:")) > 0 and min(resumed) > 1 << 24
 
 
 def test_restored_parts_match_the_manifests(tmp_path: Path) -> None:
@@ -138,8 +139,9 @@ def test_batch_size_does_not_change_the_restored_state(
     restored(made, tmp_path / "parts")
     whole, parts = states(tmp_path / "whole"), states(tmp_path / "parts")
     assert whole.keys() == parts.keys()
-    # Each restore gets its own start number and history id.
-    assert {key for key in whole if whole[key] != parts[key]} == {BOOT_STATE, HISTORY_STATE}
+    # Each restore gets its own offsets, start number and history id.
+    compared = (key for key in whole if not key.startswith((b"base:", b"txn:")))
+    assert {key for key in compared if whole[key] != parts[key]} == {BOOT_STATE, HISTORY_STATE}
 
 
 def corrupt_manifest(made: FolderBucket, manifest: SegmentManifest) -> str:

@@ -57,12 +57,29 @@ impl ControlRecord {
     }
 }
 
+/// The producer id of a skip entry that starts at offset 0. Later starts count down from it.
+const FIRST_SKIP_ID: i64 = -2;
+
 /// Encodes the batch of a gap entry: a marker without a producer that covers `count` offsets.
 pub fn encode_gap(count: i32) -> Vec<u8> {
     let marker = ControlRecord { is_commit: false, coordinator_epoch: 0 }.encode(-1, -1, -1);
     let header = Header::parse(&marker).ok().flatten().expect("it was just encoded");
     let record = &marker[HEADER_LEN..];
     [&Header { last_offset_delta: count - 1, ..header }.encode(record)[..], record].concat()
+}
+
+/// Encodes the batch of a skip entry: a gap entry that also hides the offsets from `start` up to its own.
+pub fn encode_skip(start: u64) -> Vec<u8> {
+    let gap = encode_gap(1);
+    let header = Header::parse(&gap).ok().flatten().expect("it was just encoded");
+    let (producer_id, record) = (FIRST_SKIP_ID - start as i64, &gap[HEADER_LEN..]);
+    [&Header { producer_id, ..header }.encode(record)[..], record].concat()
+}
+
+/// Returns the first skipped offset, if a gap entry with this producer id is a skip entry.
+#[must_use]
+pub fn skip_start(producer_id: i64) -> Option<u64> {
+    FIRST_SKIP_ID.checked_sub(producer_id)?.try_into().ok()
 }
 
 /// Clears the transactional bit of a verified batch, and updates its checksum. The log stores the

@@ -26,7 +26,7 @@ mod verify;
 pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
 pub use compact::remove_records;
-pub use control::{clear_transactional_bit, encode_gap, ControlRecord};
+pub use control::{clear_transactional_bit, encode_gap, encode_skip, skip_start, ControlRecord};
 pub use dead_letters::{is_copy, BROKER_HEADERS_BYTES_MAX};
 pub use dedup_hashes::{
     content_hash, is_generated_key, key_hash, keyed, may_be_legacy_key, record_hash, Keyed,

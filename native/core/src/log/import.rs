@@ -92,17 +92,18 @@ impl Log {
         Err(Problem::new(Code::NoLeader, "the partition's leader is still catching up; retry the import"))
     }
 
-    fn append_imported(&mut self, handle: u32, entry: &ImportEntry, now_ns: i64) {
+    pub(super) fn append_imported(&mut self, handle: u32, entry: &ImportEntry, now_ns: i64) {
         let ImportEntry { batch: ref bytes, flags, offsets, records, ttl_s } = *entry;
         let partition = &self.storage.partitions[handle];
         let (base, index, total) = (partition.end, partition.topic, ENVELOPE_LEN + bytes.len());
         let topic = self.storage.topics.get(index);
         let ttl_s = ttl_s.map_or(topic.config.as_deref().map_or(0, |config| config.ttl_s), u64::from);
         let expiry_ns = if ttl_s > 0 && records > 0 { now_ns + seconds(ttl_s) } else { 0 };
+        let header = batch::Header::parse(bytes).ok().flatten().expect("it was just encoded");
         let tracked = TransactionEntry {
             topic_id: topic.id,
             base,
-            producer_id: -1,
+            producer_id: header.producer_id,
             append_ns: now_ns,
             expiry_ns,
             records: offsets,

@@ -78,6 +78,27 @@ impl Log {
             .unwrap_or_else(|| self.storage.latest(handle, &self.replication))
     }
 
+    /// Returns the oldest append time among the unsealed batches of `slots`, which are in ascending order.
+    #[must_use]
+    pub fn oldest_unsealed_ns(&self, slots: &[u16]) -> Option<i64> {
+        let sealed_lsn = self.storage.disk.commits.as_ref()?.sealed_lsn();
+        let stored = self.partitions().iter().filter(|it| slots.binary_search(&it.slot).is_ok());
+        let memory = &self.storage.memory;
+        let oldest = stored.filter_map(|partition| {
+            let (mut low, mut high) = (0, partition.index.len());
+            while low < high {
+                let middle = low + (high - low) / 2;
+                if memory.ring().lsn_of(partition.index.get(middle)?.position) < Some(sealed_lsn) {
+                    low = middle + 1;
+                } else {
+                    high = middle;
+                }
+            }
+            Some(memory.envelope_at(partition.index.get(low)?).0.append_ns)
+        });
+        oldest.min()
+    }
+
     /// Registers (`true`) or unregisters (`false`) a reader waiting for new records in a partition.
     pub fn watch(&mut self, handle: u32, waits: bool) {
         let watchers = &mut self.storage.partitions[handle].watchers;
@@ -95,6 +116,12 @@ impl Log {
             self.storage.recovered.restored_end(handle)?
         };
         let to = to.min(restored_end);
+        if self.storage.partitions[handle]
+            .skipped_ranges(from.min(to)..to)
+            .any(|(_, is_reported)| is_reported)
+        {
+            return Some((to, "damaged")).filter(|_| from < to);
+        }
         let hidden = self.storage.partitions[handle].hidden_count(from.min(to)..to);
         let missing = to.saturating_sub(from).saturating_sub(hidden);
         let settled = self.storage.settled_offsets(handle).count(from..to);
@@ -108,6 +135,14 @@ impl Log {
         let is_memory =
             self.storage.level_of(self.storage.partitions[handle].topic, &self.replication) == Level::Memory;
         (from < to).then_some((to, if is_memory { "lost_tail" } else { "damaged" }))
+    }
+
+    /// Returns how many offsets in `[from, to)` a partition jumped over at startup without hiding them.
+    #[must_use]
+    pub fn unhidden_jumped_offsets(&self, handle: u32, from: u64, to: u64) -> u64 {
+        let recovered = &self.storage.recovered;
+        let (jumped, end) = (recovered.jumped_offsets(handle, from, to), recovered.restored_end(handle));
+        end.map_or(0, |end| jumped.saturating_sub(self.partition(handle).hidden_count(end - jumped..end)))
     }
 
     /// Returns the end of the purged range that contains `offset`, or `None` if it is not purged.

@@ -15,6 +15,8 @@ import click
 
 from sprawl.cli.ctl.admin.bucket_options import (
     bucket_options,
+    confirmed_takeover,
+    mode_options,
     print_start_command,
     quiet_option,
     target_options,
@@ -29,6 +31,11 @@ from sprawl.errors import DiskFailed
 if TYPE_CHECKING:
     from sprawl.backup.archive import Manifest
     from sprawl.cloud.tools.progress import Progress
+
+_TAKEOVER_EFFECTS: Final = (
+    "The restored node runs the original cluster's webhooks and schedules, so stop that cluster "
+    "first. Its data and its objects in the bucket are not changed."
+)
 
 _directory_argument: Final = click.argument(
     "directory", type=click.Path(file_okay=False, path_type=Path)
@@ -48,7 +55,9 @@ def backup() -> None:
     help="An earlier backup whose unchanged files are reused. It can be deleted afterwards.",
 )
 @click.option(
-    "--verify-base", is_flag=True, help="Read all of --base, and do not reuse its corrupt files."
+    "--verify-base/--no-verify-base",
+    default=None,
+    help="Read all of --base, and do not reuse its corrupt files.  [default: on]",
 )
 @click.option("--skip-damaged", is_flag=True, help="Continue if the node has corrupt data.")
 @quiet_option
@@ -57,7 +66,7 @@ def backup() -> None:
 def create(
     directory: Path,
     base: Path | None,
-    verify_base: bool,
+    verify_base: bool | None,
     skip_damaged: bool,
     quiet: bool,
     nodes: tuple[str, ...],
@@ -75,7 +84,9 @@ def create(
     if verify_base and base is None:
         raise click.UsageError("--verify-base needs --base")
     with _operation_with_progress(quiet=quiet) as progress:
-        earlier = None if base is None else BaseBackup(base, progress, verify=verify_base)
+        earlier = (
+            None if base is None else BaseBackup(base, progress, verify=verify_base is not False)
+        )
         manifest = create_backup(
             nodes[0],
             directory,
@@ -120,30 +131,50 @@ def verify(directory: Path, quiet: bool, output: str) -> None:
 @backup.command("restore")
 @_directory_argument
 @target_options
+@mode_options
 @bucket_options
 @quiet_option
 @output_option
 def restore(
-    directory: Path, path: str, bind_port: int, node_id: str, quiet: bool, output: str, **store: Any
+    directory: Path,
+    path: str,
+    bind_port: int,
+    node_id: str,
+    rehearse: bool,
+    take_over: bool,
+    pause_webhooks: bool,
+    quiet: bool,
+    output: str,
+    **store: Any,
 ) -> None:
     """Restore the backup in DIRECTORY as the first node of a new cluster.
 
-    Existing data is never overwritten. Cloud objects are uploaded below a new prefix in the bucket.
-    The other nodes of the new cluster start with empty data directories.
+    Existing data is never overwritten. Cloud objects are uploaded below a new prefix in the bucket,
+    or, in a rehearsal, copied to the data directory. The other nodes of the new cluster start with
+    empty data directories.
     """
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
     from sprawl.backup.feature_level import read_level
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.admin.bucket_commands import Source
+    from sprawl.cloud.store.location import parse_location
     from sprawl.cluster.broker_ids import derived_broker_ids
-    from sprawl.node.data.restore import restoring
+    from sprawl.cluster.rehearsal import OBJECTS_NAME
+    from sprawl.node.data.restore import RestoreMode, restoring
+    from sprawl.node.data.restored import REHEARSAL_BUCKET
     from sprawl.upgrade.lmdb_log.importer import import_log
 
     target = Path(path or f"./data/{bind_port}")
-    with _operation_with_progress(quiet=quiet) as progress:
+    with (
+        confirmed_takeover(_TAKEOVER_EFFECTS, rehearse=rehearse, take_over=take_over),
+        _operation_with_progress(quiet=quiet) as progress,
+    ):
         manifest, bucket = read_manifest(directory), None
-        if manifest.object_keys:
+        if manifest.object_keys and rehearse:
+            endpoint = (target / OBJECTS_NAME).resolve().as_uri()
+            bucket = parse_location(endpoint, bucket=REHEARSAL_BUCKET, region="")
+        elif manifest.object_keys:
             if not store["s3_endpoint"]:
                 raise click.UsageError(
                     "this backup has messages in the cloud tier; name the object store to restore "
@@ -162,8 +193,12 @@ def restore(
             clock,
             broker_ids=broker_ids,
             feature_level=read_level(directory, manifest),
+            mode=RestoreMode(rehearse, pause_webhooks),
+            warn=_warn,
         ) as restored:
             staging, identity = restored
+            if rehearse:
+                (target / OBJECTS_NAME).mkdir()
             restore_log(
                 directory,
                 manifest,
@@ -174,12 +209,16 @@ def restore(
                 progress=progress,
                 clock=clock,
                 import_log=import_log,
-                warn=lambda text: out.print_stderr(f"warning: {text}"),
+                warn=_warn,
             )
     row = {"directory": str(target), "bind_port": bind_port, "cluster_id": identity.cluster_id}
     _print_summary(row, manifest, output)
     if output == "table":
-        print_start_command(str(target), bind_port)
+        print_start_command(str(target), bind_port, rehearse=rehearse)
+
+
+def _warn(text: str) -> None:
+    out.print_stderr(f"warning: {text}")
 
 
 @contextmanager

@@ -32,7 +32,7 @@ from sprawl.cloud.tools import sql, verify
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_LISTED_MAX
-from sprawl.node.data.restore import restore_directory
+from sprawl.node.data.restore import RestoreMode, restore_directory
 
 _PROGRESS_DELAY_S: Final = 5
 
@@ -127,6 +127,7 @@ def show_restored(
     node_id: str,
     output: str,
     *,
+    mode: RestoreMode,
     skips: bool,
     keeps_partial_transactions: bool,
 ) -> None:
@@ -150,6 +151,7 @@ def show_restored(
             version=__version__,
             clock=SystemClock(),
             fault=fault,
+            mode=mode,
             progress=source.new_progress(),
             keeps_partial_transactions=keeps_partial_transactions,
             warn=lambda text: out.print_stderr(f"warning: {text}"),
@@ -164,8 +166,18 @@ def show_restored(
             "warning: transactions, if any, may be partially restored: some objects were skipped "
             "or do not record them, such as those that version 0.3.0 wrote"
         )
+    if found.skipped_objects:
+        out.print_stderr(
+            "warning: the messages of the skipped objects are lost, even from before the recovery "
+            "point; readers get a gap for them"
+        )
+    if found.segments and not found.recovery_point_exact:
+        out.print_stderr(
+            "warning: the bucket records no recovery point, so this is the time of its newest "
+            "message; earlier messages that a leader had not uploaded are missing"
+        )
     row = _format_times(asdict(found))
-    out.record({"directory": path, "recovery_point": row.pop("newest")} | row, output)
+    out.record({"directory": path, "recovery_point": row.pop("recovery_point")} | row, output)
 
 
 def show_rows(source: Source, query: str, output: str) -> None:

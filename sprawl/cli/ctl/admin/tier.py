@@ -9,7 +9,13 @@ from typing import Any, Final
 
 import click
 
-from sprawl.cli.ctl.admin.bucket_options import print_start_command, source_options, target_options
+from sprawl.cli.ctl.admin.bucket_options import (
+    confirmed_takeover,
+    mode_options,
+    print_start_command,
+    source_options,
+    target_options,
+)
 from sprawl.cli.ctl.admin.tier_compact import compact
 from sprawl.cli.ctl.admin.tier_move import move
 from sprawl.cli.ctl.common import exits
@@ -24,6 +30,12 @@ from sprawl.cli.ctl.common.transaction_names import with_transaction_names
 from sprawl.client import Client
 
 _FORK_POLL_S: Final = 0.5
+
+_TAKEOVER_EFFECTS: Final = (
+    "When the restored node starts, it takes over the bucket unless the original cluster responds "
+    "within 6 seconds. From then on the original nodes start only with -startFenced, which lets "
+    "you export the messages that they did not upload. Keep their data directories."
+)
 
 
 @click.group()
@@ -130,7 +142,10 @@ def verify(output: str, **bucket: Any) -> None:
 @tier.command("restore")
 @source_options
 @target_options
-@click.option("--skip-damaged", is_flag=True, help="Skip and report unreadable objects.")
+@mode_options
+@click.option(
+    "--skip-damaged", is_flag=True, help="Skip and report missing and unreadable objects."
+)
 @click.option(
     "--keep-partial-transactions",
     is_flag=True,
@@ -141,6 +156,9 @@ def restore(
     path: str,
     bind_port: int,
     node_id: str,
+    rehearse: bool,
+    take_over: bool,
+    pause_webhooks: bool,
     skip_damaged: bool,
     keep_partial_transactions: bool,
     output: str,
@@ -148,23 +166,26 @@ def restore(
 ) -> None:
     """Create a node's data directory from a bucket.
 
-    No messages are downloaded. Messages that were never uploaded are lost: the recovery point is
-    the append time of the newest uploaded message.
+    No messages are downloaded. All messages from before the printed recovery point are restored,
+    and later ones if they were uploaded.
     """
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_restored
+    from sprawl.node.data.restore import RestoreMode
 
     chosen = path or f"./data/{bind_port}"
-    show_restored(
-        Source(**bucket),
-        chosen,
-        bind_port,
-        node_id,
-        output,
-        skips=skip_damaged,
-        keeps_partial_transactions=keep_partial_transactions,
-    )
+    with confirmed_takeover(_TAKEOVER_EFFECTS, rehearse=rehearse, take_over=take_over):
+        show_restored(
+            Source(**bucket),
+            chosen,
+            bind_port,
+            node_id,
+            output,
+            mode=RestoreMode(rehearse, pause_webhooks),
+            skips=skip_damaged,
+            keeps_partial_transactions=keep_partial_transactions,
+        )
     if output == "table":
-        print_start_command(chosen, bind_port)
+        print_start_command(chosen, bind_port, rehearse=rehearse)
 
 
 @tier.command("query")

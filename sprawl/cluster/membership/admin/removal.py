@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NamedTuple
 
+from sprawl.clock import SystemClock
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import ForceRemove, Leave, Member
@@ -247,7 +248,7 @@ class Remover:
 
     async def _force_remove(self, lost: Collection[str]) -> None:
         self._require_upgraded(lost)
-        outcome = await self._raft.propose(ForceRemove(tuple(lost)))
+        outcome = await self._raft.propose(ForceRemove(tuple(lost), SystemClock().now_ns()))
         if not outcome.is_ok:
             raise Conflict(outcome.detail, code="cannot_force")
 

@@ -190,6 +190,8 @@ class Replication:
         """
         if state.force_removed != self._state.force_removed and state.force_removed:
             self._expect_offset_reuse()
+        if (state.lost_at_ns, state.lost_slots) != (self._state.lost_at_ns, self._state.lost_slots):
+            self._storage.replicas.set_lost_slots(state.lost_slots, state.lost_at_ns)
         for name, known in self._state.members.items():
             if state.members.get(name, known).boot_count != known.boot_count:
                 self._replicator.preferred.node_restarted(name)

@@ -157,9 +157,10 @@ def test_snapshot_contains_every_field() -> None:
     machine.state.force_removed = ("c",)
     machine.state.broker_ids = {"a": 1}
     machine.state.leader_overrides = {1: "a"}
+    machine.state.lost_slots, machine.state.lost_at_ns = (1,), 1
     given = msgspec.structs.asdict(decode_state(machine.encode()))
     default = msgspec.structs.asdict(State())
-    assert len(given) == 13
+    assert len(given) == 15
     assert [name for name in given if given[name] == default[name]] == []
     copy = Machine()
     copy.restore(machine.encode())

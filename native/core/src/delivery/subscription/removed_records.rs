@@ -64,8 +64,7 @@ impl Subscription {
         }
         if floor < start_offset {
             let source = &mut self.sources[at as usize];
-            let jumped =
-                log.storage.recovered.jumped_offsets(source.handle, source.progress.next(), start_offset);
+            let jumped = log.unhidden_jumped_offsets(source.handle, source.progress.next(), start_offset);
             let hidden = source.unread_hidden_count(log, start_offset);
             let has_evicted = source.progress.has_evicted_below(start_offset);
             let passed = source.progress.settle_below(start_offset).saturating_sub(hidden);

@@ -206,7 +206,8 @@ impl Scan<'_> {
         if let Some((end, why)) = hole {
             let hidden = self.source.unread_hidden_count(self.log, end);
             let lost = self.source.progress.skip_lost(end).saturating_sub(hidden);
-            if lost > 0 {
+            let has_skip = self.log.partition(self.source.handle).skipped_ranges(next..end).any(|it| it.1);
+            if lost > 0 || has_skip {
                 // After a crash or a restore, offsets jump ahead. The width of that gap says nothing about the
                 // number of records lost. The subscription may already be some way into it.
                 let is_jump = why == "lost_tail" || (!is_corrupt && end - next > LOST_TAIL_OFFSETS / 2);

@@ -5,13 +5,15 @@
 //! its partitions. Every message below the cursor was appended by that time. If the log now has a later message below
 //! the cursor, the histories have diverged, and the first such message is where the reader must resume.
 //!
+//! `sprawlctl` and a forced removal skip the lost offsets instead, so a cursor among those needs no stamp time.
+//!
 //! The stamp is stored in each entry's `epoch`: the top bit, then the time in ticks modulo 2^31 (6.8 years). Entries
 //! without the top bit are not checked. Append times are replicated, so every node reaches the same result.
 
 use super::page::{Page, Want};
 use super::reader_partition::{Check, ReadPosition, Recheck};
 use crate::cursor::{self, Entry};
-use crate::log::Log;
+use crate::log::{Log, LOST_TAIL_OFFSETS};
 use crate::problem::{Code, Problem};
 
 /// The resolution of a stamp. Stopping, restoring and starting a node takes longer.
@@ -29,6 +31,9 @@ impl Check {
         }
         if log.is_remote(handle) {
             return Self::of_remote(log, handle, entry);
+        }
+        if let Some(start) = skip_around(log, handle, entry.next) {
+            return Self::Diverged(start);
         }
         let started_ns = log.storage.clock.offset_reuse_ns();
         let since_ns = tick_end_ns(entry.epoch, log.now_ns().max(started_ns));
@@ -71,7 +76,8 @@ impl Check {
             return Self::Valid;
         }
         let resume_at = entry.next.min(leader.end);
-        if leader.newest_ns >= since_ns {
+        // Only the leader knows whether the cursor is among skipped offsets.
+        if leader.newest_ns >= since_ns || leader.end - resume_at > LOST_TAIL_OFFSETS / 2 {
             return Self::Pending { since_ns, resume_at };
         }
         Self::decide(entry.next, resume_at)
@@ -92,6 +98,17 @@ impl Check {
             Self::Valid
         }
     }
+}
+
+/// Returns the start of the skipped offsets that have `next` inside them, unless readers report those as a gap.
+/// Only a reader of the lost messages can have stopped there.
+#[must_use]
+pub fn skip_around(log: &Log, handle: u32, next: u64) -> Option<u64> {
+    let partition = log.partition(handle);
+    let (skipped, is_reported) = partition.skipped_ranges(next.checked_sub(1)?..next).next()?;
+    let has_imports =
+        log.topics().get(partition.topic).config.as_deref().is_some_and(|it| it.mirror.is_some());
+    (next < skipped.end && !is_reported && !has_imports).then_some(skipped.start)
 }
 
 /// Checks a position, and schedules another check if reused offsets could still appear below it.
@@ -220,7 +237,7 @@ fn reject_entries(entries: impl Iterator<Item = (Entry, Check)> + Clone) -> Resu
     let cursor = cursor::encode(&entries);
     let detail = format!(
         "the log was restored or lost replicas after this cursor was issued: messages of partition {partition} from \
-         offset {next} on were lost and their ids are reused; resume with from=cursor:{cursor}"
+         offset {next} on were lost, and their ids may be reused; resume with from=cursor:{cursor}"
     );
     Err(Problem::new(Code::CursorDiverged, detail).resuming_at(cursor))
 }

@@ -3,10 +3,13 @@
 //! A page from the bucket or from another node has a *placeholder* entry for each hidden range: an
 //! envelope with the control flag whose record count is the range's width, followed by only a base
 //! offset. A stored marker starts the same way. Placeholders are never written to the log.
-//! The ranges of removed rows have an expiry time.
+//! The ranges of removed rows have an expiry time. A very wide range also has its end offset.
 
 use crate::envelope::{Envelope, FLAG_CONTROL, FLAG_TRANSACTIONAL, KIND_BATCH};
 use std::ops::Range;
+
+/// A range that would need more placeholders gets a single one. Earlier versions read only its start.
+const PLACEHOLDERS_MAX: u64 = 256;
 
 /// Appends the placeholder entries for a range of a partition's offsets.
 pub fn write_placeholders(
@@ -29,6 +32,9 @@ pub fn write_placeholders(
             expiry_ns: is_removed.into(),
             records_count,
         };
+        if offsets.end - offsets.start > PLACEHOLDERS_MAX << u32::BITS {
+            return envelope.write_into(&[offsets.start, offsets.end].map(u64::to_be_bytes).concat(), out);
+        }
         envelope.write_into(&offsets.start.to_be_bytes(), out);
         offsets.start += u64::from(records_count);
     }
@@ -38,6 +44,9 @@ pub fn write_placeholders(
 #[must_use]
 pub fn entry_offsets(envelope: &Envelope, batch: &[u8]) -> Option<Range<u64>> {
     let base = u64::from_be_bytes(*batch.first_chunk()?);
+    if let Ok(end) = batch[size_of::<u64>()..].try_into() {
+        return Some(base..u64::from_be_bytes(end)).filter(|offsets| !offsets.is_empty());
+    }
     Some(base..base.checked_add(envelope.records_count.into())?)
 }
 

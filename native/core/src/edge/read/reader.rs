@@ -790,8 +790,9 @@ impl Pull<'_, '_> {
         let position = self.reader.positions[self.at];
         for Range { start, end } in page.hidden().subtract_from(position.next..to) {
             if let Some((end, reason)) = log.gap_at(position.handle, start, end) {
-                let is_jump =
-                    self.reader.crosses_restore_jumps && log.storage.recovered.is_restore_jump(start, end);
+                let is_jump = self.reader.crosses_restore_jumps
+                    && (log.storage.recovered.is_restore_jump(start, end)
+                        || log.partition(position.handle).skipped_ranges(start..end).next().is_some());
                 self.advance(start);
                 self.reader.write_gap(self.at, end, if is_jump { "lost_tail" } else { reason }, out);
             }

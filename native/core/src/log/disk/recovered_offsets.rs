@@ -135,7 +135,7 @@ impl RecoveredOffsets {
     /// Keeps readers from advancing past the offsets that recovery skipped.
     pub(crate) fn hide_skipped(&self, partitions: &mut Partitions) {
         for (handle, known_end) in partitions.handles().zip(&self.skipped_from) {
-            partitions[handle].visible = *known_end;
+            partitions[handle].visible = partitions[handle].visible.min(*known_end);
         }
     }
 
@@ -307,6 +307,23 @@ impl RecoveredOffsets {
         partition.retained_start = partition.retained_start.max(start_offset);
         partition.end = partition.end.max(start_offset);
         partition.visible = partition.end;
+    }
+
+    /// Moves each partition's end past the offsets that a restore has skipped. No other jump of that
+    /// restore applies to it. Call it before [`RecoveredOffsets::jump_lost_offsets`].
+    pub(crate) fn pass_skipped_offsets(&mut self, topics: &Topics, partitions: &mut Partitions) {
+        for handle in partitions.transactional_handles().collect::<Vec<_>>() {
+            let partition = &mut partitions[handle];
+            let Some((skipped, _)) = partition.skipped_ranges(0..u64::MAX).last() else { continue };
+            if topics.get(partition.topic).active_mirror().is_some() {
+                continue;
+            }
+            self.note_newest(handle, ENVELOPE_LEN as u64);
+            if let Some(count) = skipped.end.checked_sub(partition.end) {
+                (partition.end, partition.visible) = (skipped.end, skipped.end);
+                partitions.expiry.add_unreadable(handle, count);
+            }
+        }
     }
 
     /// Applies the offset jumps of [`Storage::finish_restore`]. `levels` is indexed by partition handle.

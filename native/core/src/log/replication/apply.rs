@@ -197,7 +197,7 @@ impl Log {
         let base = base_offset(&bytes[ENVELOPE_LEN..]);
         let undo = Undo::Batch {
             handle,
-            end: base,
+            end: batch::skip_start(header.producer_id).filter(|_| envelope.is_imported()).unwrap_or(base),
             producer: self.storage.partitions.undo_producer(handle, &header),
         };
         let end = base + u64::from(envelope.records_count);

@@ -35,6 +35,7 @@ pub(super) mod truncation;
 pub(super) mod wire;
 
 use super::memory::MemoryTier;
+use super::offset_skips::LostSlots;
 use super::partitions::visibility::VisibilityUpdate;
 use crate::slot_table::SlotTable;
 use cluster_features::Features;
@@ -53,6 +54,8 @@ pub struct Replication {
     pub features: Features,
     /// The topic and subscription records that every node needs.
     pub metadata: Metadata,
+    /// The slots whose leaders must skip the offsets of lost messages.
+    pub lost_slots: LostSlots,
     pub(super) ends: SlotEnds,
     /// `None` until a slot is replicated.
     pub(super) replicas: Option<Box<Replicas>>,
@@ -65,6 +68,7 @@ impl Replication {
             leadership: Leadership::new(slots),
             features: Features::default(),
             metadata: Metadata::default(),
+            lost_slots: LostSlots::default(),
             ends: SlotEnds::default(),
             replicas: None,
             start_offsets: StartOffsets::default(),

@@ -340,6 +340,7 @@ impl Log {
         }
         if matches!(duty, AssignedRole::Lead(_)) {
             self.storage.append_lost_metadata(slots, now_ns, &mut self.replication);
+            self.skip_lost_offsets(slots, now_ns);
         }
         if matches!(duty, AssignedRole::Unassigned) {
             self.discard_uncommitted(slots);

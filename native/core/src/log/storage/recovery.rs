@@ -71,6 +71,7 @@ impl Storage {
         }
         let levels: Vec<_> =
             self.partitions.iter().map(|partition| self.level_of(partition.topic, replication)).collect();
+        self.recovered.pass_skipped_offsets(&self.topics, &mut self.partitions);
         let without_record =
             self.recovered.jump_lost_offsets(unclean, corrupt_lsns, &levels, &mut self.partitions);
         // Imports will fill a mirror's skipped offsets, so readers must not pass them.

@@ -37,6 +37,24 @@ pub fn abort_open(state: &[u8]) -> Result<Checkpoint, Corruption> {
     Ok(encode(&state, aborted))
 }
 
+/// Returns a stored `state`, or a new one, in which the partition has skipped `offsets`.
+pub fn skip(state: Option<&[u8]>, offsets: Range<u64>, is_reported: bool) -> Result<Vec<u8>, Corruption> {
+    let mut state = state.map(decode_state).transpose()?.unwrap_or_default();
+    state.end = state.end.max(offsets.end);
+    state.hidden.push_skipped(offsets, is_reported);
+    Ok(encode_state(&state))
+}
+
+/// Returns a stored `state`, or a new one, that also counts `ranges` as hidden.
+pub fn hide(state: Option<&[u8]>, ranges: impl Iterator<Item = Range<u64>>) -> Result<Vec<u8>, Corruption> {
+    let mut state = state.map(decode_state).transpose()?.unwrap_or_default();
+    for range in ranges.filter(|range| !range.is_empty()) {
+        state.end = state.end.max(range.end);
+        state.hidden.insert(range);
+    }
+    Ok(encode_state(&state))
+}
+
 /// Returns a state record that has only a summary of the hidden offsets of `state`. If `end` is
 /// given, the record is that of a partition which ends there.
 pub fn summarize_hidden(state: &[u8], end: Option<u64>) -> Result<Vec<u8>, Corruption> {

@@ -211,6 +211,12 @@ impl Partition {
         self.transactions.as_ref().is_none_or(|it| it.committed.hidden.is_exact_from(offset))
     }
 
+    /// Iterates over the ranges in `offsets` that a restore or a forced removal skipped, each with whether
+    /// readers report it as a gap. The widest gaps of a mirror look the same, and are not reported.
+    pub fn skipped_ranges(&self, offsets: Range<u64>) -> impl Iterator<Item = (Range<u64>, bool)> + '_ {
+        self.transactions.iter().flat_map(move |it| it.committed.hidden.skipped(offsets.clone()))
+    }
+
     /// Returns whether a producer's visible record at `offset` belongs to an open transaction.
     #[must_use]
     pub fn is_open(&self, producer_id: i64, offset: u64) -> bool {

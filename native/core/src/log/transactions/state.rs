@@ -4,6 +4,7 @@
 //! sealed. Entries below `end` are ignored, so a checkpoint may be ahead of the log that is replayed.
 
 use super::hidden::HiddenOffsets;
+use crate::batch::skip_start;
 use crate::disk::TransactionEntry;
 use crate::log::clock::{seconds, whole_second};
 use crate::log::dedup::producers::IDLE_PRODUCERS_MAX;
@@ -100,7 +101,10 @@ impl TransactionState {
         }
         self.end = entry.end();
         if let Some(records) = entry.imported_records {
-            self.hidden.push_imported(entry.base..entry.end(), records.into());
+            match skip_start(entry.producer_id) {
+                Some(start) => self.hidden.push_skipped(start..entry.end(), false),
+                None => self.hidden.push_imported(entry.base..entry.end(), records.into()),
+            }
             return Vec::new();
         }
         let before = self.producers.get(&entry.producer_id).copied();

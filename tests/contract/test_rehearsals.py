@@ -1,0 +1,161 @@
+"""A rehearsal leaves production alone, and a takeover leaves the original's messages readable."""
+
+import json
+import time
+from contextlib import closing
+
+import httpx
+import pytest
+
+from sprawl.clock import SystemClock
+from sprawl.cloud.store.location import parse_location
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
+from sprawl.errors import ObjectExists
+from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
+from tests.support.api.calls import ask, call, payloads, store
+from tests.support.api.tiers import publish
+from tests.support.cloud.tier import (
+    KINDS,
+    cloud,
+    minio_place,
+    node_in_directory,
+    s3s_place,
+    to_cloud,
+)
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import StartFailed
+from tests.support.nodes.sprawlctl import ctl_tier
+from tests.support.polling import until
+from tests.support.programs.push_receiver import OK, Receiver
+
+__all__ = ["cloud", "minio_place", "s3s_place"]  # fixtures
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    with closing(Nodes(tmp_path)) as created:
+        yield created
+
+
+def open_bucket(cloud):
+    place = parse_location(
+        cloud["MINIO_ENDPOINT"],
+        bucket=cloud.get("SPRAWL_STORAGE_CLOUD_BUCKET", "sprawl-messages"),
+        region="",
+        access_key=cloud.get("MINIO_ACCESS_KEY", ""),
+        secret_key=cloud.get("MINIO_SECRET_KEY", ""),
+    )
+    return closing(open_store(place))
+
+
+def list_bucket(cloud):
+    with open_bucket(cloud) as bucket:
+        return bucket.page("sprawl/", Deadline(SystemClock(), 60))
+
+
+def test_only_a_real_restore_calls_webhooks_and_its_ids_are_new(nodes, tmp_path):
+    def received(count):
+        until(lambda: len(receiver.requests) == count)
+        return [request.headers["webhook-id"] for request in receiver.requests]
+
+    def last_backup_s():
+        text = httpx.get(f"{node.url}/metrics", headers={"Accept": "text/plain"}).text
+        name = "sprawl_last_backup_timestamp_seconds "
+        return next(float(line.split()[1]) for line in text.splitlines() if line.startswith(name))
+
+    settings, backup, started_s = (
+        {"SPRAWL_PUSH_ALLOW": "127.0.0.1"},
+        tmp_path / "backup",
+        time.time(),
+    )
+    node = nodes.start("original", **settings)
+    with Receiver(lambda _: OK) as receiver:
+        call(node, "PUT", "topics/t", partitions=1)
+        call(node, "PUT", "subscriptions/hook", topics=["t"], push={"url": receiver.url()})
+        assert last_backup_s() == 0
+        create_backup(node, backup)
+        node.kill()
+        node.start()
+        assert started_s - 1 <= last_backup_s() <= time.time()
+        store(node, "t", "lost")
+        received(1)
+        node.kill()
+
+        drill = restore_and_start(nodes.make("drill", **settings), backup, "--rehearse")
+        assert ask(drill, "/v1/subscriptions/hook")["paused"]
+        sprawlctl("subscription", "resume", "hook", "-n", drill.url)
+        store(drill, "t", "drill")
+        with pytest.raises(StartFailed, match="is a rehearsal"):
+            nodes.start("joiner", drill)
+
+        paused = restore_and_start(nodes.make("paused", **settings), backup, "--pause-webhooks")
+        store(paused, "t", "paused")
+        real = restore_and_start(nodes.make("real", **settings), backup)
+        store(real, "t", "real")
+        received(2)
+        sprawlctl("subscription", "resume", "hook", "-n", paused.url)
+        assert len(set(received(3))) == 3
+        assert receiver.texts == ["lost", "real", "paused"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_rehearsal_and_a_takeover_while_the_original_is_down(start, cloud, tmp_path):
+    def restore(node, *options):
+        target = "--path", str(node.directory), "--bindPort", str(node.bind_port)
+        done = ctl_tier(cloud, "restore", *target, *options)
+        assert done.returncode == 0, done.stderr
+        return done
+
+    original = start(**cloud)
+    publish(original, "a", 3)
+    to_cloud(original, "a")
+    store(original, "a", "stranded")
+    assert original.stop() == 0
+    before = list_bucket(cloud)
+    with node_in_directory(original, tmp_path / "drill") as drill:
+        restore(drill, "--rehearse")
+        drill.start()
+        assert len(payloads(drill, "a")) == 3
+        assert drill.stop() == 0
+    assert list_bucket(cloud) == before
+
+    with node_in_directory(original, tmp_path / "real") as real:
+        done = restore(real, "--take-over")
+        assert "-startFenced" in done.stderr
+        real.start()
+        publish(real, "a", 1)
+        to_cloud(real, "a")
+    with pytest.raises(StartFailed, match="-startFenced"):
+        original.start()
+    original.settings["SPRAWL_START_FENCED"] = "true"
+    original.start()
+    since = f"time:{json.loads(done.stdout)['recovery_point']}"
+    exported = sprawlctl("sub", "a", "--from", since, "--end", "-o", "raw", "-n", original.url)
+    assert exported.stdout.split() == ["stranded"]
+
+
+@pytest.mark.parametrize("kind", [one for one in KINDS if "s3s" not in str(one)])
+def test_a_replacement_fails_if_the_object_changes_after_the_comparison(cloud, monkeypatch):
+    deadline = Deadline(SystemClock(), 60)
+    with open_bucket(cloud) as bucket:
+        bucket.prepare(deadline)
+        bucket.put("key", b"first", deadline)
+        bucket.replace("key", b"first", b"second", deadline)
+        with pytest.raises(ObjectExists):
+            bucket.replace("key", b"first", b"stale", deadline)
+        if not cloud["MINIO_ENDPOINT"].startswith("file:"):
+            read = bucket.get
+
+            def read_and_overwrite(*arguments):
+                monkeypatch.setattr(bucket, "get", read)
+                data = read(*arguments)
+                bucket.put("key", b"other", deadline)
+                return data
+
+            monkeypatch.setattr(bucket, "get", read_and_overwrite)
+            with pytest.raises(ObjectExists):
+                bucket.replace("key", b"second", b"late", deadline)
+        assert bucket.get("key", deadline) in (b"second", b"other")

@@ -1,0 +1,280 @@
+"""Scripted restores, takeovers and forced removals."""
+
+import json
+import shutil
+import time
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final
+
+from sprawl.cloud.store.layout import manifest_key
+from tests.accounting.deployment import Deployment
+from tests.simulation.nodes import SimulatedNodes
+from tests.support.api.calls import ask, payloads
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
+
+_MESSAGES: Final = "/v1/topics/orders/messages"
+_JUMP_MIN: Final = 1 << 24
+
+
+def _publish(
+    deployment: Deployment, text: str, node: NodeProcess | None = None, partition: int = 0
+) -> dict[str, Any]:
+    path = f"{_MESSAGES}?partition={partition}"
+    return deployment.call("POST", path, content=text, node=node)
+
+
+def _upload(deployment: Deployment, node: NodeProcess | None = None) -> None:
+    url = (node or deployment.nodes[0]).url
+    deployment.sprawlctl("tier", "move", "orders", "--to", "cloud", "-n", url)
+    time.sleep(5)
+
+
+def _restore(
+    deployment: Deployment, name: str, *words: object, status: int = 0
+) -> tuple[NodeProcess, Any]:
+    """Run a restore command. Return the stopped node, and the report or the error."""
+    node = deployment.make_separate_node(name)
+    endpoint = node.settings.get("SPRAWL_S3_ENDPOINT")
+    options = "--path", node.directory, "--bindPort", node.bind_port, "-o", "json"
+    bucket = ("--s3-endpoint", endpoint) if endpoint else ()
+    done = deployment.sprawlctl(*words, *options, *bucket, status=status)
+    return node, done.stderr if status else json.loads(done.stdout)
+
+
+def _read(node: NodeProcess) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+    """Return all messages and gaps."""
+    messages, gaps, start = [], [], "earliest"
+    while True:
+        page = ask(node, f"{_MESSAGES}?from={start}")
+        messages, gaps = messages + page["messages"], gaps + page.get("gaps", [])
+        if page["up_to_date"]:
+            return messages, gaps
+        start = f"cursor:{page['cursor']}"
+
+
+def _files(folder: Path) -> dict[Path, tuple[int, int]]:
+    files = (path for path in folder.rglob("*") if path.is_file())
+    return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in files}
+
+
+def restores_reuse_no_id(nodes: SimulatedNodes, folder: Path) -> None:
+    """Two restores of an old backup assign new ids, and count no skipped offset as a message."""
+    deployment = Deployment(nodes, 1, None, 0)
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1})
+    deployment.call("PUT", "/v1/subscriptions/work", {"topics": ["orders"], "from": "earliest"})
+    _publish(deployment, "kept")
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", deployment.nodes[0].url)
+    offsets = [_publish(deployment, "lost")["offset"]]
+    deployment.nodes[0].kill()
+    # The skip then exceeds 32 bits.
+    time.sleep(2 * 3_600)
+    for name in ("first", "second"):
+        node, _ = _restore(deployment, name, "backup", "restore", folder / "backup")
+        node.start()
+        offsets += [_publish(deployment, name, node)["offset"] for _ in range(2)]
+        for _ in range(2):
+            messages, gaps = _read(node)
+            assert ([one["payload"] for one in messages], gaps) == (["kept", name, name], [])
+            stats = ask(node, "/v1/subscriptions/work")
+            assert (stats["backlog"], stats["lost"]) == (3, 0), stats
+            node.kill()
+            node.start()
+        node.kill()
+        time.sleep(1)
+    assert offsets == sorted(set(offsets)) and offsets[1] > 1 << 32, offsets
+
+
+def restored_cluster_hides_its_skip(nodes: SimulatedNodes, folder: Path) -> None:
+    """On four nodes, only the reader of a lost message notices the skip of a year-old topic."""
+    deployment = Deployment(nodes, 1, folder / "bucket", 0)
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1})
+    _publish(deployment, "kept")
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", deployment.nodes[0].url)
+    _publish(deployment, "lost")
+    stale = deployment.call("GET", f"{_MESSAGES}?from=latest")["cursor"]
+    deployment.nodes[0].kill()
+    time.sleep(365 * 86_400)
+    node, _ = _restore(deployment, "restored", "backup", "restore", folder / "backup")
+    node.start()
+    deployment.nodes[:] = [node]
+    for _ in range(3):
+        deployment.add_node()
+    deployment.wait_until_settled()
+    offset = _publish(deployment, "new")["offset"]
+    assert offset > 1 << 44
+    for is_uploaded in (False, True):
+        if is_uploaded:
+            _upload(deployment)
+        for one in deployment.nodes:
+            messages, gaps = _read(one)
+            assert ([message["offset"] for message in messages], gaps) == ([0, offset], [])
+            rejected = deployment.request("GET", f"{_MESSAGES}?from=cursor:{stale}", node=one)
+            assert rejected.json().get("code") == "cursor_diverged", rejected.text
+
+
+def rehearsal_leaves_the_bucket_alone(nodes: SimulatedNodes, folder: Path) -> None:
+    """Both kinds of rehearsal run while the original is down, which then starts as before."""
+    bucket = folder / "bucket"
+    deployment = Deployment(nodes, 1, bucket, 0)
+    (original,) = deployment.nodes
+    _publish(deployment, "uploaded")
+    _upload(deployment)
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", original.url)
+    _publish(deployment, "local")
+    original.kill()
+    before = _files(bucket)
+    for words in (("tier", "restore"), ("backup", "restore", folder / "backup")):
+        node, _ = _restore(deployment, f"{words[0]}-drill", *words, "--rehearse")
+        node.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{original.bind_port}"
+        for _ in range(2):
+            node.start()
+            _publish(deployment, "drill", node)
+            if words[0] == "backup":
+                _upload(deployment, node)
+            time.sleep(60)
+            assert _read(node)[0][0]["payload"] == "uploaded"
+            assert nodes.run_ctl("tier", "fork", "-n", node.url).returncode
+            assert node.stop() == 0
+        assert _files(bucket) == before
+    original.start()
+    _upload(deployment)
+    assert payloads(original, "orders") == ["uploaded", "local"]
+
+
+def original_survives_a_takeover(nodes: SimulatedNodes, folder: Path) -> None:
+    """The original's last messages can be exported, and it can continue under a new prefix."""
+    bucket = folder / "bucket"
+    deployment = Deployment(nodes, 3, bucket, 0)
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1})
+    _publish(deployment, "uploaded")
+    time.sleep(2)
+    _upload(deployment)
+    _publish(deployment, "stranded")
+    for node in deployment.nodes:
+        deployment.stop(node, is_graceful=False)
+    restored, report = _restore(deployment, "restored", "tier", "restore", "--take-over")
+    restored.start()
+    _publish(deployment, "new", restored)
+    time.sleep(10)
+    _upload(deployment, restored)
+    assert restored.stop() == 0
+    before = _files(bucket)
+    for node in deployment.nodes:
+        node.settings["SPRAWL_START_FENCED"] = "true"
+    deployment.start_stopped()
+    url, since = deployment.nodes[1].url, f"time:{report['recovery_point']}"
+    done = deployment.sprawlctl(
+        "sub", "orders", "--from", since, "--end", "-o", "ndjson", "-n", url
+    )
+    assert [json.loads(line)["payload"] for line in done.stdout.splitlines()] == ["stranded"]
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", url)
+    time.sleep(60)
+    assert _files(bucket) == before
+    deployment.sprawlctl("tier", "fork", "-n", url)
+    time.sleep(5)
+    _upload(deployment)
+    assert before.items() < _files(bucket).items()
+    assert payloads(deployment.nodes[2], "orders") == ["uploaded", "stranded"]
+
+
+def leaders_upload_at_different_times(nodes: SimulatedNodes, folder: Path) -> None:
+    """The recovery point waits for the slowest leader, and passes the messages once it has uploaded."""
+    deployment = Deployment(nodes, 3, folder / "bucket", 0)
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 12})
+    for at, node in enumerate(deployment.nodes):
+        deployment.stop(node, is_graceful=True)
+        node.settings["SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"] = "1" if at == 0 else "3600"
+        node.settings["SPRAWL_STORAGE_DISK_TO_CLOUD_AGE"] = "2" if at == 0 else "3600"
+        deployment.start_stopped()
+    for number in range(36):
+        _publish(deployment, f"m{number}", partition=number % 12)
+        time.sleep(0.5)
+    time.sleep(40)
+    stored = {one["id"]: one["timestamp"] for one in _read(deployment.nodes[0])[0]}
+    counts = []
+    for name in ("early", "late"):
+        node, report = _restore(deployment, name, "tier", "restore", "--rehearse")
+        node.start()
+        found = {one["id"] for one in _read(node)[0]}
+        point = datetime.fromisoformat(report["recovery_point"])
+        due = {key for key, at in stored.items() if datetime.fromisoformat(at) < point}
+        assert report["recovery_point_exact"] and due <= found, (report, due - found)
+        counts.append((len(due), len(found)))
+        node.kill()
+        _upload(deployment)
+    assert counts[0][0] < counts[0][1] < 36 and counts[1] == (36, 36), counts
+
+
+def vanished_upload_is_a_gap(nodes: SimulatedNodes, folder: Path) -> None:
+    """The restore stops at a missing first upload, and with ``--skip-damaged`` readers get a gap."""
+    bucket = folder / "bucket"
+    deployment = Deployment(nodes, 1, bucket, 0)
+    # A short age limit keeps the two uploads from being merged.
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1, "retention": {"age_s": 86_400}})
+    deployment.call("PUT", "/v1/subscriptions/work", {"topics": ["orders"], "from": "earliest"})
+    _publish(deployment, "vanished")
+    _upload(deployment)
+    (segment,) = bucket.rglob("*.parquet")
+    _publish(deployment, "kept")
+    _upload(deployment)
+    deployment.nodes[0].kill()
+    prefix = segment.parents[2]
+    (prefix / manifest_key(str(segment.relative_to(prefix)))).unlink()
+    segment.unlink()
+    assert "missing data" in _restore(deployment, "stopped", "tier", "restore", status=1)[1]
+    for name in ("with-inventory", "without-inventory"):
+        node, _ = _restore(deployment, name, "tier", "restore", "--rehearse", "--skip-damaged")
+        node.start()
+        messages, gaps = _read(node)
+        assert [one["payload"] for one in messages] == ["kept"]
+        assert (gaps[0]["from"], gaps[0]["to"], gaps[0]["reason"]) == (0, 1, "damaged"), gaps
+        until(lambda node=node: ask(node, "/v1/subscriptions/work")["lost"] == 1)
+        node.kill()
+        shutil.rmtree(prefix / "_sprawl/inventory", ignore_errors=True)
+
+
+def forced_removal_reuses_no_id(nodes: SimulatedNodes, _: Path) -> None:
+    """The survivor of three nodes continues above the offsets that only the other two had."""
+    deployment = Deployment(nodes, 3, None, 0)
+    survivor, *lost = deployment.nodes
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 3})
+    deployment.call("PUT", "/v1/subscriptions/work", {"topics": ["orders"], "from": "earliest"})
+    for partition in range(3):
+        _publish(deployment, "kept", partition=partition)
+    time.sleep(2)
+    deployment.stop(survivor, is_graceful=False)
+    ids = {_publish(deployment, "lost", partition=at % 3)["id"] for at in range(6)}
+    for node in lost:
+        deployment.stop(node, is_graceful=False)
+    survivor.spawn()
+    time.sleep(20)
+    for node in lost:
+        nodes.run_ctl("-n", survivor.url, "cluster", "remove", node.name, "--force", "--yes")
+    deployment.nodes[:], deployment.stopped[:] = [survivor], []
+    receipts = [_publish(deployment, "new", partition=at) for at in range(3)]
+    assert ids.isdisjoint(one["id"] for one in receipts)
+    assert all(one["offset"] >= _JUMP_MIN for one in receipts), receipts
+    deployment.stop(survivor, is_graceful=False)
+    deployment.start_stopped()
+    for _ in range(3):
+        deployment.add_node()
+    deployment.wait_until_settled()
+    assert _publish(deployment, "last")["offset"] == receipts[0]["offset"] + 1
+    for node in deployment.nodes:
+        messages, gaps = _read(node)
+        assert (len(messages), gaps) == (7, []), (messages, gaps)
+    until(lambda: ask(survivor, "/v1/subscriptions/work")["backlog"] == 7)
+    assert ask(survivor, "/v1/subscriptions/work")["lost"] == 0
+
+
+RESTORE_SCENARIOS: Final = (
+    restores_reuse_no_id,
+    restored_cluster_hides_its_skip,
+    rehearsal_leaves_the_bucket_alone,
+    original_survives_a_takeover,
+    leaders_upload_at_different_times,
+    vanished_upload_is_a_gap,
+    forced_removal_reuses_no_id,
+)
