@@ -143,6 +143,11 @@ class CloudTier:
         self.rewriter: Final = self._maintenance.rewriter
         self.early_uploader: Final = self._uploads.early_uploader
 
+    @property
+    def preferred_leaders(self) -> frozenset[str]:
+        """The peers that should lead this node's slots, because it cannot upload them."""
+        return self.outage.preferred_leaders or self._uploads.handover.preferred_leaders
+
     async def open(self) -> None:
         """Connect to the bucket. Raises StoreRefused or StartError if the node must not start."""
         await self.session.open()
@@ -367,7 +372,12 @@ class CloudTier:
 
     async def _run_after_bucket_agreed(self) -> None:
         await self._connection.wait_until_bound()
-        await asyncio.gather(self._uploads.run(), self._connection.run(), self._audit.run())
+        await asyncio.gather(
+            self._uploads.run(),
+            self._uploads.handover.run(self.poll_flush),
+            self._connection.run(),
+            self._audit.run(),
+        )
 
     async def _release_log(self) -> None:
         """Schedule the local log for upload and deletion, even if a replica that is down lacks it."""

@@ -62,6 +62,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
     "cloud.audit": Job(RETRY, "looks for missing and archived segments"),
+    "cloud.handover": Job(RETRY, "has the peers upload instead of a log that had corruption"),
     "cloud.inventory": Job(RETRY_EXPECTED, "compares the bucket with the log", backoff_s_max=0),
     "cloud.merge": Job(RETRY, "merges small segments"),
     "cloud.metadata": Job(

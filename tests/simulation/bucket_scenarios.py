@@ -7,7 +7,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from sprawl.cli.ctl.common.exits import TIMED_OUT
+from sprawl.clock import SystemClock
 from sprawl.limits import CLOUD_RENEWAL_AGE_S
+from sprawl.log.recovery.lost_entries import DELETED_CORRUPT_STATE
+from sprawl.log.store.log_store import LogStore
 from tests.accounting.bucket_contents import cluster_objects, find_payloads
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes
@@ -45,6 +48,11 @@ def _problems(deployment: Deployment) -> dict[str, str]:
 
 def _wait_for_problem(deployment: Deployment, code: str, *, is_present: bool = True) -> None:
     until(lambda: (code in _problems(deployment)) == is_present, code, timeout_s=60, interval_s=1)
+
+
+def _led_counts(deployment: Deployment) -> dict[str, int]:
+    members = deployment.call("GET", "/v1/cluster")["members"]
+    return {one["node_id"]: one["leads"] for one in members}
 
 
 def _key_of(path: Path) -> str:
@@ -156,17 +164,17 @@ def node_cannot_write(nodes: SimulatedNodes, folder: Path) -> None:
     deployment = Deployment(nodes, 3, folder / "bucket", 0)
     deployment.call("PUT", "/v1/topics/orders", {"partitions": 12})
 
-    def led_counts() -> dict[str, int]:
-        members = deployment.call("GET", "/v1/cluster")["members"]
-        return {one["node_id"]: one["leads"] for one in members}
-
     for node in deployment.nodes:
         nodes.buckets.read_only_nodes.add(node.name)
         _upload(deployment, "orders", 24, f"{node.name}-")
-        until(lambda name=node.name: not led_counts()[name], timeout_s=30, interval_s=1)
+        until(lambda name=node.name: not _led_counts(deployment)[name], timeout_s=30, interval_s=1)
         assert "cannot write" in _problems(deployment)["uploads_failing"]
         nodes.buckets.read_only_nodes.clear()
-        until(lambda name=node.name: led_counts()[name] > 1_000, timeout_s=120, interval_s=1)
+        until(
+            lambda name=node.name: _led_counts(deployment)[name] > 1_000,
+            timeout_s=120,
+            interval_s=1,
+        )
 
     # No transfer helps while no node may write.
     nodes.buckets.read_only_nodes.update(node.name for node in deployment.nodes)
@@ -175,7 +183,7 @@ def node_cannot_write(nodes: SimulatedNodes, folder: Path) -> None:
         deployment, "tier", "move", "--to", "cloud", "--timeout", "45s", status=TIMED_OUT
     )
     assert json.loads(timed_out.stdout)["status"] == "running"
-    assert min(led_counts().values()) > 1_000
+    assert min(_led_counts(deployment).values()) > 1_000
 
 
 def move_during_failover(nodes: SimulatedNodes, folder: Path) -> None:
@@ -197,7 +205,38 @@ def move_during_failover(nodes: SimulatedNodes, folder: Path) -> None:
     assert _stored(deployment, payloads) == set(payloads)
 
 
+def incomplete_log_before_the_tier(nodes: SimulatedNodes, folder: Path) -> None:
+    """When the tier is enabled, the peers upload instead of a node that has had corruption."""
+    deployment = Deployment(nodes, 3, None, 0)
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 12})
+    payloads = [f"before-{number}" for number in range(24)]
+    for payload in payloads:
+        deployment.call("POST", "/v1/topics/orders/messages", content=payload)
+    suspect, deployment.bucket = deployment.nodes[0], folder / "bucket"
+    for node in deployment.nodes:
+        deployment.stop(node, is_graceful=True)
+        node.settings |= {
+            "SPRAWL_STORAGE_CLOUD_ENABLED": "true",
+            "SPRAWL_S3_ENDPOINT": f"file://{deployment.bucket}",
+        }
+    with LogStore(suspect.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
+        store.state.put({DELETED_CORRUPT_STATE: b"1"})
+    for node in deployment.nodes:
+        node.spawn()
+    deployment.stopped.clear()
+    until(lambda: _stored(deployment, payloads) == set(payloads), timeout_s=60, interval_s=1)
+    deployment.wait_until_settled()
+
+    def uploaded_bytes() -> int:
+        return int(deployment.call("GET", "/v1/tiers", node=suspect)["tiers"][-1]["uploaded_bytes"])
+
+    assert uploaded_bytes() == 0
+    until(lambda: _led_counts(deployment)[suspect.name] > 1_000, timeout_s=120, interval_s=1)
+    _upload(deployment, "orders", 24)
+    assert uploaded_bytes() > 0
+
+
 BUCKET_SCENARIOS: Final = (
     *(missing_segment, expired_control_objects, renewed_control_objects, archived_segment),
-    *(node_cannot_write, move_during_failover),
+    *(node_cannot_write, move_during_failover, incomplete_log_before_the_tier),
 )

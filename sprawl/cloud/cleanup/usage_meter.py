@@ -4,7 +4,7 @@ import asyncio
 import logging
 from typing import Final
 
-from sprawl.cloud.commit.usage_tracking import refresh_usage
+from sprawl.cloud.commit.usage_tracking import SettledVersions, refresh_usage
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError
 
@@ -19,6 +19,7 @@ class UsageMeter:
 
     def __init__(self, log: LocalLog) -> None:
         self._local_log: Final = log
+        self._settled_versions: Final[SettledVersions] = {}
         self._valid_until_s = 0.0
         self._task: asyncio.Task[None] | None = None
 
@@ -39,7 +40,7 @@ class UsageMeter:
         clock = asyncio.get_running_loop().time
         started_s = clock()
         try:
-            await refresh_usage(self._local_log)
+            await refresh_usage(self._local_log, self._settled_versions)
         except SprawlError as error:
             _log.warning("cannot measure the reclaimable bytes in the bucket: %s", error.detail)
         finally:

@@ -46,6 +46,7 @@ class SlotService:
         self._catalogue: Final = log.catalogue
         self._window_queries: Final = window_queries
         self._upload_scanner: Final = UploadScanner(log, window_queries)
+        self._settled_versions: Final[usage_tracking.SettledVersions] = {}
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
 
     async def handle(self, body: bytes) -> bytes:
@@ -111,12 +112,12 @@ class SlotService:
                     segment_scans.list_segments, catalogue, slots, prefix, with_sizes=with_sizes
                 )
             case requests.Expire(keys=[]):
-                await usage_tracking.refresh_usage(log)
+                await usage_tracking.refresh_usage(log, self._settled_versions)
                 report.candidates = await asyncio.to_thread(
                     usage_tracking.unreadable_candidates, catalogue
                 )
             case requests.GetUsage([], is_full):
-                is_current = await usage_tracking.refresh_usage(log)
+                is_current = await usage_tracking.refresh_usage(log, self._settled_versions)
                 report.candidates = await asyncio.to_thread(
                     usage_tracking.rewrite_candidates, catalogue, is_full=is_full
                 )

@@ -1,5 +1,6 @@
 """Find in the local log what a restore from the bucket needs to keep transactions atomic."""
 
+import sys
 from collections.abc import Callable, Collection, Container, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
@@ -106,9 +107,9 @@ class TransactionScanner:
         scanned_slots, scanned_lsn = self._scanned
         last_uploaded = cache(self._log.catalogue.last_offset)
         oldest_ns: int | None = None
-        for window in self._log.windows.all:
-            is_uploaded = window.end_lsn <= scanned_lsn and slots == scanned_slots
-            if is_uploaded or (oldest_ns is not None and window.oldest_ns >= oldest_ns):
+        first_lsn = scanned_lsn if slots == scanned_slots else 0
+        for window in self._log.windows.overlapping(first_lsn, sys.maxsize):
+            if oldest_ns is not None and window.oldest_ns >= oldest_ns:
                 continue
             entries = ENTRY.iter_unpack(self._read_entries(window))
             for topic_id, base, _, append_ns, count, _, partition, slot, kind in entries:

@@ -1,7 +1,7 @@
 """Keep the usage of the catalogue's segments up to date, and list those that cleanup should check.
 
 A segment is read only after a log start offset has moved through it, after one of its TTLs has ended,
-or while it has settled rows.
+or after its settled rows may have changed.
 The stored usage is a hint: the leaders of all slots check a segment before anything is removed.
 """
 
@@ -36,13 +36,23 @@ _REFRESH_S_MAX: Final = 5.0
 _PARQUET_MAGIC_BYTES: Final = 4
 
 
-async def refresh_usage(log: LocalLog) -> bool:
-    """Update the usage of the segments that have changed. Return False if some are left."""
-    clock, refresh = asyncio.get_running_loop().time, _Refresh(log)
+SettledVersions = dict[Partition, tuple[int, int, int]]
+"""The catalogue's change count, and each partition's start offset and number of settled offsets."""
+
+
+async def refresh_usage(log: LocalLog, scanned: SettledVersions) -> bool:
+    """Update the usage of the segments that have changed. Return False if some are left.
+
+    The caller keeps ``scanned`` between calls, so that unchanged partitions are not scanned again.
+    """
+    clock, refresh = asyncio.get_running_loop().time, _Refresh(log, dict(scanned))
     await asyncio.to_thread(refresh.find_changes)
     until_s = clock() + _REFRESH_S_MAX
     while not refresh.is_done and clock() < until_s:
         await log.disk.run_transaction(refresh.step)
+    if refresh.is_done:
+        scanned.clear()
+        scanned.update(refresh.versions)
     return refresh.is_done
 
 
@@ -82,7 +92,11 @@ def select_worthwhile(
 class _Refresh:
     """Follows the log start offsets that have moved, and then measures the affected segments."""
 
-    def __init__(self, log: LocalLog) -> None:
+    def __init__(self, log: LocalLog, scanned: SettledVersions) -> None:
+        self.versions: Final[SettledVersions] = {}
+        self._scanned: Final = scanned
+        # This is read before the catalogue, so that a concurrent change causes another scan.
+        self._changes_count: Final = log.catalogue.changes
         self._log: Final = log
         self._started_ns: Final = log.now_ns()
         self._moved: list[Partition] = []
@@ -109,6 +123,10 @@ class _Refresh:
         engine = self._log.engine
         for one in engine.settled_partitions():
             partition = one.slot, *one.id
+            count = engine.count_settled(one.id, 0, one.settled_end)
+            version = self.versions[partition] = self._changes_count, one.start_offset, count
+            if self._scanned.get(partition) == version:
+                continue
             for row in reader.ranges(partition, one.start_offset):
                 if row.first >= one.settled_end:
                     break

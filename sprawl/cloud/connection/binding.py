@@ -46,8 +46,8 @@ MARKER_GRACE_ROUNDS: Final = 15
 class BucketBinding:
     """This node's durable commitment to one bucket, and its part in agreeing on that bucket.
 
-    ``peers`` raises Unavailable while the node has no cluster. ``probe_writes`` returns why
-    this node cannot write to the bucket, or "".
+    ``peers`` raises Unavailable while the node has no cluster. ``check_uploads`` returns why
+    this node cannot upload, or "".
     """
 
     def __init__(
@@ -57,9 +57,9 @@ class BucketBinding:
         disk: Disk,
         peers: Callable[[], Peers | None],
         node_level: Callable[[], int],
-        probe_writes: Callable[[], Awaitable[str]] | None = None,
+        check_uploads: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
-        self._probe_writes: Final = probe_writes
+        self._check_uploads: Final = check_uploads
         self._node_level: Final = node_level
         self._object_store: Final = remote
         self._catalogue: Final = catalogue
@@ -129,7 +129,7 @@ class BucketBinding:
             if found and found == claim and not bound:
                 await self.bind(claim)
                 bound = self.claim
-            reason = await self._probe_writes() if is_active and self._probe_writes else ""
+            reason = await self._check_uploads() if is_active and self._check_uploads else ""
         except SprawlError as error:
             return BucketStatus(f"its object store cannot be used: {error.detail}")
         if not found and self._catalogue.segments_count:

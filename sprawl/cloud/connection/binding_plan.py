@@ -16,7 +16,7 @@ class BucketStatus(NamedTuple):
     """A node's report on its bucket. A claim is a cluster id followed by a history id, in hex."""
 
     reason: str = ""
-    """Why the status is unavailable or an active node cannot write, or ""."""
+    """Why the status is unavailable or an active node cannot upload, or ""."""
     place: str = ""
     """The bucket's name and endpoint, for messages."""
     found: str = ""
@@ -26,7 +26,7 @@ class BucketStatus(NamedTuple):
     is_active: bool = False
 
     def uses(self, claim: str) -> bool:
-        """Return whether the node uses the bucket with identity ``claim`` and can write to it."""
+        """Return whether the node uses the bucket with identity ``claim`` and can upload to it."""
         return self.is_active and not self.reason and self.found == self.bound == claim
 
 

@@ -266,6 +266,8 @@ class UploadPlanner:
         """The step of the cleanup that is in progress or next."""
         self._is_cleaning_up = False
         """Whether a cleanup step is in progress. It may have been abandoned."""
+        self._cleanup_oldest_ns = 0
+        """The oldest append time on the disk when that step began."""
         self._retry_at_ns = 0
         self._failure_count = 0
         self._transient_since_ns: int | None = None
@@ -394,7 +396,13 @@ class UploadPlanner:
                 self._plan_next(permit_windows_max)
             if self._cleanup_step is not None:
                 self._is_cleaning_up = True
+                self._cleanup_oldest_ns = self._oldest_local_ns()
                 return self._cleanup_step
+        elif not is_backing_off and self._has_removed_orphans:
+            # A cleanup starts between uploads, but later ones need not wait for its end.
+            waiting = self._windows_to_upload()
+            if waiting and self._is_due(waiting):
+                self._add_uploads(waiting, permit_windows_max)
         return self._pipeline.take(self._now_ns, is_backing_off=is_backing_off)
 
     def complete(self, effect: Effect, result: Result, now_ns: int) -> None:
@@ -503,7 +511,7 @@ class UploadPlanner:
             self._cleanup_step = Delete((), left) if left else None
 
     def _schedule_cleanup_after(self, last_step: _CleanupStep) -> None:
-        """Start the interval when a cleanup ends, because no upload starts while one runs."""
+        """Start the interval when a cleanup ends, so that slow ones do not run back to back."""
         now_ns = self._now_ns
         if isinstance(last_step, List) or (isinstance(last_step, Delete) and last_step.keys):
             self._cleanup_ended_ns = now_ns
@@ -554,7 +562,7 @@ class UploadPlanner:
             self._cleanup_step = ListUploads()
             return
         waiting = self._windows_to_upload()
-        # A cleanup runs between uploads. A backlog delays it by at most one interval, which does not
+        # A cleanup starts between uploads. A backlog delays it by at most one interval, which does not
         # start during the previous cleanup, so that slow cleanups cannot starve the uploads.
         is_late = cleanup_ns is not None and (
             now_ns >= max(cleanup_ns, self._cleanup_ended_ns) + JANITOR_INTERVAL_S * SECOND_NS
@@ -620,6 +628,9 @@ class UploadPlanner:
         aged_ns = window.newest_ns + self._age_ns
         return min(aged_ns, self._windows[at].newest_ns) if at < len(self._windows) else aged_ns
 
+    def _oldest_local_ns(self) -> int:
+        return min((window.oldest_ns for window in self._windows), default=self._now_ns)
+
     def _plan_deletion(self, listed: Listed) -> Delete | None:
         now_ns = self._now_ns
         if listed.is_postponed:
@@ -628,7 +639,8 @@ class UploadPlanner:
             self._next_cleanup_ns = min(
                 self._late_object_cleanup_ns, now_ns + _CLEANUP_RETRY_S * SECOND_NS
             )
-        oldest_ns = min((window.oldest_ns for window in self._windows), default=now_ns)
+        # A window may have been uploaded and dropped since its objects were listed as unreferenced.
+        oldest_ns = min(self._cleanup_oldest_ns, self._oldest_local_ns())
         if listed.is_final:
             keys = tuple(
                 info.key for _, info in _unreferenced_objects(listed.objects, listed.named)

@@ -15,6 +15,7 @@ from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.store.objects import Upload
+from sprawl.cloud.upload.backlog_handover import BacklogHandover
 from sprawl.cloud.upload.builder import BuildLost
 from sprawl.cloud.upload.coordinator_client import (
     CoordinatorClient,
@@ -58,6 +59,7 @@ class Uploader:
         deferred: DeferredSlots,
         coordinator: CoordinatorClient,
         early_uploader: EarlyUploader,
+        handover: BacklogHandover,
         janitor: Janitor,
         disk: Disk,
         supports: Callable[[Feature], bool],
@@ -73,6 +75,7 @@ class Uploader:
         self._coordinator: Final = coordinator
         self._early_uploader: Final = early_uploader
         self._recorder: Final = session.recorder
+        self._handover: Final = handover
         self._janitor: Final = janitor
         self._health: Final = session.health
         self._disk: Final = disk
@@ -119,6 +122,8 @@ class Uploader:
         await self._scheduler.wait()
 
     def _permit_windows_max(self) -> int | None:
+        if self._handover.holds_uploads:
+            return 0
         if self._deferred.can_resume:
             # Deferred slots keep the oldest windows on disk, so they go before any backlog.
             return 0

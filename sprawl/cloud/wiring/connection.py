@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -58,6 +58,7 @@ class Connection:
         self.scheduler: Final = Scheduler(planner, log.now_ns)
         self.prefix: Final = Prefix(remote, cluster_prefix(cluster_id))
         self.window_queries: Final = WindowQueries(log.store, log.windows, catalogue, log.disk)
+        self.describe_upload_hold: Callable[[], Awaitable[str]] | None = None
         self.on_prefix_changed: Callable[[], None] = lambda: None
         self._bucket_level: Final = BucketLevel(
             self.prefix, lambda: self.session.history, membership.feature_level
@@ -120,7 +121,7 @@ class Connection:
             log.disk,
             peers,
             self.membership.feature_level,
-            self.write_probe.run,
+            self._check_uploads,
         )
         self.health = Health(lambda: remote.worker.is_stopped or bool(self._ownership.fence_reason))
         self.session: BucketSession = BucketSession(
@@ -190,6 +191,11 @@ class Connection:
         is_ready = self.owns_bucket() and self.planner.has_removed_orphans
         # A topic that is not known yet would be treated as purged.
         return self.recorder.epoch if is_ready and self.membership.has_metadata() else None
+
+    async def _check_uploads(self) -> str:
+        """Return why this node should not take over a peer's uploads, or ""."""
+        hold = "" if self.describe_upload_hold is None else await self.describe_upload_hold()
+        return hold or await self.write_probe.run()
 
     def _may_probe_writes(self) -> bool:
         # A coordinator that cannot write may be unable to confirm its ownership.

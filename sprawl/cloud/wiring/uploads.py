@@ -5,6 +5,7 @@ from typing import Final
 
 from sprawl.cloud.cleanup.janitor import Janitor
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
+from sprawl.cloud.upload.backlog_handover import BacklogHandover
 from sprawl.cloud.upload.builder import SegmentBuilder
 from sprawl.cloud.upload.early_uploader import EarlyUploader
 from sprawl.cloud.upload.pacing import UploadPacing
@@ -60,6 +61,8 @@ class Uploads:
             coordinator=connection.coordinator,
         )
         connection.on_prefix_changed = self.steps.forget_builds
+        self.handover: Final = BacklogHandover(log, connection.session, membership.peers)
+        connection.describe_upload_hold = self.handover.describe_hold
         self.uploader: Final = Uploader(
             scheduler=connection.scheduler,
             session=connection.session,
@@ -69,6 +72,7 @@ class Uploads:
             deferred=self.deferred_slots,
             coordinator=connection.coordinator,
             early_uploader=self.early_uploader,
+            handover=self.handover,
             janitor=janitor,
             disk=log.disk,
             supports=membership.supports,

@@ -64,8 +64,11 @@ class CloudRecounter:
         # Each partition's cloud end offset and its totals in the catalogue at its last recount.
         self._counted: dict[Partition, tuple[int, PartitionSummary]] = {}
 
-    async def recount(self, offsets: Mapping[Partition, tuple[int, int]]) -> None:
-        """Count the partitions that have changed, given their start and cloud end offsets."""
+    async def recount(self, offsets: Mapping[Partition, tuple[int, int]]) -> bool:
+        """Count the partitions that have changed, given their start and cloud end offsets.
+
+        Return False if the offsets of one have moved meanwhile, so that it needs another call.
+        """
         counted = {}
         summaries = await self._run_in_pool(partial(self._summaries, offsets))
         for (partition, (start, end)), summary in zip(offsets.items(), summaries, strict=True):
@@ -76,6 +79,7 @@ class CloudRecounter:
                     continue
             counted[partition] = end, summary
         self._counted = counted
+        return len(counted) == len(offsets)
 
     def _summaries(self, partitions: Iterable[Partition]) -> list[PartitionSummary]:
         with self._catalogue.reading() as reader:

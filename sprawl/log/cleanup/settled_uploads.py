@@ -19,6 +19,7 @@ class SettledUploads:
         self._log: Final = log
         self._window_bytes: Final = window_bytes
         self._measured_state = 0, 0, 0
+        self._counted_state: tuple[int, int] | None = None
         self._pause_rounds = 0
         self._end_lsn = 0
         self._recounter: Final = (
@@ -29,14 +30,19 @@ class SettledUploads:
 
     async def recount(self) -> None:
         """Stop counting the settled records that uploads and revisions have omitted."""
-        if self._recounter is not None and (partitions := self._log.engine.settled_partitions()):
-            await self._recounter.recount(
-                {
-                    (it.slot, *it.id): (it.start_offset, it.cloud_end)
-                    for it in partitions
-                    if it.cloud_end
-                }
-            )
+        log = self._log
+        if self._recounter is None or log.catalogue is None or not log.engine.settled_version():
+            return
+        # The totals change only when a manifest is applied, or when a window leaves the disk.
+        state = log.catalogue.changes, log.windows.all[0].first_lsn if log.windows.all else -1
+        if state == self._counted_state:
+            return
+        offsets = {
+            (it.slot, *it.id): (it.start_offset, it.cloud_end)
+            for it in log.engine.settled_partitions()
+            if it.cloud_end
+        }
+        self._counted_state = state if await self._recounter.recount(offsets) else None
 
     async def end_lsn(self) -> int:
         """Return the position up to which to upload now, or 0. Call it once per round."""

@@ -181,7 +181,7 @@ class ReplicaStorage:
     @property
     def bucket_failover_nodes(self) -> frozenset[str]:
         """Nodes that should take over leadership because they can upload and this one cannot."""
-        return frozenset() if self._cloud is None else self._cloud.outage.preferred_leaders
+        return frozenset() if self._cloud is None else self._cloud.preferred_leaders
 
     async def evict_memory(self) -> None:
         """Evict the current contents of the memory tier."""

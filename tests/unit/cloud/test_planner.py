@@ -488,6 +488,24 @@ def test_failed_cleanup_is_retried_within_minutes() -> None:
     assert world.bucket == {}
 
 
+def test_an_upload_during_a_cleanup_neither_waits_nor_loses_its_objects(monkeypatch):
+    monkeypatch.setattr("sprawl.cloud.plan.planner.UPLOADS_INTERVAL_S", 10**9)
+    planner, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START + 30 * DAY
+    planner.receive(Sealed(window(1)), now_ns)
+    now_ns += 2 * JANITOR_INTERVAL_S * SECOND
+    planner.receive(Tick(), now_ns)
+    assert planner.take() == List()
+    assert planner.take() == Build(window(1))
+    planner.complete(Build(window(1)), build_result(window(1)), now_ns)
+    while (effect := planner.take()) is not None:
+        planner.complete(effect, Done(), now_ns)
+    assert planner.covered_lsn == window(1).end_lsn
+    # The listing has an earlier attempt's object, whose key the upload has used again.
+    earlier = ObjectInfo(build_result(window(1)).objects[0].key, 1, "", START)
+    planner.complete(List(), Listed((earlier,), frozenset()), now_ns)
+    assert planner.take() is None
+
+
 def test_slow_cleanups_and_a_backlog_take_turns(monkeypatch):
     monkeypatch.setattr("sprawl.cloud.plan.planner.UPLOADS_INTERVAL_S", 10**9)
     planner, now_ns = UploadPlanner(age_s=0, local_bytes_max=0), START + DAY

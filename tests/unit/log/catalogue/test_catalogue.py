@@ -34,6 +34,7 @@ from sprawl.log.catalogue.schema import Segment
 from sprawl.log.catalogue.segments import Catalogue, dropped_slots_state
 from sprawl.log.catalogue.updates import overwriting_updates
 from sprawl.log.store.log_store import LogStore
+from sprawl.native_types import SettledPartition
 from tests.unit.log.engine.world import NOW, SECOND, World, fresh
 
 SLOT = slot_of("t", 0)
@@ -305,7 +306,7 @@ async def test_usage_reads_only_the_segments_that_have_changed(store, decompress
             now_ns=lambda: NOW + elapsed_s * SECOND,
             disk=SimpleNamespace(run_transaction=mock.AsyncMock(side_effect=lambda step: step())),
         )
-        assert await refresh_usage(log)
+        assert await refresh_usage(log, {})
         reclaimable = rewrite_candidates(catalogue, is_full=True)
         assert catalogue.totals.reclaimable_bytes == sum(reclaimable.values())
         return decompress.call_count, {*unreadable_candidates(catalogue)}, {*reclaimable}
@@ -317,3 +318,24 @@ async def test_usage_reads_only_the_segments_that_have_changed(store, decompress
     assert await refresh(15, 1040) == (2, {*keys[:5], keys[10]}, {*keys[:5], keys[10]})
     # A start offset that was not saved goes back at a restart.
     assert await refresh(0, 2000) == (5, {keys[10]}, {keys[10]})
+
+
+async def test_usage_scans_a_settled_partition_only_after_a_change(store):
+    history, scanned = History(20, []), {}
+    catalogue = applied(store, history.records)
+    with catalogue.reading() as reader:
+        ((partition, _),) = reader.summaries()
+    settled = SettledPartition(partition[1:], SLOT, 0, cloud_end=60, settled_end=60)
+    engine = mock.Mock(wraps=history.engine(0))
+    engine.settled_partitions = lambda: [settled]
+    engine.count_settled = mock.Mock(return_value=0)
+    log = SimpleNamespace(engine=engine, catalogue=catalogue, now_ns=lambda: NOW)
+
+    async def count_ranges_visited():
+        engine.count_settled.reset_mock()
+        assert await refresh_usage(log, scanned)
+        return engine.count_settled.call_count - 1
+
+    assert [await count_ranges_visited() for _ in range(2)] == [20, 0]
+    catalogue.apply([])
+    assert [await count_ranges_visited() for _ in range(2)] == [20, 0]
