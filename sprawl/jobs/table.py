@@ -46,7 +46,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.activity": Job(RETRY, "samples the console's charts"),
     "broker.schedule-authors": Job(RETRY, "finds the schedules whose author has lost its right"),
     "broker.creation-audit": Job(RETRY, "audits the topics that publishes create"),
-    "broker.dead-letter-sources": Job(RETRY, "protects the dead letters of earlier versions"),
+    "broker.dead-letter-sources": Job(RETRY, "protects old and mirrored dead letters"),
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),
     "broker.delay-holds": Job(RETRY, "resumes retention behind settled delayed messages"),
     "broker.group-expiry": Job(RETRY, "deletes unused consumer groups and offsets"),

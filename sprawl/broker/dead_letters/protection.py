@@ -6,7 +6,7 @@ subscription. See "Dead-letter topics" in ``docs/design/users.md``.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -14,7 +14,7 @@ from sprawl import jobs
 from sprawl._native import has_dead_letter_suffix, pattern_covers
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.read import read_partition
-from sprawl.broker.operations.requests.topics import PutTopic
+from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.config import DEAD_LETTER_SOURCES
 from sprawl.broker.topics.names import check_topic_name, subscribed_names
@@ -44,6 +44,8 @@ class DeadLetterProtection:
         self._delivery: Final = delivery
         self._router: Final = router
         self._is_backfilled = False
+        # The next offset to read in each partition, by the id of a mirrored dead-letter topic.
+        self._mirror_offsets: dict[int, dict[int, int]] = {}
         self.on_protected: Callable[[], None] = lambda: None
         """Called when a topic may have gained a source."""
         engine.protect_dead_letters()
@@ -67,14 +69,21 @@ class DeadLetterProtection:
             Feature.DATA_RIGHTS
         ):
             return
-        stored = self._engine.stored_dead_letter_sources(topic)
-        topics = live.config.topics
-        if missing := [one for one in topics if not any(pattern_covers(it, one) for it in stored)]:
-            await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}))
+        await self._store_missing(topic, live.config.topics, "any")
 
     async def run(self) -> None:
-        """Protect the letters from before the upgrade or before authentication was turned on."""
-        await jobs.every("broker.dead-letter-sources", _BACKFILL_CHECK_S, self._backfill)
+        """Protect the letters that no subscription has stored under these rules.
+
+        They predate the upgrade or authentication, or a mirror has copied them.
+        """
+
+        async def read_new_letters() -> None:
+            is_coordinator = self._engine.leads_all or self._engine.leads_slot(COORDINATOR_SLOT)
+            if is_coordinator and self._engine.supports(Feature.DATA_RIGHTS):
+                await self._read_mirrors()
+                await self._backfill()
+
+        await jobs.every("broker.dead-letter-sources", _BACKFILL_CHECK_S, read_new_letters)
 
     def _track(self, name: str, config: SubscriptionConfig, is_added: bool) -> None:
         if config.dead_letter != name + DEAD_LETTER_SUFFIX:
@@ -85,11 +94,25 @@ class DeadLetterProtection:
         else:
             self._engine.remove_dead_letter_sources(config.dead_letter, config.topics)
 
+    async def _store_missing(self, topic: str, sources: Iterable[str], mode: PutMode) -> None:
+        stored = self._engine.stored_dead_letter_sources(topic)
+        if missing := [one for one in sources if not any(pattern_covers(it, one) for it in stored)]:
+            await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}, mode))
+
+    async def _read_mirrors(self) -> None:
+        advanced = {}
+        for topic, topic_id, *_ in self._engine.mirror_topics():
+            if has_dead_letter_suffix(topic):
+                offsets = advanced[topic_id] = dict(self._mirror_offsets.get(topic_id, {}))
+                with suppress(NotFound):
+                    sources = await self._read_sources(topic, offsets)
+                    await self._store_missing(topic, sorted(sources), "update")
+        self._mirror_offsets = advanced
+
     async def _backfill(self) -> None:
-        engine = self._engine
-        is_coordinator = engine.leads_all or engine.leads_slot(COORDINATOR_SLOT)
-        if self._is_backfilled or not (is_coordinator and engine.supports(Feature.DATA_RIGHTS)):
+        if self._is_backfilled:
             return
+        engine = self._engine
         after = None
         while True:
             page, after = engine.topics_page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
@@ -103,21 +126,26 @@ class DeadLetterProtection:
         self._is_backfilled = True
 
     async def _store_sources_of_letters(self, topic: str) -> None:
-        if sources := await self._read_sources(topic):
+        if sources := await self._read_sources(topic, {}):
             added = [*sorted(sources), topic]
             await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: added}, "update"))
 
-    async def _read_sources(self, topic: str) -> set[str]:
-        """Return the topics that a topic's letters came from. Other topics are only sampled."""
+    async def _read_sources(self, topic: str, offsets: dict[int, int]) -> set[str]:
+        """Return the topics that the letters from ``offsets`` on came from, and advance those.
+
+        A topic without letters is only sampled.
+        """
         sources: set[str] = set()
         for one in (await leader_offsets(self._router, topic)).partitions:
-            offset = one.start_offset
+            offset = max(one.start_offset, offsets.get(one.partition, 0))
             while offset < one.end_offset:
                 page = await read_partition(self._router, topic, one.partition, offset)
                 sources.update(filter(None, map(_source_of, page.messages)))
-                if page.next_offset <= offset or (page.messages and not sources):
+                if page.next_offset <= offset:
                     break
-                offset = page.next_offset
+                offset = offsets[one.partition] = page.next_offset
+                if page.messages and not sources:
+                    break
                 await asyncio.sleep(_BACKFILL_PAUSE_S)
         return sources
 

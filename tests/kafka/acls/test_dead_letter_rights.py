@@ -6,6 +6,7 @@ import httpx
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
+from tests.support.api.imports import FIRST_TIMESTAMP_MS, IMPORT, SOURCE, import_body
 from tests.support.kafka.deployment import unique
 from tests.support.kafka.wire import batch
 from tests.support.polling import until
@@ -139,3 +140,17 @@ def test_streams_that_were_opened_earlier_get_no_letter(secured, queue):
         with suppress(httpx.RemoteProtocolError):
             received.extend(named.iter_lines())
         assert "dead-letter" not in "".join(received)
+
+
+@pytest.mark.long
+def test_mirrored_letters_are_protected(secured, queue):
+    secured.call("PUT", topic := f"/v1/topics/{queue.dead}", mirror=SOURCE)
+    fields = {"subscription": queue.name, "topic": queue.source}
+    headers = [(f"dead-letter-{name}", value.encode()) for name, value in fields.items()]
+    httpx.post(
+        f"{secured.nodes[0].url}{topic}/messages?partition=0",
+        content=import_body(0, [(0, FIRST_TIMESTAMP_MS, None, b"copied", headers)]),
+        headers=IMPORT | {"Authorization": f"Bearer {secured.admin.token}"},
+        timeout=60,
+    ).raise_for_status()
+    until(lambda: queue.outsider.request("GET", f"{topic}/messages").status_code == 403)

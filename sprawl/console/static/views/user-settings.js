@@ -28,7 +28,7 @@ import { parseDuration } from "../lib/units.js";
  * @property {{partitions: number, stored_bytes: number} | null} [usage]
  *
  * @typedef {UserFields & Record<typeof TOPIC_RIGHTS[number], string[]>} User
- * @typedef {{token?: string, unconfirmed_nodes: string[]}} Outcome
+ * @typedef {{token?: string, unconfirmed_nodes: string[], different_auth_file_nodes?: string[]}} Outcome
  * @typedef {(outcome: Outcome) => void} OnChange
  */
 
@@ -112,7 +112,7 @@ export function RotateUser({ user, onChange }) {
  * Show a new token, and the nodes that have not confirmed a change.
  * @param {{outcome: Outcome, onClose: () => void}} props
  */
-export function OutcomeDialog({ outcome: { token, unconfirmed_nodes }, onClose }) {
+export function OutcomeDialog({ outcome: { token, unconfirmed_nodes, different_auth_file_nodes = [] }, onClose }) {
   const select = (/** @type {Event & {target: HTMLInputElement}} */ event) => event.target.select();
   return html`
     <${Dialog} title=${token ? "Copy the token" : "Change saved"} onClose=${onClose}>
@@ -121,6 +121,10 @@ export function OutcomeDialog({ outcome: { token, unconfirmed_nodes }, onClose }
         ${unconfirmed_nodes.length > 0 && html`
           <${Notice} tone="warn">
             No confirmation from ${unconfirmed_nodes.join(", ")}. An isolated node may use the old state until its copy expires.
+          <//>`}
+        ${different_auth_file_nodes.length > 0 && html`
+          <${Notice} tone="warn">
+            The auth file differs on ${different_auth_file_nodes.join(", ")}. A line for this user in that file still applies there.
           <//>`}
         <div class="actions"><button class="primary" onClick=${closeDialog}>Done</button></div>
       </div>

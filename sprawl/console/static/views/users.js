@@ -73,7 +73,7 @@ function useOutcome(done) {
     done();
   }
   return [
-    (result) => (result.token || result.unconfirmed_nodes.length ? setOutcome(result) : done()),
+    (result) => (result.token || result.unconfirmed_nodes.length || result.different_auth_file_nodes?.length ? setOutcome(result) : done()),
     outcome && html`<${OutcomeDialog} outcome=${outcome} onClose=${onClose} />`,
   ];
 }
