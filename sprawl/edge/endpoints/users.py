@@ -81,7 +81,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="revoke_user",
         summary="Delete a user with its credentials, quotas and ACL bindings.",
         handler=users.revoke,
-        responses={200: schemas.RevokedUser},
+        responses={200: schemas.UserPropagation},
         errors=(*errors, "user_conflict", "user_not_found"),
         has_preview=True,
     )

@@ -110,7 +110,7 @@ class UserPage(TypedDict):
     next_page_token: str | None
 
 
-class UserPropagation(WithEffects):
+class _Propagation(WithEffects):
     """The members that have not confirmed a change. Each applies it within its `-userCacheTtl`.
 
     A member with a different auth file ignores the change for as long as that file has the user.
@@ -120,14 +120,14 @@ class UserPropagation(WithEffects):
     different_auth_file_nodes: list[str]
 
 
-class RevokedUser(UserPropagation):
+class UserPropagation(_Propagation):
     """A revocation. The previous token of a rotation is revoked without its user."""
 
     user: str
     revoked: Literal["user", "previous_token"]
 
 
-class ChangedUser(_StoredUser, UserPropagation):
+class ChangedUser(_StoredUser, _Propagation):
     """A user after a change. A new `token` is shown only here."""
 
     token: NotRequired[str]
@@ -141,7 +141,7 @@ class ImportedUser(TypedDict):
     detail: str
 
 
-class ImportedUsers(UserPropagation):
+class ImportedUsers(_Propagation):
     """The outcome of an import."""
 
     users: list[ImportedUser]
