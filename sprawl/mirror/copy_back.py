@@ -134,7 +134,8 @@ class CopyBack:
         _, difference = await asyncio.get_running_loop().run_in_executor(
             self._thread,
             compare_records,
-            *(one.read(partition, start) for one in readers),
+            self._source_reader.read(partition, start),
+            self._target_reader.read(partition, start),
             base,
             horizon_ms,
         )

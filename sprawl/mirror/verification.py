@@ -74,7 +74,10 @@ class Verifier:
         differences = await compare_groups(
             self._source, self._listener, self._selection, mirrored, _CATCH_UP_S
         )
-        rows += [_row(*(partition or (None, None)), text) for partition, text in differences]
+        rows += [
+            _row(at.topic, at.number, text) if at else _row(None, None, text)
+            for at, text in differences
+        ]
         if has_acls is not False:
             acls = await compare_acls(
                 self._source, self._listener, mirrored, is_strict=bool(has_acls)

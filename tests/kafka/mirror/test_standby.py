@@ -49,13 +49,16 @@ def test_a_standby_keeps_old_records_key_placement_and_times(
     source.produce(topic, [{"value": "old", "timestamp": 1000, "partition": 0}] * 100)
 
     def publish(**fields):
-        body = json.dumps({"messages": [{"partition": 1, **fields}]})
+        body = json.dumps({"messages": [fields]})
         headers = {"Content-Type": "application/vnd.sprawl.messages+json"}
         assert (
-            "offset" in primary.call("POST", f"{path}/messages", content=body, headers=headers).text
+            "offset"
+            in primary.call(
+                "POST", f"{path}/messages?partition=1", content=body, headers=headers
+            ).text
         )
 
-    publish(payload="delayed", delay_s=3600, headers={"a": "b"})
+    publish(payload="delayed", delay_s=1800, headers={"a": "b"})
     publish(payload="expiring", ttl_s=7200)
     primary.call("PUT", path, json={"ttl_s": 9000})
     publish(payload="default")
@@ -92,7 +95,9 @@ def test_a_standby_keeps_old_records_key_placement_and_times(
         pulled = set()
 
         def has_due_jobs():
-            response = standby.call("POST", "/v1/subscriptions/s:pull?limit=200&wait=1s")
+            response = standby.call(
+                "POST", "/v1/subscriptions/s:pull", json={"max": 200, "wait_s": 1}
+            )
             pulled.update(one["payload"] for one in response.raise_for_status().json()["messages"])
             return pulled >= {"old", "expiring", "default"}
 
