@@ -26,7 +26,7 @@ class Execution:
     warnings: list[str] = field(default_factory=list)
     after_response: Callable[[], None] | None = None
     validated: object = None
-    """What the preview has derived from the request, so that the handler need not repeat it."""
+    """The values that the preview has derived from the request, which the handler reuses."""
 
     @property
     def principal(self) -> Principal | None:

@@ -10,7 +10,7 @@ Operation = Callable[[Context], None]
 
 
 class Uses(Flag):
-    """What an operation needs for itself. Operations that need the same thing run in turn."""
+    """The resources that an operation needs for itself. Operations that need the same thing run in turn."""
 
     PRODUCER = auto()
     """It adds messages to its user's topics."""
@@ -29,7 +29,7 @@ class Uses(Flag):
 
 
 class Needs(Flag):
-    """What a deployment must have for an operation to apply."""
+    """The features that a deployment must have for an operation to apply."""
 
     NOTHING = 0
     CLUSTER = auto()

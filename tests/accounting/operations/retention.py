@@ -52,6 +52,7 @@ def lower_retention(context: Context) -> None:
     topic = context.choose(topics)
     name = context.choose(["age_s", "count", "count"])
     _use_subscriptions(context, topic, lease_some, edit)
+    _await_dead_letters(context)
     # Both limits are 1, so a count keeps the newest message of each partition.
     excess = [
         one
@@ -78,6 +79,16 @@ def lower_retention(context: Context) -> None:
         )
     context.configure_topic(topic, retention={name: None})
     _use_subscriptions(context, topic, _read_statistics, edit)
+
+
+def _await_dead_letters(context: Context) -> None:
+    """Wait for the pending dead letters, which are copied from messages that a limit would remove."""
+    paths = [one.path for one in context.model.subscriptions if one.listed]
+    context.wait_until(
+        "the dead letters are stored",
+        lambda: not any(context.client.call("GET", path)["dead"] for path in paths),
+        invariant="G1",
+    )
 
 
 def _read_statistics(context: Context, subscription: Subscription) -> None:

@@ -94,7 +94,7 @@ class PullResult(Struct, array_like=True, frozen=True):
 
 
 class SubscriptionDescription(Struct, frozen=True):
-    """What the caller may see of a subscription. ``endpoint`` is the status of its webhook."""
+    """The part of a subscription that the caller may see. ``endpoint`` is the status of its webhook."""
 
     config: dict[str, Any]
     is_paused: bool
