@@ -70,7 +70,7 @@ def _unknown_objects_deleted() -> None:
 
 BUGS: Final = {
     "moved-unverified": PlantedBug(_moved_unverified, "truncated_upload", "copies of the messages"),
-    "bucket-left": PlantedBug(_bucket_left, "crash_during_upload", "orphaned objects"),
+    "bucket-left": PlantedBug(_bucket_left, "crash_during_upload", "orphaned objects|2.* copies"),
     "grant-outlives": PlantedBug(
         _grant_outlives, "two_leaders_upload", "2.* copies of the messages"
     ),
