@@ -105,16 +105,15 @@ def _plan_settings(plan: TopicPlan, configs: Configs, target: Target) -> None:
         changes["partitioner"] = "murmur2"
     if plan.existing is None or len(plan.topic.leaders) > len(plan.existing.partitions):
         changes["partitions"] = len(plan.topic.leaders)
+    expires_by_timestamp = True
     if configs.settings is not None and not target.is_outdated:
+        expires_by_timestamp = configs.settings.get("time_basis") == "record"
         _add_sprawl_settings(plan, configs.settings, changes)
     elif plan.topic.is_sprawl:
         plan.warnings.append(
             "its partitioner, time basis, TTLs and due times are copied only between clusters of "
             "version 0.6.0 or later"
         )
-    expires_by_timestamp = (
-        target.is_outdated or (configs.settings or {}).get("time_basis") != "append"
-    )
     if expires_by_timestamp and "delete" in wanted.get("cleanup.policy", "delete"):
         plan.age_limit_ms = int(wanted.get("retention.ms", -1))
     if changes:

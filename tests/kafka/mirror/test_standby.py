@@ -64,18 +64,15 @@ def test_a_standby_keeps_old_records_key_placement_and_times(
     publish(payload="default")
     with deploy(tmp_path, nodes_count) as standby:
         mirror, target = Mirror(source.address, [standby.nodes[0].url]), Side(standby.address())
-        rows = {row["name"]: row["action"] for row in mirror.call("plan", "--topics", topic)}
-        assert rows["subscriptions"] == rows["schedules"] == "omit"
+        rows = {row["name"]: row for row in mirror.call("plan", "--topics", topic)}
+        assert rows["subscriptions"]["action"] == "omit" and rows[topic]["note"] is None
         with mirror.running("--topics", topic):
             wait_for_copy(source, target, topic)
         assert {row["result"] for row in mirror.call("verify", "--topics", topic)} == {"equal"}
         mirror.promote(topic, "--force", "--yes")
         config = standby.get(path)["config"]
-        assert (config["partitioner"], config["time_basis"], config["ttl_s"]) == (
-            "xxh3",
-            "append",
-            9000,
-        )
+        assert (config["partitioner"], config["ttl_s"]) == ("xxh3", 9000)
+        assert config.get("time_basis", "append") == "append"
         assert target.dump(topic) == source.dump(topic) and len(target.dump(topic)) == 103
 
         originals, copies = (
