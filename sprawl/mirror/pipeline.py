@@ -17,7 +17,7 @@ from typing import Final
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 
 from sprawl.errors import SprawlError, StorageFull, TooLarge
-from sprawl.limits import BODY_BYTES_MAX, KIB, MIB
+from sprawl.limits import BODY_BYTES_MAX, IMPORT_OFFSETS_MAX, KIB, MIB
 from sprawl.mirror import records
 from sprawl.mirror.consumer import create_consumer, describe_error
 from sprawl.mirror.kafka_cluster import Identity, KafkaCluster
@@ -254,6 +254,12 @@ class Pipeline:
         if end_offset > transfer.confirmed.stop or latest.start != transfer.confirmed.start:
             await self._identities.confirm(transfer.partition.topic, transfer.identity)
             transfer.confirmed = latest
+        # The records span at most two steps, so the offsets of this step are all a gap.
+        while end_offset - transfer.end_offset > IMPORT_OFFSETS_MAX:
+            gap = Chunk(transfer.end_offset + records.OFFSETS_STEP)
+            body = records.encode_request(transfer.end_offset, 0, self._codec, [gap])
+            await self._target.import_records(transfer.partition, body)
+            transfer.end_offset = gap.end_offset
         start_offset = min(latest.start, transfer.end_offset or transfer.first_offset)
         body = records.encode_request(transfer.end_offset, start_offset, self._codec, chunks)
         await self._target.import_records(transfer.partition, body)
@@ -286,6 +292,8 @@ def _take_request(queue: deque[Chunk]) -> list[Chunk]:
     while queue:
         size, count = size + len(queue[0].data), count + queue[0].records_count
         if chunks and (size > records.REQUEST_BYTES or count > records.REQUEST_RECORDS_MAX):
+            break
+        if chunks and queue[0].end_offset - chunks[0].end_offset > records.OFFSETS_STEP:
             break
         chunks.append(queue.popleft())
     return chunks

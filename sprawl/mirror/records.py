@@ -12,7 +12,7 @@ import msgspec
 from confluent_kafka import Message
 
 from sprawl.errors import InvalidRequest
-from sprawl.limits import MIB
+from sprawl.limits import IMPORT_OFFSETS_MAX, MIB
 from sprawl.mirror.selection import Partition
 
 Record = tuple[int, int, bytes | None, bytes | None, list[tuple[str, bytes | None]] | None]
@@ -20,6 +20,8 @@ Record = tuple[int, int, bytes | None, bytes | None, list[tuple[str, bytes | Non
 
 REQUEST_BYTES: Final = MIB
 REQUEST_RECORDS_MAX: Final = 100_000
+OFFSETS_STEP: Final = IMPORT_OFFSETS_MAX // 4
+"""The most offsets that a chunk spans. A restore of the source can skip more than an import may."""
 _POLL_RECORDS_MAX: Final = 10_000
 _POLL_BYTES: Final = 2 * MIB
 _ARRAY_16, _ARRAY_32 = 0xDC, 0xDD
@@ -68,7 +70,8 @@ def to_records(messages: list[Message]) -> list[Record]:
 def encode_chunks(records: list[Record]) -> list[Chunk]:
     """Encode records as chunks, each of which fits a request or has only one record."""
     data = msgspec.msgpack.encode(records)
-    if len(data) <= REQUEST_BYTES or len(records) == 1:
+    is_narrow = records[-1][0] - records[0][0] < OFFSETS_STEP
+    if (len(data) <= REQUEST_BYTES and is_narrow) or len(records) == 1:
         header_bytes = {_ARRAY_16: 3, _ARRAY_32: 5}.get(data[0], 1)
         return [Chunk(records[-1][0] + 1, len(records), memoryview(data)[header_bytes:])]
     del data

@@ -1,10 +1,15 @@
 """The configs and records that the copier sends to the target."""
 
+from unittest.mock import AsyncMock
+
 import msgspec
 import pytest
 
-from sprawl.mirror.kafka_cluster import Configs
+from sprawl.limits import IMPORT_OFFSETS_MAX
+from sprawl.mirror.kafka_cluster import Configs, Identity
+from sprawl.mirror.pipeline import Pipeline, Transfer
 from sprawl.mirror.records import REQUEST_BYTES, Chunk, encode_chunks, encode_request
+from sprawl.mirror.selection import Partition
 from sprawl.mirror.topic_plan import select_configs
 
 
@@ -29,3 +34,19 @@ def test_inherited_retention_is_copied_and_unusable_configs_are_named():
     selected, (unknown, replicas) = select_configs(Configs(inherited | own, set(own)), 1)
     assert selected == {"retention.ms": "604800000", "compression.type": "zstd"}
     assert "confluent.tier.enable" in unknown and "min.insync.replicas=2" in replicas
+
+
+async def test_a_gap_that_exceeds_the_limit_of_an_import_is_crossed_in_steps():
+    offsets = [0, 1, 3 * IMPORT_OFFSETS_MAX, 3 * IMPORT_OFFSETS_MAX + 1]
+    pipeline = Pipeline(AsyncMock(), target := AsyncMock(), 0)
+    pipeline._identities = AsyncMock()
+    transfer = Transfer(Partition("t", 0), Identity("east", "id"), 0, 0, 0)
+    async with pipeline._senders:
+        pipeline._enqueue(transfer, encode_chunks([(at, 0, None, b"", None) for at in offsets]))
+    end, imported = 0, []
+    for call in target.import_records.call_args_list:
+        expected_end, _, new_end, _, records = msgspec.msgpack.decode(call.args[1])
+        assert expected_end == end < new_end <= end + IMPORT_OFFSETS_MAX
+        assert all(end <= one[0] < new_end for one in records)
+        end, imported = new_end, imported + [one[0] for one in records]
+    assert imported == offsets
