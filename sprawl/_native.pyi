@@ -2145,6 +2145,9 @@ class LogTransactions:
     def restore_state(self, topic_id: int, partition: int, value: _Buffer) -> None:
         """Replace a partition's transaction state with a checkpoint. Raises LogDamaged."""
 
+    def update_state(self, topic_id: int, partition: int, value: _Buffer) -> None:
+        """Like ``restore_state``, but keep the partition's aborted ranges."""
+
     def restore_aborted(self, topic_id: int, partition: int, value: _Buffer) -> None:
         """Add checkpointed aborted ranges, after ``restore_state``. Raises LogDamaged."""
 

@@ -189,6 +189,12 @@ impl LogTransactions {
         storage.partitions.restore_transactions(handle, &value).map_err(|corruption| to_py(corruption.into()))
     }
 
+    fn update_state(&self, topic_id: u64, partition: u16, value: View) -> PyResult<()> {
+        let storage = &mut self.state.lock().edge.log.storage;
+        let Some(handle) = storage.topics.find_partition(topic_id, partition) else { return Ok(()) };
+        storage.partitions.update_transactions(handle, &value).map_err(|corruption| to_py(corruption.into()))
+    }
+
     fn restore_aborted(&self, topic_id: u64, partition: u16, value: View) -> PyResult<()> {
         let storage = &mut self.state.lock().edge.log.storage;
         let Some(handle) = storage.topics.find_partition(topic_id, partition) else { return Ok(()) };

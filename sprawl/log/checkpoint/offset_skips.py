@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from sprawl._native import Engine, hide_offsets, skip_offsets, slot_of
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.checkpoint.slot_ends import resume_state
-from sprawl.log.checkpoint.transactions import partition_key, restore_transactions
+from sprawl.log.checkpoint.transactions import partition_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
 
@@ -76,9 +76,9 @@ def apply_pending_skip(engine: Engine, log_store: LogStore) -> None:
         skips = {one: skip_states(store, one, reports_gap=False) for one in page}
         log_store.environment.grow_map_if_needed()
         store.put({name: state for states, _ in skips.values() for name, state in states.items()})
-        for (slot, topic_id, number, _, _), (_, next_offset) in skips.items():
-            records = store.items(partition_key(slot, topic_id, number))
-            restore_transactions(engine.transactions, records)
+        for (slot, topic_id, number, _, _), (states, next_offset) in skips.items():
+            state = states[partition_key(slot, topic_id, number)]
+            engine.transactions.update_state(topic_id, number, state)
             engine.snapshots.resume_partition(topic_id, number, next_offset)
     store.put({}, [_PENDING_SKIP_STATE])
 

@@ -106,6 +106,15 @@ impl Partitions {
         Ok(())
     }
 
+    /// Like [`Partitions::restore_transactions`], but keeps the aborted ranges and what is known of their batches.
+    pub fn update_transactions(&mut self, handle: u32, value: &[u8]) -> Result<(), Corruption> {
+        let mut updated = PartitionTransactions::new(checkpoint::decode_state(value)?);
+        let transactions = self.transactions_mut(handle);
+        updated.aborted = std::mem::take(&mut transactions.aborted);
+        *transactions = updated;
+        Ok(())
+    }
+
     /// Adds checkpointed aborted ranges to a partition.
     pub fn restore_aborted(&mut self, handle: u32, value: &[u8]) -> Result<(), Corruption> {
         let batches = checkpoint::decode_aborted(value)?;
