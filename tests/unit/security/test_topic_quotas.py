@@ -99,3 +99,44 @@ def test_the_partition_totals_equal_a_recount(seed):
                     engine.topic_put(name, {"partitions": rng.randint(1, 4)})
         for one, count in before.items():
             assert engine.quota_usage(one)[0] == recount(one) <= max(count, 9)
+
+
+def engine_with_used_up_quota(*patterns):
+    sizes = {"memory_bytes_max": 1 << 24, "chunk_bytes": 1 << 16, "dedup_keys_max": 8}
+    engine = Engine(**sizes, topics_max=1000, seed=1, node_id="n")
+    engine.protect_dead_letters()
+    engine.quota_put("billing", patterns, 1, 0)
+    engine.topic_put("billing.own", {})
+    return engine
+
+
+def test_dead_letters_of_other_topics_do_not_count():
+    engine = engine_with_used_up_quota("billing.>")
+    engine.add_dead_letter_sources("billing.dead", ["cards"])
+    engine.topic_put("billing.dead", {"tagged": {"$dead_letter_sources": "billing.dead,cards"}})
+    assert engine.quota_usage("billing")[0] == 1
+    engine.remove_dead_letter_sources("billing.dead", ["cards"])
+    engine.quota_measure_bytes(False)
+    assert engine.quota_usage("billing")[0] == 1
+    with pytest.raises(RateLimited):
+        engine.topic_put("billing.dead", {"partitions": 2})
+
+    engine.add_dead_letter_sources("billing.dead", ["billing.own"])
+    engine.quota_measure_bytes(False)
+    engine.quota_measure_bytes(False)
+    assert engine.quota_usage("billing")[0] == 2
+
+
+@pytest.mark.parametrize(
+    ("patterns", "sources"),
+    [
+        (["billing.>"], []),
+        (["billing.>"], ["cards", "billing.own"]),
+        (["billing.>", "billing.dead"], ["cards"]),
+    ],
+)
+def test_own_dead_letters_count(patterns, sources):
+    engine = engine_with_used_up_quota(*patterns)
+    engine.add_dead_letter_sources("billing.dead", sources)
+    with pytest.raises(RateLimited):
+        engine.topic_put("billing.dead", {})

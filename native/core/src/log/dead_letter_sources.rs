@@ -37,6 +37,11 @@ impl DeadLetterSources {
         self.by_topic.entry(topic.into()).or_default().extend(sources);
     }
 
+    /// Returns the topics and patterns of the subscriptions that send dead letters to `topic`.
+    pub(super) fn declared(&self, topic: &[u8]) -> impl Iterator<Item = &str> {
+        self.by_topic.get(original_name(topic)).into_iter().flatten().map(String::as_str)
+    }
+
     /// Undoes one call of [`DeadLetterSources::add`].
     pub fn remove(&mut self, topic: &[u8], sources: &[String]) {
         let Some(known) = self.by_topic.get_mut(topic) else { return };
@@ -54,7 +59,12 @@ impl DeadLetterSources {
 impl Log {
     /// Returns the sources in the record of a live topic.
     pub fn stored_dead_letter_sources(&self, topic: &[u8]) -> impl Iterator<Item = &str> {
-        let found = self.topics().find(topic, name_hash(topic)).map(|index| self.topics().get(index));
+        self.stored_dead_letter_sources_at(self.topics().find(topic, name_hash(topic)))
+    }
+
+    /// Returns the sources in the record of the topic with this index, which may be deleted.
+    pub(super) fn stored_dead_letter_sources_at(&self, index: Option<u32>) -> impl Iterator<Item = &str> {
+        let found = index.map(|index| self.topics().get(index));
         let tagged = found.and_then(|it| it.config.as_ref()?.tagged.as_ref());
         let text = match tagged.and_then(|it| it.0.get(DEAD_LETTER_SOURCES_SETTING)) {
             Some(TaggedValue::Text(text)) => text.as_str(),
@@ -82,9 +92,7 @@ impl Log {
             let existing = self.topics().matching(topic).map(|index| self.topics().get(index).name_str());
             return declared.filter_map(|name| std::str::from_utf8(name).ok()).chain(existing).collect();
         }
-        let declared = self.dead_letters.by_topic.get(original_name(topic));
-        let declared = declared.into_iter().flatten().map(String::as_str);
-        declared.chain(self.stored_dead_letter_sources(topic)).collect()
+        self.dead_letters.declared(topic).chain(self.stored_dead_letter_sources(topic)).collect()
     }
 
     /// Returns true if `is_allowed` accepts all sources of `topic`, and the sources of those.

@@ -2,7 +2,8 @@
 
 use super::topics::name_hash;
 use super::topics::quota_table::Footprint;
-use super::Log;
+use super::{has_dead_letter_suffix, Log};
+use crate::ids::original_name;
 use crate::problem::Problem;
 
 /// The partitions that each periodic measurement visits besides those of changed topics. This
@@ -18,8 +19,14 @@ impl Log {
 
     /// Updates the usage of the quotas whose topics have changed.
     pub fn measure_stale_topics(&mut self) {
-        let (topics, partitions) = (&mut self.storage.topics, &self.storage.partitions);
-        while let Some(index) = topics.quotas.pop_stale() {
+        while let Some(index) = self.storage.topics.quotas.pop_stale() {
+            let topic = self.storage.topics.get(index);
+            if has_dead_letter_suffix(&topic.name) {
+                let name = topic.name.to_vec();
+                let sources = self.quota_sources(&name, Some(index), topic.config().partitions);
+                self.storage.topics.quotas.reassign_topic(index, &name, &sources);
+            }
+            let (topics, partitions) = (&mut self.storage.topics, &self.storage.partitions);
             let topic = topics.get(index);
             let handles = topic.handles.as_slice();
             let led = handles.iter().filter(|handle| self.replication.leadership.leads(**handle, partitions));
@@ -55,6 +62,20 @@ impl Log {
             .iter()
             .map(|(other, count)| (other.as_bytes(), added(other.as_bytes(), *count)))
             .collect();
-        topics.quotas.admit_partitions(name, added(name, count), &reserved)
+        let sources = self.quota_sources(name, topics.find(name, name_hash(name)), count);
+        topics.quotas.admit_partitions(name, &sources, added(name, count), &reserved)
+    }
+
+    /// Returns the sources that decide whose quota a dead-letter topic counts against.
+    ///
+    /// The broker creates such a topic with one partition. With more, its name decides, because a user
+    /// could otherwise escape its partition quota by subscribing to another team's topic.
+    fn quota_sources(&self, name: &[u8], index: Option<u32>, partitions: u32) -> Vec<String> {
+        if partitions > 1 || !has_dead_letter_suffix(name) {
+            return Vec::new();
+        }
+        let stored = self.stored_dead_letter_sources_at(index);
+        let sources = stored.chain(self.dead_letters.declared(name));
+        sources.filter(|it| original_name(it.as_bytes()) != original_name(name)).map(str::to_owned).collect()
     }
 }

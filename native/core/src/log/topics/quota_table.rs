@@ -6,6 +6,7 @@
 use super::pending_creations::PendingCreations;
 use crate::access::pattern_covers;
 use crate::ids::original_name;
+use crate::log::has_dead_letter_suffix;
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +83,14 @@ impl Quota {
 
     fn covers(&self, name: &[u8]) -> bool {
         self.patterns.iter().any(|pattern| pattern_covers(pattern.as_bytes(), original_name(name)))
+    }
+
+    /// Returns true if a topic that this quota covers has only the dead letters of other topics.
+    fn exempts(&self, name: &[u8], sources: &[String]) -> bool {
+        let names_topic = |it: &[u8]| has_dead_letter_suffix(it) && pattern_covers(it, original_name(name));
+        !sources.is_empty()
+            && !sources.iter().any(|source| self.covers(source.as_bytes()))
+            && !self.patterns.iter().any(|pattern| names_topic(pattern.as_bytes()))
     }
 }
 
@@ -211,6 +220,25 @@ impl QuotaTable {
         }
     }
 
+    /// Makes a dead-letter topic count only against the quotas that also cover one of its `sources`.
+    ///
+    /// It stays tracked without any such quota, because its sources can change.
+    pub(crate) fn reassign_topic(&mut self, index: u32, name: &[u8], sources: &[String]) {
+        let charged = self.covering(name).filter(|(_, quota)| !quota.exempts(name, sources));
+        let users: BTreeSet<User> = charged.map(|(user, _)| Arc::clone(user)).collect();
+        let Some(TrackedTopic { users: old, .. }) = self.topics.get(&index) else { return };
+        if old.len() == users.len() && old.iter().all(|user| users.contains(user)) {
+            return;
+        }
+        self.remove_topic(index);
+        for user in &users {
+            if let Some(quota) = self.quotas.get_mut(user) {
+                quota.topics.insert(index);
+            }
+        }
+        self.topics.entry(index).or_default().users.extend(users);
+    }
+
     pub(super) fn remove_topic(&mut self, index: u32) {
         self.record(index, Footprint::default());
         for user in self.topics.remove(&index).unwrap_or_default().users {
@@ -310,10 +338,11 @@ impl QuotaTable {
     pub(crate) fn admit_partitions(
         &self,
         name: &[u8],
+        sources: &[String],
         added: u64,
         reserved: &[(&[u8], u64)],
     ) -> Result<(), Problem> {
-        for (user, quota) in self.covering(name) {
+        for (user, quota) in self.covering(name).filter(|(_, quota)| !quota.exempts(name, sources)) {
             let reserved = reserved.iter().filter(|(other, _)| quota.covers(other)).map(|(_, count)| count);
             let (used, limit) = (quota.used.partitions + reserved.sum::<u64>(), quota.limit.partitions);
             if quota.limits_partitions() && added > 0 && used + added > limit {
