@@ -150,7 +150,8 @@ def add_node(
     (folder / node.name).mkdir(mode=0o700)
     try:
         # The node is not its own seed, so it can never bootstrap a second cluster.
-        for name, text in _node_files(node, authority, pair, nodes, layout).items():
+        files = _node_files(node, authority, pair, nodes, layout, is_strict=first.strict_access)
+        for name, text in files.items():
             _create_file(folder / name, text)
         _replace_certificates(renewed)
         _update_admin_urls(folder, nodes, [*nodes, node])
@@ -269,22 +270,31 @@ def _cluster_files(
     hosts = [*(node.host for node in nodes), *names, *_LOOPBACK_NAMES]
     for node in nodes:
         pair = issue(authority, node.name, hosts, now, days)
-        files |= _node_files(node, authority, pair, nodes if len(nodes) > 1 else (), layout)
+        seeds = nodes if len(nodes) > 1 else ()
+        files |= _node_files(node, authority, pair, seeds, layout, is_strict=True)
     return files
 
 
 def _node_files(
-    node: NodePlan, authority: KeyPair, pair: KeyPair, seeds: Sequence[NodePlan], layout: Layout
+    node: NodePlan,
+    authority: KeyPair,
+    pair: KeyPair,
+    seeds: Sequence[NodePlan],
+    layout: Layout,
+    *,
+    is_strict: bool,
 ) -> dict[str, str]:
     return {
         f"{node.name}/ca.crt": authority.certificate_pem,
         f"{node.name}/tls.crt": pair.certificate_pem,
         f"{node.name}/tls.key": pair.key_pem,
-        f"{node.name}/sprawl.toml": _node_settings(node, seeds, layout),
+        f"{node.name}/sprawl.toml": _node_settings(node, seeds, layout, is_strict=is_strict),
     }
 
 
-def _node_settings(node: NodePlan, seeds: Sequence[NodePlan], layout: Layout) -> str:
+def _node_settings(
+    node: NodePlan, seeds: Sequence[NodePlan], layout: Layout, *, is_strict: bool
+) -> str:
     own = layout.root if layout.is_flat else layout.root / node.name
     wildcard = "::" if ":" in node.host else "0.0.0.0"
     values: dict[str, Value] = {
@@ -300,7 +310,8 @@ def _node_settings(node: NodePlan, seeds: Sequence[NodePlan], layout: Layout) ->
         "tls_cert": str(own / "tls.crt"),
         "tls_key": str(own / "tls.key"),
         "auth_file": str(layout.root / "auth.conf"),
-        "strict_access": True,
+        # Version 0.5.0 rejects the setting, and its cluster may still roll back.
+        **({"strict_access": True} if is_strict else {}),
         "cluster_secret_file": str(layout.root / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }
