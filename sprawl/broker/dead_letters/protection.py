@@ -6,8 +6,8 @@ subscription. See "Dead-letter topics" in ``docs/design/users.md``.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from sprawl import jobs
@@ -23,7 +23,7 @@ from sprawl.client.message import Message
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import InvalidRequest, NotFound
+from sprawl.errors import InvalidRequest, NotFound, SprawlError
 from sprawl.features import Feature
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.model import COORDINATOR_SLOT
@@ -80,8 +80,9 @@ class DeadLetterProtection:
         async def read_new_letters() -> None:
             is_coordinator = self._engine.leads_all or self._engine.leads_slot(COORDINATOR_SLOT)
             if is_coordinator and self._engine.supports(Feature.DATA_RIGHTS):
-                await self._read_mirrors()
-                await self._backfill()
+                errors = await self._read_mirrors() + await self._backfill()
+                if errors:
+                    raise errors[0]
 
         await jobs.every("broker.dead-letter-sources", _BACKFILL_CHECK_S, read_new_letters)
 
@@ -99,31 +100,37 @@ class DeadLetterProtection:
         if missing := [one for one in sources if not any(pattern_covers(it, one) for it in stored)]:
             await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}, mode))
 
-    async def _read_mirrors(self) -> None:
+    async def _read_mirrors(self) -> list[SprawlError]:
+        errors: list[SprawlError] = []
         advanced = {}
         for topic, topic_id, *_ in self._engine.mirror_topics():
             if has_dead_letter_suffix(topic):
-                offsets = advanced[topic_id] = dict(self._mirror_offsets.get(topic_id, {}))
-                with suppress(NotFound):
+                advanced[topic_id] = self._mirror_offsets.get(topic_id, {})
+                offsets = dict(advanced[topic_id])
+                with _collect_error(errors):
                     sources = await self._read_sources(topic, offsets)
                     await self._store_missing(topic, sorted(sources), "update")
+                    advanced[topic_id] = offsets
         self._mirror_offsets = advanced
+        return errors
 
-    async def _backfill(self) -> None:
+    async def _backfill(self) -> list[SprawlError]:
+        errors: list[SprawlError] = []
         if self._is_backfilled:
-            return
+            return errors
         engine = self._engine
         after = None
         while True:
             page, after = engine.topics_page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
             for topic in filter(has_dead_letter_suffix, (one["name"] for one in page)):
                 if {topic, ">"}.isdisjoint(engine.stored_dead_letter_sources(topic)):
-                    with suppress(NotFound):
+                    with _collect_error(errors):
                         await self._store_sources_of_letters(topic)
             if after is None:
                 break
             await asyncio.sleep(_BACKFILL_PAUSE_S)
-        self._is_backfilled = True
+        self._is_backfilled = not errors
+        return errors
 
     async def _store_sources_of_letters(self, topic: str) -> None:
         if sources := await self._read_sources(topic, {}):
@@ -148,6 +155,17 @@ class DeadLetterProtection:
                     break
                 await asyncio.sleep(_BACKFILL_PAUSE_S)
         return sources
+
+
+@contextmanager
+def _collect_error(errors: list[SprawlError]) -> Iterator[None]:
+    """Defer an error, so that one unreadable topic does not leave the later ones unprotected."""
+    try:
+        yield
+    except NotFound:
+        pass
+    except SprawlError as error:
+        errors.append(error)
 
 
 def _source_of(letter: Message) -> str | None:
