@@ -33,7 +33,7 @@ HARMLESS_ROUTES = {
     "finish_upgrade",
 }
 HARMLESS_COMMANDS = {
-    "": "capacity completion diagnose doctor health help publish pull request slots sub subscribe test top",
+    "": "capacity completion diagnose doctor health help publish pull request slots sub subscribe test top whoami",
     "ai": "advice anomalies train",
     "backup": "create restore verify",
     "bench": "latency pub pubsub queue sub",
@@ -48,7 +48,7 @@ HARMLESS_COMMANDS = {
     "secure": "add-node init remove-node renew",
     "subscription": "ls messages pause resume retry show workers",
     "tier": "compact fork move query restore status verify",
-    "token": "create import list",
+    "token": "create import list show",
     "topic": "ls show undelete",
     "transaction": "ls show",
 }

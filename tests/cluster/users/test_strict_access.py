@@ -17,6 +17,7 @@ from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 from tests.support.ports import free_port
+from tests.support.security.issuer import Issuer
 from tests.support.security.users import Admin, login_status, send
 
 pytestmark = pytest.mark.long
@@ -61,6 +62,29 @@ def test_strict_rules(nodes, tmp_path):
     admin.call(node, "POST", "/v1/topics/jobs:undelete")
     send(node, owner, "DELETE", "/v1/topics/jobs").raise_for_status()
     assert send(node, owner, "POST", "/v1/topics/jobs:undelete").status_code == 200
+
+
+@pytest.mark.parametrize("is_strict", [True, False])
+def test_a_jwt_needs_the_manage_right_for_a_schedule(nodes, tmp_path, is_strict):
+    admin, issuer = Admin(tmp_path), Issuer()
+    (keys := tmp_path / "keys").write_bytes(issuer.jwks())
+    with admin.file.open("a") as file:
+        file.write("jwt sub=* publish=jobs\njwt sub=lead manage=jobs\n")
+    settings = admin.settings(
+        SPRAWL_STRICT_ACCESS=str(is_strict).lower(),
+        SPRAWL_JWT_ISSUER=issuer.url,
+        SPRAWL_JWT_AUDIENCE="sprawl",
+        SPRAWL_JWT_JWKS=str(keys),
+    )
+    node = nodes.start("n", **settings)
+
+    def schedule(name, token):
+        body = {"topic": "jobs", "payload": "x", "every_s": 3_600}
+        return send(node, token, "PUT", f"/v1/schedules/{name}", body).status_code
+
+    assert schedule("ann", issuer.sign(sub="ann")) == (403 if is_strict else 201)
+    assert schedule("lead", issuer.sign(sub="lead")) == 201
+    assert schedule("app", admin.create(node, "app", publish=["jobs"])) == 201
 
 
 def test_strict_access_needs_an_auth_file(nodes):
