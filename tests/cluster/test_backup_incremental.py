@@ -137,13 +137,19 @@ def test_erased_messages_are_not_taken_from_the_base(nodes, tmp_path):
 def test_a_base_with_other_messages_at_the_same_offsets_is_not_reused(nodes, tmp_path):
     node = nodes.start("source")
     publish_day(node)
-    create_backup(node, tmp_path / "first")
-    fork = restore_and_start(nodes.make("fork"), tmp_path / "first")
+    # Unlike a restore, a copied directory reuses offsets.
+    node.stop()
+    shutil.copytree(node.directory, tmp_path / "copy")
+    node.start()
     store(node, "a", "lost")
-    store(fork, "a", "kept")
     create_backup(node, tmp_path / "backup")
-    replace_backup(fork, tmp_path / "backup")
-    assert_restores(nodes, fork, tmp_path / "backup")
+    node.stop()
+    shutil.rmtree(node.directory)
+    (tmp_path / "copy").rename(node.directory)
+    node.start()
+    store(node, "a", "kept")
+    replace_backup(node, tmp_path / "backup")
+    assert_restores(nodes, node, tmp_path / "backup")
 
 
 def test_corrupt_and_missing_files_of_the_base_are_copied_again(nodes, tmp_path):

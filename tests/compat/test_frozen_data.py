@@ -10,6 +10,7 @@ import pytest
 from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
+from sprawl.node.data.restored import RESTORED_USERS_NAME
 from tests.compat import jobs, mirrors, queues, time_index, transactions, users
 from tests.compat.cases import CASES, DEADLINE_S, call, local_messages, pull, read
 from tests.compat.deployment import (
@@ -116,6 +117,14 @@ def _check_users(nodes, expected, folder):
     for node in nodes:
         until(node.is_ready)
     users.check(nodes[-1], expected["admin"], expected["users"])
+
+
+def _start_restored(node, case):
+    """Start a restored node without authentication, as the release ran."""
+    marker = node.directory / RESTORED_USERS_NAME
+    assert marker.exists() == case.has_users
+    marker.unlink(missing_ok=True)
+    node.start()
 
 
 def _disk_faults(node):
@@ -238,7 +247,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     run_offline(settings_of(tmp_path / "objects"), "tier", "verify")
     result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
     assert ("may be partially restored" in result.err) != case.has_queues
-    node.start()
+    _start_restored(node, case)
     until_level([node], AUTOMATIC_LEVEL_MAX)
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
@@ -272,7 +281,7 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
             result = run_offline(settings, "backup", *arguments)
         assert ("may be partially restored" in result.err) == (case.release == "0.3.0")
         node.program = "isolated"
-        node.start()
+        _start_restored(node, case)
         for topic, messages in expected["messages"].items():
             assert_matches(read(node, topic)[0], messages, topic)
         pending = pending_ids(expected)
@@ -290,7 +299,7 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
         _until_imported(tmp_path / "new")
         if case.has_users:
             mirrors.check_messages(node, expected["mirrors"])
-            mirrors.check_writes_continue(node)
+            mirrors.check_writes_continue(node, is_restored=True)
             time_index.check([node])
             assert node.stop() == 0
             _check_users([node], expected, tmp_path)

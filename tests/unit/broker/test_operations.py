@@ -182,7 +182,7 @@ async def test_records_are_published_once_read_and_purged(pair: Pair, router: Op
     found = await read_partition(router, REMOTE, 0, "2000-01-01T00:00:00Z", {"name": "second"})
     assert [(one.offset, one.data) for one in found.messages] == [(1, b"\xff")]
     await router.run(PurgeTopic(REMOTE, page.topic_id, [2]))
-    assert await read_partition(router, REMOTE, 0, 0) == (page.topic_id, [], 2)
+    assert await read_partition(router, REMOTE, 0, 0) == (page.topic_id, [], 2, {})
 
 
 @pytest.mark.parametrize("is_keyed", [True, False])
