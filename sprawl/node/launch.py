@@ -84,6 +84,9 @@ def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     """Run the supervisor of several processes, or one of the nodes that it has started."""
     from sprawl.node.process.supervisor import Supervisor, stop_with_supervisor
 
+    if restrict_settings(loaded.settings).processes == 1:
+        # The other processes of a rehearsal would have empty directories, and join the seeds.
+        return launch(loaded, reload)
     if (member := group_member(os.environ)) is not None:
 
         def own(given: Loaded) -> Loaded:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl import jobs
 from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
+from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.descriptors import connection_budget, raise_file_limit
 from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.limits import LINK_CLOSED_PORT_RETRY_S, LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
@@ -124,8 +125,12 @@ class Node:
             lambda: len(self.tasks),
         )
         shorten_gil_interval()
-        is_alone = components.is_alone
-        if is_alone and components.suspend_if_new is not None:
+        is_alone, new_cluster = components.is_alone, components.new_cluster
+        if is_rehearsal(self._directory.path):
+            # It can have the id of a running cluster, whose members would accept it as a peer.
+            self._ports.close_cluster()
+            new_cluster = None
+        elif is_alone and components.suspend_if_new is not None:
             is_alone = not await components.suspend_if_new(self._is_contacted)
         if components.authentication is not None:
             await components.authentication.start(self.tasks)
@@ -166,7 +171,6 @@ class Node:
             # Started after the cloud tier, which it reads from.
             self.tasks.every("log.oldest", 1, components.disk.oldest_times.refresh)
             self.tasks.start("log.compact-keys", components.disk.compactor.run())
-        new_cluster = components.new_cluster
         if new_cluster is not None and not is_alone:
             joined = await _run_until(self._stop_requested, self._join(new_cluster))
             if joined is None:

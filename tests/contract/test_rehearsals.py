@@ -1,6 +1,7 @@
 """A rehearsal leaves production alone, and a takeover leaves the original's messages readable."""
 
 import json
+import socket
 import time
 from contextlib import closing
 
@@ -84,12 +85,14 @@ def test_only_a_real_restore_calls_webhooks_and_its_ids_are_new(nodes, tmp_path)
         received(1)
         node.kill()
 
-        drill = restore_and_start(nodes.make("drill", **settings), backup, "--rehearse")
+        drill = nodes.make("drill", node, SPRAWL_PROCESSES="2", **settings)
+        restore_and_start(drill, backup, "--rehearse")
+        assert "starting 2 processes" not in drill.log.read_text()
         assert ask(drill, "/v1/subscriptions/hook")["paused"]
         sprawlctl("subscription", "resume", "hook", "-n", drill.url)
         store(drill, "t", "drill")
-        with pytest.raises(StartFailed, match="is a rehearsal"):
-            nodes.start("joiner", drill)
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", drill.bind_port))
 
         paused = restore_and_start(nodes.make("paused", **settings), backup, "--pause-webhooks")
         store(paused, "t", "paused")

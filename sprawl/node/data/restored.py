@@ -20,7 +20,7 @@ def restrict_settings(settings: Settings) -> Settings:
     directory = own if os.path.lexists(own := base / str(settings.bind_port)) else base
     if not is_rehearsal(directory):
         return settings
-    settings = replace(settings, seeds=(), bootstrap_expect=1)
+    settings = replace(settings, seeds=(), bootstrap_expect=1, processes=1)
     if rehearses_bucket(directory):
         return replace(settings, start_fenced=True)
     objects = directory / OBJECTS_NAME
@@ -37,7 +37,7 @@ def restrict_settings(settings: Settings) -> Settings:
 def restriction_warnings(settings: Settings, directory: Path) -> list[str]:
     """Return a warning if the node will not do all of its usual work."""
     if is_rehearsal(directory):
-        return ["this is a rehearsal: it ignores -seeds, calls no webhook and writes to no bucket"]
+        return ["this is a rehearsal: it accepts no peer, calls no webhook and writes to no bucket"]
     return ["webhooks are off until you restart without -startFenced"] * settings.start_fenced
 
 

@@ -50,6 +50,10 @@ class Ports:
         """The health port, or 0 if there is none."""
         return int(self.health[0].getsockname()[1]) if self.health else 0
 
+    def close_cluster(self) -> None:
+        """Close the cluster port, so that peers find no node at this address."""
+        _close(self.cluster)
+
     def close(self) -> None:
         """Close all sockets that are still open."""
         for sockets in (self.http, self.health, self.cluster, *self.kafka.values()):

@@ -25,7 +25,6 @@ from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.errors import LinkBroken, StartError, Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import short_id
@@ -178,12 +177,6 @@ class JoinHandler:
 
     async def _admit(self, request: JoinRequest) -> bytes:
         raft, member = self._raft, request.member
-        if member.node_id != self._node.node_id and is_rehearsal(self._node.directory):
-            raise StartError(
-                "that node is a rehearsal, which has a single node; restore without --rehearse "
-                "to form a cluster",
-                code="cannot_join",
-            )
         if self._peers.is_alive_elsewhere(member):
             raise StartError(_id_in_use_message(member.node_id), code="cannot_join")
         known = raft.state.members.get(self._node.node_id)
