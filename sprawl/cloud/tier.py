@@ -120,7 +120,7 @@ class CloudTier:
             request_upload=self._uploads.early_uploader.request,
             covered_lsn=self._covered_lsn,
             fault=lambda: self.fault()[1],
-            flush_metadata=self.flush_metadata,
+            flush_metadata=connection.flush_cluster_metadata,
         )
         self.throttle: Final = PublishThrottle(log.engine)
 

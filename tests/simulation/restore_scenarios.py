@@ -11,6 +11,8 @@ from sprawl.cloud.store.layout import manifest_key
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes
 from tests.support.api.calls import ask, payloads
+from tests.support.kafka.nodes import kafka_port
+from tests.support.kafka.transactions import Transactor
 from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
 
@@ -143,6 +145,34 @@ def rehearsal_leaves_the_bucket_alone(nodes: SimulatedNodes, folder: Path) -> No
     assert payloads(original, "orders") == ["uploaded", "local"]
 
 
+def rehearsal_at_a_members_address_stays_alone(nodes: SimulatedNodes, folder: Path) -> None:
+    """A rehearsal has the cluster's id, but the members that reach its port do not talk to it."""
+    deployment = Deployment(nodes, 3, folder / "bucket", 0)
+    first, _, stopped = deployment.nodes
+    _publish(deployment, "uploaded")
+    time.sleep(2)
+    _upload(deployment)
+    deployment.stop(stopped, is_graceful=False)
+    for name in ("drill", stopped.name):
+        node = deployment.make_separate_node(f"as-{name}")
+        node.bind_port, node.settings["SPRAWL_NODE_ID"] = stopped.bind_port, name
+        target = "--path", node.directory, "--bindPort", node.bind_port, "--node-id", name
+        bucket = "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"]
+        deployment.sprawlctl("tier", "restore", "--rehearse", *target, *bucket)
+        node.start()
+        time.sleep(20)
+        assert "Link to node" not in node.log.read_text(), "a member has reached the rehearsal"
+        _publish(deployment, "drill", node)
+        assert payloads(node, "orders") == ["uploaded", "drill"]
+        assert [one["node_id"] for one in ask(node, "/v1/cluster")["members"]] == [name]
+        states = {one["node_id"]: one["state"] for one in ask(first, "/v1/cluster")["members"]}
+        assert len(states) == 3 and states[stopped.name] != "alive", states
+        node.kill()
+    deployment.start_stopped()
+    deployment.wait_until_settled()
+    assert payloads(stopped, "orders") == ["uploaded"]
+
+
 def original_survives_a_takeover(nodes: SimulatedNodes, folder: Path) -> None:
     """The original's last messages can be exported, and it can continue under a new prefix."""
     bucket = folder / "bucket"
@@ -269,10 +299,88 @@ def forced_removal_reuses_no_id(nodes: SimulatedNodes, _: Path) -> None:
     assert ask(survivor, "/v1/subscriptions/work")["lost"] == 0
 
 
+def _hide_a_transaction_after_compaction(nodes: SimulatedNodes, folder: Path, count: int) -> None:
+    deployment = Deployment(nodes, count, folder / "bucket", 0)
+    first = deployment.nodes[0]
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1, "cleanup_policy": "compact"})
+    deployment.call("PUT", "/v1/topics/payments", {"partitions": 1})
+    producer = Transactor(map(kafka_port, deployment.nodes), timeout_s=600).started()
+    assert not producer.produce("orders", "old", key=b"k")
+    assert not producer.commit()
+    assert not producer.produce("orders", "new", key=b"k")
+    deployment.call("POST", "/store/tiers", {"topic": "orders", "tier": "cloud"})
+    assert not producer.send("payments", "not uploaded")
+    assert not producer.commit()
+    time.sleep(50)
+    node, report = _restore(deployment, "drill", "tier", "restore", "--rehearse")
+    node.start()
+    assert report["hidden_records"] == 1, report
+    assert payloads(node, "orders") == ["old"], "a key is lost"
+    node.kill()
+    _upload(deployment)
+    until(lambda: payloads(first, "orders") == ["new"], timeout_s=120, interval_s=5)
+
+
+def hidden_transaction_loses_no_key(nodes: SimulatedNodes, folder: Path) -> None:
+    """Compaction keeps a key's value until a restore would keep the transaction that replaced it."""
+    _hide_a_transaction_after_compaction(nodes, folder, 1)
+
+
+def hidden_transaction_loses_no_key_in_a_cluster(nodes: SimulatedNodes, folder: Path) -> None:
+    """The same holds if the partition's leader is not the coordinator."""
+    _hide_a_transaction_after_compaction(nodes, folder, 4)
+
+
+def old_topic_works_across_its_skip(nodes: SimulatedNodes, folder: Path) -> None:
+    """Lag, counts, compaction and a second restore ignore the skip of a three-year-old topic."""
+    deployment = Deployment(nodes, 1, folder / "bucket", 0)
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1, "cleanup_policy": "compact"})
+    deployment.call("PUT", "/v1/subscriptions/work", {"topics": ["orders"], "from": "earliest"})
+    node = deployment.nodes[0]
+
+    def write(*changes: str) -> None:
+        for change in changes:
+            deployment.call("POST", _MESSAGES, content=change, headers={"Sprawl-Key": change[0]})
+
+    def lag() -> int:
+        return int(ask(node, "/v1/consumer-groups/readers")["lag"])
+
+    write("a1", "b1")
+    producer = Transactor([kafka_port(node)]).started()
+    assert not producer.commit_offset("readers", "orders", 1)
+    assert not producer.commit()
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", node.url)
+    source: tuple[object, ...] = (folder / "backup",)
+    for name in ("backup", "tier"):
+        before = lag()
+        node.kill()
+        time.sleep(3 * 365 * 86_400 if name == "backup" else 60)
+        node, report = _restore(deployment, f"from-{name}", name, "restore", *source)
+        source = ("--cluster", report["cluster_id"])
+        node.start()
+        deployment.nodes[:] = [node]
+        time.sleep(10)
+        assert lag() == before, (name, lag(), before)
+        write(f"a-{name}")
+        assert lag() == before + 1, (name, lag(), before)
+        _upload(deployment)
+        deployment.sprawlctl("tier", "compact", "-n", node.url)
+        messages, _ = _read(node)
+        assert [one["payload"] for one in messages] == ["b1", f"a-{name}"], messages
+        assert 1 << 46 < messages[-1]["offset"] < 1 << 53
+        assert ask(node, "/v1/topics/orders")["messages"] == 2
+        assert ask(node, "/v1/subscriptions/work")["backlog"] <= 4
+        time.sleep(40)
+
+
 RESTORE_SCENARIOS: Final = (
+    hidden_transaction_loses_no_key,
+    hidden_transaction_loses_no_key_in_a_cluster,
+    old_topic_works_across_its_skip,
     restores_reuse_no_id,
     restored_cluster_hides_its_skip,
     rehearsal_leaves_the_bucket_alone,
+    rehearsal_at_a_members_address_stays_alone,
     original_survives_a_takeover,
     leaders_upload_at_different_times,
     vanished_upload_is_a_gap,

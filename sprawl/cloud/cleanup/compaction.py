@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from sprawl._native import Engine
+from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
@@ -38,7 +39,9 @@ class SegmentRewriter:
         peers: Callable[[], Peers | None],
         is_writable: Callable[[], bool],
         skipped_partitions: Container[tuple[int, int]],
+        restorable_ends: RestorableEnds,
     ) -> None:
+        self._restorable_ends: Final = restorable_ends
         self._skipped_partitions: Final = skipped_partitions
         self._engine: Final = engine
         self._catalogue: Final = catalogue
@@ -49,10 +52,7 @@ class SegmentRewriter:
         self._recounter: Final = CloudRecounter(engine, catalogue, run)
 
     async def prepare(
-        self,
-        partitions: Sequence[CompactedPartition],
-        *,
-        is_requested: bool,  # noqa: ARG002 - the same offsets qualify either way
+        self, partitions: Sequence[CompactedPartition], *, is_requested: bool
     ) -> list[CompactedPartition]:
         """Limit ``partitions`` to the bucket, so that a restore from it has every key."""
         await self._recount_cloud_totals(partitions)
@@ -60,14 +60,17 @@ class SegmentRewriter:
             return []
         await self._revisions.recover()
         led = set(self._engine.led_slots())
-        return [
+        uploaded = [
             one._replace(end=min(one.end, one.cloud_end))
             for one in partitions
             if one.cloud_end and one.slots[0] in led and one.id not in self._skipped_partitions
         ]
+        # An erasure must finish even while transactions keep the recovery point behind.
+        return uploaded if is_requested else await self._restorable_ends.limit(uploaded)
 
     async def rewrite(self, plan: Plan) -> None:
         """Rewrite the segments with obsolete rows. Corrupt ones are left alone."""
+        await self._restorable_ends.store_point(plan.partitions)
         for key, ranges in (
             await self._run_in_pool(partial(self._ranges_by_segment, plan))
         ).items():

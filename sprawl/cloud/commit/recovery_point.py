@@ -42,7 +42,8 @@ class RecoveryPoint:
         self._notify_planner: Final = notify
         self._wakeup: Final = asyncio.Event()
         self._oldest_local_ns: int | None = None
-        self._point_ns = 0
+        self.point_ns = 0
+        """The last point that the coordinator has announced. It may not be in the bucket yet."""
         self._cluster_target_ns = 0
         self._own_target_ns = 0
         # Windows below this LSN were uploaded to catch up. If they raised the target, the leaders
@@ -63,7 +64,7 @@ class RecoveryPoint:
 
     async def advance(self, point_ns: int, target_ns: int) -> None:
         """Checkpoint the transactions up to ``point_ns``, and schedule uploads up to ``target_ns``."""
-        self._point_ns, self._cluster_target_ns = point_ns, target_ns
+        self.point_ns, self._cluster_target_ns = point_ns, target_ns
         self._wakeup.set()
         writes, windows = self._scanner.writes(), self._log.windows.all
         count = writes.records + writes.offsets
@@ -94,7 +95,7 @@ class RecoveryPoint:
 
     async def _trim_offset_history(self) -> None:
         log = self._log
-        obsolete = obsolete_history_keys(log.store.state, {*log.engine.led_slots()}, self._point_ns)
+        obsolete = obsolete_history_keys(log.store.state, {*log.engine.led_slots()}, self.point_ns)
 
         def next_batch() -> list[bytes]:
             return list(islice(obsolete, _TRIM_BATCH))

@@ -97,6 +97,8 @@ class RestoreSummary:
     skipped_objects: int = 0
     hidden_records: int = 0
     """The records that readers skip, because their transactions may be only partly uploaded."""
+    hidden_in_compacted: tuple[str, ...] = ()
+    """The names of the compacted topics that have hidden records."""
     rewound_offsets: int = 0
     """The group offsets that were set back, because their transactions are lost or hidden."""
     transactions_atomic: bool = False
@@ -171,6 +173,9 @@ def restore_states(
     found.skipped_objects = len(skipped)
     _set_recovery_point(found, totals.metadata)
     restored, ends = _restore_metadata(bucket, states, totals, topics, found, fault)
+    hidden_ids = {topic_id.to_bytes(8, "big") for topic_id, _ in totals.hidden.ranges}
+    compacted = (one for key, one in restored.items() if key in hidden_ids and one.is_compacted)
+    found.hidden_in_compacted = tuple(sorted(one.name.decode() for one in compacted))
     _skip_offsets(store, states, restored, ends, totals, now_ns)
     states.put(
         {

@@ -13,7 +13,7 @@ from sprawl.cloud.stats import FlushProgress
 from sprawl.errors import SprawlError
 from sprawl.features import Feature, describe_requirement
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import COORDINATOR_SLOT, short_id
+from sprawl.model import short_id
 
 _FLUSHES_MAX: Final = 64
 
@@ -54,10 +54,7 @@ class Flushes:
                 reason = await self.poll_local(flush_id)
             if reason:
                 return FlushProgress("running", reason)
-            if peers is None or not peers.is_remote(COORDINATOR_SLOT):
-                await self._flush_metadata()
-            elif self._membership.supports(Feature.METADATA_FLUSH):
-                await peers.flush_metadata()
+            await self._flush_metadata()
         except SprawlError as error:
             return FlushProgress("running", error.detail)
         if can_poll:

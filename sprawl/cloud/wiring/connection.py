@@ -35,6 +35,7 @@ from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import SprawlError
 from sprawl.features import Feature
 from sprawl.limits import CLOUD_PROBE_INTERVAL_S
+from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -74,7 +75,7 @@ class Connection:
         self.receipts = ReceiptUploader(
             log, manifests, self.prefix, self._history_if_owner, self._bucket_level
         )
-        self._recovery_point = RecoveryPoint(
+        self.recovery_point = RecoveryPoint(
             log,
             self.transaction_scanner,
             notify=self.scheduler.notify,
@@ -84,7 +85,7 @@ class Connection:
             log,
             manifests,
             has_metadata=self.membership.has_metadata,
-            recovery_point=self._recovery_point,
+            recovery_point=self.recovery_point,
             window_queries=self.window_queries,
         )
 
@@ -176,7 +177,7 @@ class Connection:
         await asyncio.gather(
             jobs.every("cloud.permits", POLL_INTERVAL_S, self._resolve_permits),
             self.metadata_writer.run(),
-            self._recovery_point.run(),
+            self.recovery_point.run(),
             self.receipts.run(),
             self.fencing.run(),
             jobs.every("cloud.probe", CLOUD_PROBE_INTERVAL_S, self._probe_bucket),
@@ -191,6 +192,14 @@ class Connection:
         is_ready = self.owns_bucket() and self.planner.has_removed_orphans
         # A topic that is not known yet would be treated as purged.
         return self.recorder.epoch if is_ready and self.membership.has_metadata() else None
+
+    async def flush_cluster_metadata(self) -> None:
+        """Have the coordinator bring the metadata object up to date. Raises SprawlError."""
+        peers = self.membership.peers() if self.log.disk.is_replica else None
+        if peers is None or not peers.is_remote(COORDINATOR_SLOT):
+            await self.metadata_writer.flush()
+        elif self.membership.supports(Feature.METADATA_FLUSH):
+            await peers.flush_metadata()
 
     async def _check_uploads(self) -> str:
         """Return why this node should not take over a peer's uploads, or ""."""

@@ -8,6 +8,7 @@ from sprawl.cloud.cleanup.compaction import SegmentRewriter
 from sprawl.cloud.cleanup.janitor import Janitor
 from sprawl.cloud.cleanup.preparation import Preparation
 from sprawl.cloud.cleanup.reclaimer import Reclaimer
+from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.cleanup.usage_meter import UsageMeter
 from sprawl.cloud.merge.committer import MergeCommitter
@@ -39,6 +40,12 @@ class Maintenance:
             peers=membership.peers,
             is_writable=connection.owns_bucket,
             skipped_partitions=preparation.archived_partitions,
+            restorable_ends=RestorableEnds(
+                log,
+                run,
+                point_ns=lambda: connection.recovery_point.point_ns,
+                flush_metadata=connection.flush_cluster_metadata,
+            ),
         )
         self.reclaimer: Final = Reclaimer(
             recorder,

@@ -4,6 +4,7 @@ import dataclasses
 from typing import Final
 
 from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.commit.slot_leaders import SlotLeaders
 from sprawl.cloud.commit.slot_requests import ListSegments
 from sprawl.cloud.plan.permits import Permits
@@ -11,6 +12,7 @@ from sprawl.cloud.plan.planner import Listed, UploadPlanner
 from sprawl.cloud.store.layout import object_name
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.cloud.upload.worker import SegmentBuildHandlers
+from sprawl.node import node
 from sprawl.worker.work import Response
 from tests.simulation.planted_bugs.bug import PlantedBug
 
@@ -68,7 +70,27 @@ def _unknown_objects_deleted() -> None:
     SlotLeaders.require, Janitor._sweep_unreferenced = ask_self, unreferenced
 
 
+def _compacted_past_recovery_point() -> None:
+    """A transaction that a restore would hide replaces the earlier values of its keys."""
+
+    async def unlimited(_self, partitions):
+        return partitions
+
+    RestorableEnds.limit = unlimited
+
+
+def _rehearsal_accepts_peers() -> None:
+    """A rehearsal keeps its cluster port open."""
+    node.is_rehearsal = lambda _: False
+
+
 BUGS: Final = {
+    "rehearsal-accepts-peers": PlantedBug(
+        _rehearsal_accepts_peers, "rehearsal_at_a_members_address_stays_alone", "reached"
+    ),
+    "compacted-past-recovery-point": PlantedBug(
+        _compacted_past_recovery_point, "hidden_transaction_loses_no_key", "a key is lost"
+    ),
     "moved-unverified": PlantedBug(_moved_unverified, "truncated_upload", "copies of the messages"),
     "bucket-left": PlantedBug(_bucket_left, "crash_during_upload", "orphaned objects|2.* copies"),
     "grant-outlives": PlantedBug(

@@ -92,11 +92,11 @@ class Transactor:
         topics = [{"name": topic, "partitions": [partition]}]
         return _code_of(self.ask(ADD_PARTITIONS, 3, {"v3_and_below_topics": topics}, select))
 
-    def produce(self, topic, value, partition=0):
+    def produce(self, topic, value, partition=0, key=None):
         """Send a batch. In version 1, this does not add its partition."""
         sequence = self.sequences[topic, partition]
         builder = DefaultRecordBatchBuilder(2, 0, 1, *self.producer, sequence, 1 << 24)
-        builder.append(0, None, None, value.encode(), [])
+        builder.append(0, None, key, value.encode(), [])
         code = self.ask(
             PRODUCE,
             10 + self.version,

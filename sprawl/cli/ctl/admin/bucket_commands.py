@@ -161,6 +161,12 @@ def show_restored(
             f"warning: hid {found.hidden_records} messages of transactions that may be only partly "
             "uploaded; to restore them, use --keep-partial-transactions"
         )
+    if found.hidden_in_compacted:
+        out.print_stderr(
+            f"warning: hid messages in the compacted topics {', '.join(found.hidden_in_compacted)}; "
+            "if tier compact or a version before 0.6.0 has compacted them since the recovery "
+            "point, the keys of those messages are missing"
+        )
     if not (found.transactions_atomic or keeps_partial_transactions):
         out.print_stderr(
             "warning: transactions, if any, may be partially restored: some objects were skipped "
@@ -177,6 +183,7 @@ def show_restored(
             "message; earlier messages that a leader had not uploaded are missing"
         )
     row = _format_times(asdict(found))
+    del row["hidden_in_compacted"]
     out.record({"directory": path, "recovery_point": row.pop("recovery_point")} | row, output)
 
 
