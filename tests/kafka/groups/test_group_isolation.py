@@ -2,6 +2,7 @@
 
 import re
 import struct
+from datetime import timedelta
 
 import pytest
 
@@ -276,3 +277,51 @@ def test_subscribe_cannot_grow_a_subscription_beyond_the_topic_limit(sprawl):
 def test_the_size_of_metadata_is_checked_as_stored(sprawl):
     body = f'{{"topic":"orders.eu","metadata":[{",".join(["1e15"] * 3_000)}]}}'
     assert sprawl.call("PUT", f"/consumer-groups/{unique('g')}", content=body).status_code == 400
+
+
+@pytest.fixture
+def strict(tmp_path):
+    principals = (*PRINCIPALS[:3], Principal("granted", read=ORDERS, subscriptions=("*",)))
+    tokens = {one.name: create_token(tmp_path / "auth", one) for one in principals}
+    with deploy(tmp_path, 1, authFile=tmp_path / "auth", strictAccess="true") as made, made.clients:
+        made.tokens = tokens
+        made.http.headers.update(bearer(made, "root"))
+        create(made, "orders.eu")
+        yield made
+
+
+@pytest.mark.long
+def test_with_strict_access_only_the_owner_or_a_grant_may_use_a_group(strict):
+    name = unique("g")
+    owner, reader, granted = (
+        connect(strict, user, name, **consumer("orders.eu")) for user in ("app", "wide", "granted")
+    )
+
+    def reset(user):
+        path, body = (
+            f"/v1/consumer-groups/{name}/offsets:reset",
+            {"topic": "orders.eu", "to": "latest"},
+        )
+        return strict.http.post(
+            strict.nodes[0].url + path, json=body, headers=bearer(strict, user)
+        ).status_code
+
+    def assert_reader_is_denied():
+        assert reader.ask(api.JOIN).error_code == DENIED
+        timeout = timedelta(seconds=60)
+        joined = reader.join_consumer("orders.eu", member_id="m", rebalance_timeout=timeout)
+        assert joined.error_code == DENIED
+        assert commit(reader, "orders.eu") == DENIED
+        assert reader.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code == DENIED
+        assert reset("wide") == 403
+
+    member = join(owner, bytes(10))
+    assert not commit(owner, "orders.eu")
+    assert_reader_is_denied()
+    assert not owner.ask(api.LEAVE, members=[member]).error_code
+    assert_reader_is_denied()
+    assert reset("app") == reset("granted") == 200
+    assert not commit(granted, "orders.eu")
+
+    assert not owner.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code
+    join(reader, bytes(10))
