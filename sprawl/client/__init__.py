@@ -13,7 +13,7 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Public API | ``client``, ``message``, ``bounds``, ``durations`` |
 | Requests | ``caller``, ``retry``, ``problem``, ``node_warnings``, ``outage_log``, ``_health`` |
 | Connections | ``pool``, ``http``, ``address``, ``urls`` |
-| Credentials | ``credentials``, ``token_source``, ``tls_errors`` |
+| Credentials | ``credentials``, ``token_source``, ``tls_errors``, ``tickets`` |
 | Single publishes | ``publisher``, ``publish``, ``publish_encoder`` |
 | Transactions and replies | ``transaction``, ``replies`` |
 | Batched publishes | ``producer``, ``batch``, ``dispatcher``, ``partition_sender`` |
@@ -25,9 +25,9 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Silently dropped connections | ``_stale_connection`` |
 | Workers | ``worker``, ``worker_setup``, ``worker_puller``, ``_worker_name``, ``stop_signals`` |
 | A worker's buffers | ``_worker_source``, ``_prefetch`` |
-| Handlers | ``job_runner``, ``handler_threads`` |
+| Handlers | ``job_runner``, ``handler_threads``, ``final_failure`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
-| Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs`` |
+| Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |
 | Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |

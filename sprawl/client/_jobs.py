@@ -1,12 +1,11 @@
 """The results of listing a subscription's messages and workers, and of promoting a message."""
 
-import msgspec
-
+from sprawl.client._record import JsonRecord
 from sprawl.client.caller import Caller
 from sprawl.client.urls import path_segment
 
 
-class MessageSummary(msgspec.Struct, frozen=True):
+class MessageSummary(JsonRecord, frozen=True):
     """An unsettled message of a subscription, without its payload.
 
     Attributes:
@@ -38,14 +37,14 @@ class MessageSummary(msgspec.Struct, frozen=True):
     payload_bytes: int | None = None
 
 
-class MessagePage(msgspec.Struct, frozen=True):
+class MessagePage(JsonRecord, frozen=True):
     """One page of a listing. An empty page can still have a token."""
 
     messages: list[MessageSummary]
     next_page_token: str | None = None
 
 
-class StateCounts(msgspec.Struct, frozen=True):
+class StateCounts(JsonRecord, frozen=True):
     """Unsettled messages by state.
 
     Attributes:
@@ -62,7 +61,7 @@ class StateCounts(msgspec.Struct, frozen=True):
     exact: bool
 
 
-class Diagnosis(msgspec.Struct, frozen=True):
+class Diagnosis(JsonRecord, frozen=True):
     """Why a subscription makes no progress or loses messages, and what to do about it."""
 
     code: str
@@ -71,7 +70,7 @@ class Diagnosis(msgspec.Struct, frozen=True):
     action: str
 
 
-class WorkerLease(msgspec.Struct, frozen=True):
+class WorkerLease(JsonRecord, frozen=True):
     """A message that a worker holds."""
 
     id: str
@@ -80,7 +79,7 @@ class WorkerLease(msgspec.Struct, frozen=True):
     leased_at: str | None = None
 
 
-class WorkerSummary(msgspec.Struct, frozen=True):
+class WorkerSummary(JsonRecord, frozen=True):
     """A consumer of a subscription.
 
     Attributes:
@@ -98,21 +97,21 @@ class WorkerSummary(msgspec.Struct, frozen=True):
     messages: list[WorkerLease]
 
 
-class WorkerList(msgspec.Struct, frozen=True):
+class WorkerList(JsonRecord, frozen=True):
     """A subscription's workers. ``complete`` is false if a partition leader did not respond."""
 
     workers: list[WorkerSummary]
     complete: bool
 
 
-class SubscriptionPromotion(msgspec.Struct, frozen=True):
+class SubscriptionPromotion(JsonRecord, frozen=True):
     """The result in one subscription: ``promoted``, or the state that left nothing to do."""
 
     name: str
     result: str
 
 
-class Promotion(msgspec.Struct, frozen=True):
+class Promotion(JsonRecord, frozen=True):
     """The result of promoting a message. It is true if any subscription has ended a delay."""
 
     id: str

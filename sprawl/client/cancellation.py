@@ -1,14 +1,13 @@
 """The result of ``Client.cancel``."""
 
-import msgspec
-
+from sprawl.client._record import JsonRecord
 from sprawl.client.admin_requests import with_dry_run
 from sprawl.client.caller import Caller
 from sprawl.client.effects import Result
 from sprawl.client.urls import path_segment
 
 
-class SubscriptionCancellation(msgspec.Struct, frozen=True):
+class SubscriptionCancellation(JsonRecord, frozen=True):
     """The result in one subscription: ``cancelled``, or too late as ``leased`` or ``settled``."""
 
     name: str

@@ -29,6 +29,7 @@ from sprawl.client.dead_letters import DeadLetters
 from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.explain import Explanation, explain_message
+from sprawl.client.final_failure import FailureHook, FinalFailures
 from sprawl.client.job_runner import JobRunner
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.outage_log import retry_during_outage
@@ -45,6 +46,7 @@ from sprawl.client.retry import DEFAULT_TRIES_MAX, Retry
 from sprawl.client.schedules import Schedules
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
+from sprawl.client.tickets import Ticket, issue_ticket
 from sprawl.client.token_source import Token
 from sprawl.client.topics import Topics
 from sprawl.client.tracing import Tracing
@@ -509,6 +511,8 @@ class Client:
         update: bool = False,
         worker_name: str | None = None,
         outage_timeout_s: Seconds | None = None,
+        on_final_failure: FailureHook | None = None,
+        keep_traceback: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> Worker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -531,6 +535,9 @@ class Client:
                 Otherwise the worker logs the difference and uses the stored settings.
             worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
             outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
+            on_final_failure: Called with the message and the exception when an attempt makes the
+                message a dead letter. A coroutine function, or a plain one, which runs in a thread.
+            keep_traceback: Append the innermost frames of that exception to the dead letter's reason.
             **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.
 
         Returns:
@@ -554,6 +561,11 @@ class Client:
             options=options,
             update=update,
             runner=JobRunner(self._replies, self._tracing, to_seconds(timeout_s)),
+            final_failures=FinalFailures(
+                self.subscriptions(), on_final_failure, keeps_traceback=keep_traceback
+            )
+            if on_final_failure is not None or keep_traceback
+            else None,
         )
 
     def dead_letters(self, subscription: str) -> DeadLetters:
@@ -624,6 +636,25 @@ class Client:
             Expired: The message is no longer stored.
         """
         return await promote_message(self._caller, message_id, subscription, topic)
+
+    async def create_ticket(
+        self, topics: Sequence[str], *, subscription: str | None = None, ttl_s: WholeSeconds = 60
+    ) -> Ticket:
+        """Issue a ticket with which a browser can read topics without this client's credential.
+
+        Args:
+            topics: Topics or patterns that the ticket may read.
+            subscription: Also allow streaming this subscription. ``topics`` must cover its topics.
+            ttl_s: Time for which the ticket can open streams, at most 3,600 seconds.
+
+        Returns:
+            The ticket and its expiry.
+
+        Raises:
+            NotAllowed: This client may not read the topics.
+            NotAvailable: Authentication is off, so no ticket is needed.
+        """
+        return await issue_ticket(self._caller, topics, subscription, ttl_s)
 
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""

@@ -92,7 +92,9 @@ def headers_of(
 
 def _check_type(name: str, value: object, expected: type) -> None:
     if not isinstance(value, expected):
-        raise TypeError(f"{name} must be {expected.__name__}, not {type(value).__name__}")
+        is_number = expected is str and isinstance(value, int | float)
+        hint = "; convert it with str()" if is_number else ""
+        raise TypeError(f"{name} must be {expected.__name__}, not {type(value).__name__}{hint}")
 
 
 def _encode_idempotency_key(text: TextLike) -> bytes:

@@ -10,6 +10,7 @@ from sprawl.client._values import TextLike
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.errors import InvalidRequest
 from sprawl.limits import DELAY_S_MAX
+from sprawl.text import bare_time
 
 # The delay header has an empty name, which no user header can have.
 DELAY_HEADER: Final = ""
@@ -59,7 +60,7 @@ def _delay_header(delay_s: object) -> dict[str, str]:
 def _time_text(at: object) -> str:
     if isinstance(at, str):
         # The node validates text, so that it accepts the same forms from every client.
-        return at.strip()
+        return bare_time(at.strip())
     if not isinstance(at, datetime):
         raise TypeError(f"at must be a datetime or RFC 3339 text, not {type(at).__name__}")
     if at.utcoffset() is None:

@@ -2,8 +2,10 @@
 
 import msgspec
 
+from sprawl.client._record import JsonRecord
 
-class Effect(msgspec.Struct, frozen=True):
+
+class Effect(JsonRecord, frozen=True):
     """One consequence of a request.
 
     Attributes:
@@ -21,7 +23,7 @@ class Effect(msgspec.Struct, frozen=True):
     messages: int | None = None
 
 
-class Result(msgspec.Struct, frozen=True, kw_only=True):
+class Result(JsonRecord, frozen=True, kw_only=True):
     """The fields that the results of administrative requests share.
 
     Attributes:
@@ -30,4 +32,4 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     dry_run: bool = False
-    effects: list[Effect] = []
+    effects: list[Effect] = msgspec.field(default_factory=list)

@@ -1,13 +1,12 @@
 """The result of ``Client.explain``."""
 
-import msgspec
-
+from sprawl.client._record import JsonRecord
 from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
 from sprawl.client.urls import path_segment
 
 
-class DeliveryExplanation(msgspec.Struct, frozen=True):
+class DeliveryExplanation(JsonRecord, frozen=True):
     """The state of a message in one subscription.
 
     Attributes:
@@ -31,7 +30,7 @@ class DeliveryExplanation(msgspec.Struct, frozen=True):
     redriven: bool = False
 
 
-class Explanation(msgspec.Struct, frozen=True):
+class Explanation(JsonRecord, frozen=True):
     """Where a message is stored, and its state in the subscriptions of its topic.
 
     Attributes:

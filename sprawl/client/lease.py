@@ -30,6 +30,7 @@ class Lease:
         is_overdue: A worker has cancelled the handler at its timeout.
         is_in_thread: A plain handler has not returned yet.
         seeks: The subscription's ``SeekCounter`` at delivery.
+        failure_reason: Set after a term, or a nack that counts the attempt.
         term_reason: Set if the message was dead-lettered.
         result: That of a worker's last ack, nack or term.
     """
@@ -38,6 +39,7 @@ class Lease:
         "__weakref__",
         "_acks",
         "ack_id",
+        "failure_reason",
         "is_confidential",
         "is_in_thread",
         "is_interrupted",
@@ -72,6 +74,7 @@ class Lease:
         self.is_interrupted = False
         self.is_nacked = False
         self.is_overdue = False
+        self.failure_reason: str | None = None
         self.term_reason: str | None = None
         self.result: asyncio.Future[Effect] | None = None
         self.seeks = 0
@@ -113,8 +116,10 @@ class Lease:
         if self._acks.is_for_worker:
             self.result = result
         self.is_settled, self.is_nacked = True, verb == "nack"
-        if verb == "term":
-            self.term_reason = str(members.get("reason", ""))
+        if verb != "ack" and "untried" not in members:
+            self.failure_reason = str(members.get("reason", ""))
+            if verb == "term":
+                self.term_reason = self.failure_reason
         if "delay_s" in members:
             result.add_done_callback(self._reopen_if_rejected)
         return result
@@ -123,6 +128,7 @@ class Lease:
         """Let the application settle the message again after a nack with an invalid delay."""
         if rejection_of(result) is not None:
             self.is_settled = self.is_nacked = False
+            self.failure_reason = None
 
     def extend(self, lease_s: float) -> "asyncio.Future[Effect]":
         """Extend the lease to ``lease_s`` from now. The result is False if it has expired."""

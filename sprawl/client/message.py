@@ -5,12 +5,13 @@ Timestamps are integer milliseconds since the Unix epoch.
 
 import base64
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
 import msgspec
 
+from sprawl.client._record import JsonRecord
 from sprawl.client._values import TextLike
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.timestamps import milliseconds as milliseconds  # noqa: PLC0414 - re-exported
@@ -20,7 +21,7 @@ ENVELOPE_MAGIC: Final = b"\xffSPRAWLE"
 """The start of every end-to-end encrypted payload. No UTF-8 text starts with it."""
 
 
-class Receipt(msgspec.Struct, frozen=True, gc=False):
+class Receipt(JsonRecord, frozen=True, gc=False):
     """The acknowledgement of one published message.
 
     Attributes:
@@ -45,31 +46,6 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     replicas_count: int = 1
     fsynced_count: int = 0
     is_duplicate: bool = False
-
-    def __iter__(self) -> Iterator[tuple[str, object]]:
-        """Yield the fields, so that ``dict(receipt)`` and FastAPI's encoder accept a receipt."""
-        return iter(msgspec.structs.asdict(self).items())
-
-    @classmethod
-    def __get_pydantic_core_schema__(cls, _source: object, handler: Any) -> Any:
-        """Describe a receipt to Pydantic, for use as a FastAPI response or a model's field."""
-        from pydantic_core import core_schema
-
-        fields = core_schema.typed_dict_schema(
-            {
-                field.name: core_schema.typed_dict_field(
-                    handler.generate_schema(field.type), required=field.required
-                )
-                for field in msgspec.structs.fields(cls)
-            }
-        )
-        return core_schema.no_info_wrap_validator_function(
-            lambda value, validate: value if isinstance(value, cls) else cls(**validate(value)),
-            fields,
-            serialization=core_schema.plain_serializer_function_ser_schema(
-                dict, return_schema=fields
-            ),
-        )
 
 
 class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -192,7 +168,7 @@ class Wire(msgspec.Struct, frozen=True):
     idempotency_key: str | None = None
 
 
-class Gap(msgspec.Struct, frozen=True, rename={"from_": "from"}):
+class Gap(JsonRecord, frozen=True, rename={"from_": "from"}):
     """Lost offsets in the range ``[from_, to)``. ``reason`` is ``damaged`` or ``lost_tail``."""
 
     partition: int

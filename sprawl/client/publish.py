@@ -92,15 +92,20 @@ def fits_headers(message: Outgoing) -> bool:
     if isinstance(message.headers, RepeatedHeaders):
         return False
     values = [
-        to_bytes(value, "header value")
-        for value in (
-            message.key,
-            message.idempotency_key,
-            message.content_type,
-            *(message.headers or {}).values(),
+        to_bytes(value, name)
+        for name, value in (
+            ("key", message.key),
+            ("idempotency_key", message.idempotency_key),
+            ("content_type", message.content_type),
         )
         if value is not None
     ]
+    if message.headers:
+        values += [
+            to_bytes(value, "header value")
+            for value in message.headers.values()
+            if value is not None
+        ]
     return (
         not (message.content_type or "").lower().startswith(_BATCH_CONTENT_TYPES)
         and all(map(_HEADER_VALUE_REGEX.fullmatch, values))

@@ -34,6 +34,7 @@ from sprawl.client.pure.compression import MissingCodec
 from sprawl.client.topics import Topics
 from sprawl.client.urls import key_filter
 from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFound, SprawlError
+from sprawl.text import canonical_position
 
 OnGap = Literal["raise", "skip"]
 
@@ -92,7 +93,7 @@ class Reader:
         self._is_pattern = "*" in topic or ">" in topic
         self._request_target = f"/v1/topics/{quote(topic, safe='')}/messages?"
         self._partition = partition
-        self._from = from_
+        self._from = canonical_position(from_)
         self._is_following = follow
         self._remaining_count = limit
         self._on_gap = on_gap

@@ -7,6 +7,7 @@ from typing import Any, Literal, TypedDict, Unpack
 
 import msgspec
 
+from sprawl.client._record import JsonRecord
 from sprawl.client.admin_requests import delete_resource, list_pages
 from sprawl.client.caller import Caller
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
@@ -40,7 +41,7 @@ class ScheduleOptions(TypedDict, total=False):
     headers: Mapping[str, str]
 
 
-class ScheduleSummary(msgspec.Struct, frozen=True):
+class ScheduleSummary(JsonRecord, frozen=True):
     """A schedule's times and progress.
 
     Attributes:
@@ -71,7 +72,7 @@ class ScheduleDetails(ScheduleSummary, frozen=True):
     json: Any = None
     base64: str | None = None
     key: str | None = None
-    headers: dict[str, str] = {}
+    headers: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class _Page(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from typing import Any, Final, Literal, TypedDict, Unpack
 import msgspec
 
 from sprawl.client._jobs import Diagnosis, MessagePage, MessageSummary, StateCounts, WorkerList
+from sprawl.client._record import JsonRecord
 from sprawl.client._values import plain_text
 from sprawl.client.admin_requests import decode_result, delete_resource, list_pages, with_dry_run
 from sprawl.client.caller import Caller
@@ -68,7 +69,7 @@ class SubscriptionOptions(TypedDict, total=False):
     max_in_flight_per_key: int
 
 
-class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
+class SubscriptionConfig(JsonRecord, frozen=True, rename={"from_": "from"}):
     """A subscription's effective settings. See ``SubscriptionOptions``."""
 
     topics: list[str]
@@ -81,7 +82,7 @@ class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     dead_letter: str
     order: str
     idle_expiry_s: float = 0
-    filter: dict[str, dict[str, str]] = {}
+    filter: dict[str, dict[str, str]] = msgspec.field(default_factory=dict)
     push: dict[str, object] | None = None
     on_full: str = "block"
     hold_retention: bool = False
@@ -90,7 +91,7 @@ class SubscriptionConfig(msgspec.Struct, frozen=True, rename={"from_": "from"}):
     max_in_flight_per_key: int = 0
 
 
-class SubscriptionPartition(msgspec.Struct, frozen=True):
+class SubscriptionPartition(JsonRecord, frozen=True):
     """A subscription's progress in one partition. All offsets below ``cursor`` are settled."""
 
     topic_id: str

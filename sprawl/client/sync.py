@@ -19,6 +19,7 @@ from sprawl.client.client import Client as AsyncClient
 from sprawl.client.credentials import DEFAULT_URL, FilePath, options_from_env
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.encryption import Encryption
+from sprawl.client.final_failure import FailureHook
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
@@ -371,6 +372,8 @@ class Client:
         update: bool = False,
         worker_name: str | None = None,
         outage_timeout_s: Seconds | None = None,
+        on_final_failure: FailureHook | None = None,
+        keep_traceback: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -388,6 +391,8 @@ class Client:
             update=update,
             worker_name=worker_name,
             outage_timeout_s=outage_timeout_s,
+            on_final_failure=on_final_failure,
+            keep_traceback=keep_traceback,
             **options,
         )
         return BlockingWorker(worker)
@@ -427,6 +432,7 @@ class Client:
     explain = blocking(AsyncClient.explain)
     cancel = blocking(AsyncClient.cancel)
     promote = blocking(AsyncClient.promote)
+    create_ticket = blocking(AsyncClient.create_ticket)
     get = blocking(AsyncClient.get)
     delete = blocking(AsyncClient.delete)
     post = blocking(AsyncClient.post)

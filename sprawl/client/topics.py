@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from sprawl.client._record import JsonRecord
 from sprawl.client._values import encode_query
 from sprawl.client.admin_requests import decode_result, delete_resource, list_pages, with_dry_run
 from sprawl.client.caller import Caller
@@ -18,7 +19,7 @@ from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json
 
 
-class PartitionDetails(msgspec.Struct, frozen=True):
+class PartitionDetails(JsonRecord, frozen=True):
     """A partition's leader, replicas and offset range, ``[low_offset, high_offset)``.
 
     ``leader`` is None during an election or a leadership transfer.
@@ -28,8 +29,8 @@ class PartitionDetails(msgspec.Struct, frozen=True):
     leader: str | None
     low_offset: int
     high_offset: int
-    replicas: list[str] = []
-    isr: list[str] = []
+    replicas: list[str] = msgspec.field(default_factory=list)
+    isr: list[str] = msgspec.field(default_factory=list)
     epoch: int = 0
 
 
@@ -50,7 +51,7 @@ class TopicDetails(Result, frozen=True):
     warnings: list[str] = []  # noqa: RUF012 - msgspec copies it
 
 
-class TopicSummary(msgspec.Struct, frozen=True):
+class TopicSummary(JsonRecord, frozen=True):
     """An entry in the topic list. ``deleted`` is the deletion time of a deleted topic."""
 
     name: str

@@ -28,7 +28,10 @@ def to_bytes(data: object, name: str = "data") -> bytes:
         if isinstance(text := plain_text(data), str):
             return text.encode()
         hint = "; pass json= to send a value as JSON" if name == "data" else ""
-        raise TypeError(f"{name} must be bytes or str, not {type(data).__name__}{hint}")
+        if not hint and isinstance(data, int | float):
+            hint = "; convert it with str()"
+        expected = "str" if name in ("idempotency_key", "content_type") else "bytes or str"
+        raise TypeError(f"{name} must be {expected}, not {type(data).__name__}{hint}")
     return view.tobytes()
 
 

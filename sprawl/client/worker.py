@@ -17,6 +17,7 @@ from sprawl.client._logging import get_logger
 from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client._threads import is_gevent_patched
 from sprawl.client._worker_source import Source, release
+from sprawl.client.final_failure import FinalFailures, JobRejected, with_traceback
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import Lease, LeasedMessage
 from sprawl.client.replies import reply_id_of
@@ -62,6 +63,7 @@ class Worker:
         update: bool = False,
         runner: JobRunner | None = None,
         max_prefetch: int = bounds.WORKER_PREFETCH_MAX,
+        final_failures: FinalFailures | None = None,
     ) -> None:
         if not callable(handler):
             raise TypeError(f"handler must be callable, not {type(handler).__name__}")
@@ -87,6 +89,7 @@ class Worker:
         self._subscriptions = subscriptions
         self._admin = admin
         self._runner = runner
+        self._final_failures = final_failures
         self._handler = handler
         self._update = update
         self._options = options
@@ -136,6 +139,10 @@ class Worker:
                 sources: list[Source] = []
                 for subscription, config in zip(self._subscriptions, configs, strict=True):
                     _check_ack_mode(config.ack)
+                    if self._final_failures is not None:
+                        self._final_failures.set_max_attempts(
+                            subscription.name, config.max_attempts
+                        )
                     stack.push_async_exit(subscription.open_with(config, for_worker=True))
                     window = PrefetchWindow(config, self._concurrency, self._max_prefetch)
                     sources.append(Source(subscription, len(sources), window))
@@ -261,7 +268,7 @@ class Worker:
     async def _process(self, handler: AsyncHandler, source: Source, message: LeasedMessage) -> None:
         name, lease, runner = source.subscription.name, message.lease, self._runner
         reply_id = None if runner is None else reply_id_of(message)
-        failure = reply = None
+        failure = reply = raised = None
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         try:
             if runner is None:
@@ -282,13 +289,39 @@ class Worker:
                 "Worker %s: message %s failed on attempt %d", name, message.id, message.attempt
             )
             failure = lease.reason_for(error)
+            # The exception refers to this frame, so keep it only if it is needed.
+            raised = None if self._final_failures is None else error
             if runner is not None and reply_id is not None and not lease.is_nacked:
                 reply = runner.encode_failure(message, error)
         if lease.is_overdue:
             self._check_stuck_threads()
         if runner is not None and reply_id is not None and reply is not None:
             await runner.reply(message, reply_id, reply)
+        if self._final_failures is not None:
+            failure = await self._report_if_final(name, message, raised) or failure
         await self._settle(source, message, failure, is_request=reply_id is not None)
+
+    async def _report_if_final(
+        self, name: str, message: LeasedMessage, error: BaseException | None
+    ) -> str | None:
+        """Call the hook if this attempt dead-letters the message. Return a reason with a traceback."""
+        failures, lease = self._final_failures, message.lease
+        assert failures is not None
+        if lease.is_settled:
+            if lease.failure_reason is None:
+                return None
+            is_terminated = lease.term_reason is not None
+            error = JobRejected(lease.failure_reason) if error is None else error
+        elif error is None:
+            return None
+        else:
+            is_terminated = self._runner is not None and reply_id_of(message) is not None
+        if not (is_terminated or await failures.is_last_attempt(name, message)):
+            return None
+        await failures.call_hook(name, message, error)
+        if lease.is_settled or lease.is_confidential or not failures.keeps_traceback:
+            return None
+        return with_traceback(lease.reason_for(error), error)
 
     async def _settle(
         self, source: Source, message: LeasedMessage, failure: str | None, *, is_request: bool

@@ -16,6 +16,7 @@ from sprawl.client.subscriptions import (
     normalize_options,
 )
 from sprawl.errors import Conflict, NotFound
+from sprawl.text import canonical_position
 
 _log: Final = get_logger("sprawl.client.worker")
 
@@ -113,6 +114,8 @@ def _find_differences(
         "headers": config.filter.get("headers", {}),
     }
     wanted = normalize_options(options)
+    if isinstance(start := wanted.get("from_"), str):
+        wanted["from_"] = canonical_position(start)
     if topics is not None:
         wanted["topics"] = sorted(set(topics))
     return {

@@ -13,7 +13,8 @@ _NODES: Final = pytest.StashKey[list[Node]]()
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker."""
     config.addinivalue_line(
-        "markers", "sprawl(nodes=3, **flags): configure sprawl_node and sprawl_cluster"
+        "markers",
+        "sprawl(nodes=3, secure=False, **flags): configure sprawl_node and sprawl_cluster",
     )
 
 

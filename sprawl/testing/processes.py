@@ -7,7 +7,7 @@ import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from sprawl.testing.ports import HOST, reserve_port
 
@@ -20,15 +20,19 @@ class Node:
 
     Args:
         directory: Directory for its data and log.
+        secure: Require authentication, and create an admin. The node still serves plain HTTP.
         **settings: Command-line flags without the dash, such as ``autoCreateTopics=False``.
 
     Attributes:
         url: Base URL of the HTTP API. It stays the same across restarts.
         cluster_address: The ``host:port`` that other nodes use as a seed.
         settings: The flags for the next start.
+        token: The admin's token, or None unless the node is ``secure``.
     """
 
-    def __init__(self, directory: str | Path, **settings: object) -> None:
+    def __init__(self, directory: str | Path, *, secure: bool = False, **settings: object) -> None:
+        if secure and "authFile" in settings:
+            raise ValueError("secure=True writes its own auth file, so it takes no authFile")
         self._directory = Path(directory).resolve()
         self._directory.mkdir(parents=True, exist_ok=True)
         self._log_path = self._directory / "node.log"
@@ -47,6 +51,10 @@ class Node:
         }
         self.url: Final = f"http://{HOST}:{self.settings['httpPort']}"
         self.cluster_address: Final = f"{HOST}:{self.settings['bindPort']}"
+        self.token: str | None = None
+        if secure:
+            self.token, flags = _create_admin(self._directory)
+            self.settings |= flags
 
     def __enter__(self) -> Self:
         with ExitStack() as on_failure:
@@ -99,6 +107,22 @@ class Node:
         problem = f"is not ready after {_TIMEOUT_S} s" if self.is_running else "has exited"
         raise RuntimeError(f"Sprawl node {self.url} {problem}:\n{self.log}")
 
+    def create_user(self, name: str, **rights: object) -> str:
+        """Create a user on a ``secure`` node, and return its token.
+
+        Args:
+            name: The user's name.
+            **rights: Fields of ``POST /v1/users``, such as ``publish=["orders.>"]``.
+        """
+        if self.token is None:
+            raise RuntimeError("create_user needs a node that was created with secure=True")
+        from sprawl.client.sync import Client
+
+        with Client(self.url, token=self.token) as client:
+            user = client.post("/v1/users", {"name": name, **rights})
+        assert isinstance(user, dict)
+        return str(user["token"])
+
     def stop(self) -> None:
         """Shut the node down gracefully."""
         if self._process is not None:
@@ -132,20 +156,31 @@ class Cluster:
     Args:
         directory: Parent of the nodes' directories.
         nodes: Number of nodes.
+        secure: Require authentication, as in ``Node``.
         **settings: Flags for every node, as in ``Node``.
 
     Attributes:
         nodes: The nodes.
         urls: Their URLs, to be passed to ``Client``.
+        token: The admin's token, or None unless the cluster is ``secure``.
     """
 
-    def __init__(self, directory: str | Path, nodes: int = 3, **settings: object) -> None:
+    def __init__(
+        self, directory: str | Path, nodes: int = 3, *, secure: bool = False, **settings: Any
+    ) -> None:
         if nodes < 1:
             raise ValueError(f"nodes must be at least 1, not {nodes}")
+        if secure and "authFile" in settings:
+            raise ValueError("secure=True writes its own auth file, so it takes no authFile")
+        self.token: str | None = None
+        if secure:
+            self.token, flags = _create_admin(Path(directory).resolve())
+            settings |= flags
         self.nodes: Final = [Node(Path(directory, f"node{n}"), **settings) for n in range(nodes)]
         self.urls: Final = [node.url for node in self.nodes]
         for node in self.nodes:
             node.settings["seeds"] = [seed.cluster_address for seed in self.nodes]
+            node.token = self.token
 
     def __enter__(self) -> Self:
         try:
@@ -165,10 +200,30 @@ class Cluster:
         for node in self.nodes:
             node.wait_until_ready()
 
+    def create_user(self, name: str, **rights: object) -> str:
+        """Create a user and return its token. See ``Node.create_user``."""
+        running = (node for node in self.nodes if node.is_running)
+        return next(running, self.nodes[0]).create_user(name, **rights)
+
     def close(self) -> None:
         """Kill the nodes and release their ports."""
         for node in self.nodes:
             node.close()
+
+
+def _create_admin(directory: Path) -> tuple[str, dict[str, object]]:
+    """Write an auth file and a cluster secret. Return the admin's token and the files' flags."""
+    from sprawl.security.rules import generate_token, hash_token
+
+    directory.mkdir(parents=True, exist_ok=True)
+    token, auth_file, secret_file = generate_token(), directory / "auth.conf", directory / "secret"
+    for path, text in (
+        (auth_file, f"token admin admin sha256={hash_token(token)}"),
+        (secret_file, generate_token()),
+    ):
+        path.touch(0o600)
+        path.write_text(f"{text}\n", encoding="ascii")
+    return token, {"authFile": auth_file, "clusterSecretFile": secret_file}
 
 
 def _flag(name: str, value: object) -> str:

@@ -36,7 +36,7 @@ def test_manual_pytest_example_passes(shell):
     (shell.directory / "test_app.py").write_text(PYTEST_EXAMPLE)
     command = f"{PYTHON} -m pytest -p sprawl.testing.plugin --basetemp=tmp test_app.py"
     result = shell.run(command, 240, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1", PYTEST_ADDOPTS="")
-    assert result.status == 0 and "2 passed" in result.stdout, result
+    assert result.status == 0 and "3 passed" in result.stdout, result
 
 
 @pytest.mark.long

@@ -83,6 +83,8 @@ export class Consumer {
   readonly #extender: ReturnType<typeof setInterval>;
   readonly #closed = new AbortController();
   #configLoadedMs = performance.now();
+  #configReload?: Promise<void>;
+  #maxAttempts?: number;
   #extensionsCount = 0;
   #hasPrefetched = false;
   #pullsCount = 0;
@@ -95,6 +97,7 @@ export class Consumer {
   ) {
     this.#context = context;
     this.window = new PrefetchWindow(config, context.concurrency, context.maxPrefetch);
+    this.#maxAttempts = config.max_attempts;
     this.#path = subscriptionPath(name);
     this.#headers = { "Worker-Name": context.workerName };
     const extend = () => this.#extensionsCount || void this.extendLeases();
@@ -121,7 +124,7 @@ export class Consumer {
     const { lease_s, max_rate, topics } = this.config;
     const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
     const beganMs = performance.now();
-    if (isPrefetch && beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) void this.#reloadConfig();
+    if (isPrefetch && beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) this.#configReload = this.#reloadConfig();
     const page = await this.#post<Page>("pull", body, this.#finished.splice(0, REQUEST_MESSAGES_MAX));
     const topic = page.topic ?? topics[0] ?? "";
     const { encryption } = this.#context.caller;
@@ -191,6 +194,13 @@ export class Consumer {
     if (!lost.size) return;
     for (const lease of lost) this.#leases.delete(lease.wire.id);
     this.buffer.push(...this.buffer.splice(0).filter((lease) => !lost.has(lease)));
+  }
+
+  /** Compares the attempt with `max_attempts`, which is reloaded because it can be edited. */
+  async isLastAttempt({ attempt }: { attempt: number }): Promise<boolean> {
+    if (performance.now() - this.#configLoadedMs > CONFIG_REFRESH_MS) this.#configReload = this.#reloadConfig();
+    await this.#configReload;
+    return attempt >= (this.#maxAttempts || Infinity);
   }
 
   /** Settles a message whose handler has ended. */
@@ -291,6 +301,7 @@ export class Consumer {
     try {
       const { config } = await this.#context.caller.call<{ config: SubscriptionConfig }>("GET", this.#path, options);
       this.window.applyConfig(config);
+      this.#maxAttempts = config.max_attempts;
     } catch {
       // Pulls report an outage or a deleted subscription.
     }

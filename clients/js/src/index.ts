@@ -5,6 +5,7 @@ export type { Cancellation, ClientOptions, Effect, Promotion } from "./client.js
 export { SprawlError } from "./errors.js";
 export type { Problem } from "./errors.js";
 export type { Job } from "./job.js";
+export type { FailureHook } from "./final-failure.js";
 export type { JobInfo, JobState, WorkerInfo, WorkerList } from "./listings.js";
 export type { Message } from "./message.js";
 export type { Producer, ProducerOptions } from "./producer.js";

@@ -1,5 +1,7 @@
 import type { Caller } from "./caller.js";
 import { describeError, SprawlError } from "./errors.js";
+import { callFailureHook, rejectionError, withTraceback } from "./final-failure.js";
+import type { FailureHook } from "./final-failure.js";
 import { ACK, Job } from "./job.js";
 import type { Lease, Settlement } from "./job.js";
 import { replyIdOf, resultReply, sendReply } from "./replies.js";
@@ -16,14 +18,16 @@ export class JobRunner {
     readonly timeoutMs: number | undefined,
     readonly strictReplies: boolean,
     readonly report: (error: unknown, job: Job) => void,
+    readonly failureOptions: { onFinalFailure?: FailureHook; keepTraceback?: boolean },
   ) {}
 
   /** Never rejects. The result does not apply if the lease has been released meanwhile. */
-  async run(lease: Lease): Promise<Settlement> {
+  async run(lease: Lease, consumer: { isLastAttempt(job: Job): Promise<boolean> }): Promise<Settlement> {
     const job = new Job(lease.wire, lease.topic, lease);
     const replyId = replyIdOf(lease.wire, job.topic);
     let settlement: Settlement;
     let failure: Reply["error"];
+    let thrown: { error: unknown } | undefined;
     try {
       const result = await this.#callHandler(job, lease);
       lease.hasEnded = true;
@@ -32,6 +36,7 @@ export class JobRunner {
     } catch (error) {
       if (!lease.isReleased) this.report(error, job);
       lease.hasEnded = true;
+      thrown = { error };
       failure = describeError(error);
       // The text can quote a decrypted payload, and a reason is stored unencrypted.
       const reason = this.caller.encryption ? failure.type : `${failure.type}: ${failure.message}`;
@@ -44,7 +49,14 @@ export class JobRunner {
         this.report(error, job),
       );
     }
-    return settlement;
+    const { onFinalFailure, keepTraceback } = this.failureOptions;
+    if (settlement === ACK || !(onFinalFailure || keepTraceback)) return settlement;
+    const isFinal = settlement.verb === "term" || (await consumer.isLastAttempt(job));
+    if (!isFinal || lease.isReleased) return settlement;
+    if (onFinalFailure) await callFailureHook(onFinalFailure, job, thrown ? thrown.error : rejectionError(settlement));
+    // A stack includes the error's text, which can quote a decrypted payload.
+    if (!keepTraceback || !thrown || lease.choice || this.caller.encryption) return settlement;
+    return withTraceback(settlement, thrown.error);
   }
 
   /** Throws if the result is invalid. A failure to deliver a valid one does not fail the job. */

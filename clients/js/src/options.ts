@@ -61,3 +61,8 @@ export function headersToObject<T>(headers: T): T {
 export function typeName(value: unknown): string {
   return Object.prototype.toString.call(value).slice(8, -1);
 }
+
+/** Spells a start position that is a date or time as `time:TIME`, and leaves others unchanged. */
+export function canonicalPosition(position: string): string {
+  return typeof position === "string" ? position.replace(/^(?:@|time:)?(?=\d{4}-\d\d-\d\d)/i, "time:") : position;
+}

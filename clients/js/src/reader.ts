@@ -6,7 +6,7 @@ import { checkRange, hasCode, SprawlError } from "./errors.js";
 import { truncateAtGaps } from "./gap.js";
 import type { Page } from "./gap.js";
 import { Message } from "./message.js";
-import { checkCallback, headersToObject, warnUnknownChoice, warnUnknownOptions } from "./options.js";
+import { canonicalPosition, checkCallback, headersToObject, warnUnknownChoice, warnUnknownOptions } from "./options.js";
 import { callOnError, logError, outageReporter } from "./reporting.js";
 import { TopicSocket } from "./topic-socket.js";
 import { queryString } from "./urls.js";
@@ -207,7 +207,7 @@ export class Reader implements AsyncIterable<Message> {
   #path(parameters?: Record<string, number>): string {
     const { from = "earliest", partition, key, headers } = this.#options;
     // Every message of a topic that was missing is newer than the reader.
-    const start = from === "latest" && this.#wasTopicMissing ? "earliest" : from;
+    const start = from === "latest" && this.#wasTopicMissing ? "earliest" : canonicalPosition(from);
     const isLong = this.#cursor.length > QUERY_CURSOR_LENGTH_MAX;
     const filters = Object.entries(headersToObject(headers) ?? {});
     const query = queryString({

@@ -64,7 +64,7 @@ export function toRecord(fields: MessageFields): BatchRecord | undefined {
   }
   if (at !== undefined) {
     if (delayS !== undefined || !isText(at)) return undefined;
-    headers.push([DELAY_HEADER, `sprawl-at=${at}`]);
+    headers.push([DELAY_HEADER, `sprawl-at=${at.replace(/^(?:@|time:)/i, "")}`]);
   } else if (delayS) {
     headers.push([DELAY_HEADER, `sprawl-delay=${delayS}`]);
   }

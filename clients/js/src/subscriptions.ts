@@ -1,6 +1,7 @@
 import { segment } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
 import { hasCode, SprawlError } from "./errors.js";
+import { canonicalPosition } from "./options.js";
 import { warnOnce } from "./reporting.js";
 
 /** The settings of a subscription, with the names and units of the HTTP API. */
@@ -102,6 +103,7 @@ export async function ensureSubscription(
 /** Returns text that is equal for equivalent values of a setting. */
 function canonical(field: string, value: unknown): string {
   if (field === "topics") return JSON.stringify([...new Set(value as string[])].sort());
+  if (field === "from") return JSON.stringify(canonicalPosition(value as string));
   if (field !== "filter") return JSON.stringify(value);
   const headers = (value as SubscriptionSettings["filter"])?.headers ?? {};
   return JSON.stringify(Object.entries(headers).sort());

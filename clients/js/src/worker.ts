@@ -4,6 +4,7 @@ import { Condition } from "./condition.js";
 import { Consumer } from "./consumer.js";
 import type { ConsumerContext } from "./consumer.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
+import type { FailureHook } from "./final-failure.js";
 import type { Job, Lease, Settlement } from "./job.js";
 import { JobRunner } from "./job-runner.js";
 import type { Handler } from "./job-runner.js";
@@ -34,10 +35,14 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   strictReplies?: boolean;
   /** Receives the errors that do not stop the worker. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
+  /** Called and awaited when an attempt makes its job a dead letter. */
+  onFinalFailure?: FailureHook;
+  /** Append the innermost frames of the last error's stack to the dead letter's reason. */
+  keepTraceback?: boolean;
 }
 
 const OPTIONS =
-  "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError".split(" ");
+  "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError onFinalFailure keepTraceback".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
 // Handlers that may outlive their timeout before the worker stops. Each holds a lease.
@@ -80,6 +85,7 @@ export class Worker {
     }
     checkOptions("worker", options, OPTIONS);
     checkCallback("onError", options.onError);
+    checkCallback("onFinalFailure", options.onFinalFailure);
     const { timeoutMs, workerName = defaultName } = options;
     if (timeoutMs !== undefined) checkRange("timeoutMs", timeoutMs, 1);
     if (typeof workerName !== "string" || !/^[ -~]{1,128}$/.test(workerName)) {
@@ -91,7 +97,7 @@ export class Worker {
     this.#drainTimeoutMs = checkRange("drainTimeoutMs", options.drainTimeoutMs ?? 25_000, 0);
     this.#options = options;
     this.#onEnd = onEnd;
-    this.#runner = new JobRunner(caller, handler, timeoutMs, !!options.strictReplies, this.#report);
+    this.#runner = new JobRunner(caller, handler, timeoutMs, !!options.strictReplies, this.#report, options);
     const reportOutage = outageReporter(this.#report);
     this.#context = {
       caller,
@@ -159,7 +165,7 @@ export class Worker {
   async #process(consumer: Consumer, lease: Lease): Promise<void> {
     this.#runningCount++;
     const beganMs = performance.now();
-    const settlement = await this.#runner.run(lease);
+    const settlement = await this.#runner.run(lease, consumer);
     consumer.window.recordJob(performance.now() - beganMs);
     this.#runningCount--;
     if (lease.handlerEnd) await this.#waitForOverdue(lease, settlement);

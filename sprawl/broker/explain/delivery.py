@@ -34,6 +34,7 @@ from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import Expired, NotFound
 from sprawl.features import Feature
 from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
+from sprawl.text import without_traceback
 
 _MS_NS: Final = 1_000_000
 # The number of one message's dead letters, and of its copies, that an explanation considers.
@@ -238,7 +239,7 @@ def _describe_letter(letter: Message, *, is_purged: bool) -> DeliveryStatus:
     if is_purged:
         reason += ", and its dead letter was purged"
     if "dead-letter-reason" in headers:
-        reason += f"; last error: {headers['dead-letter-reason']}"
+        reason += f"; last error: {without_traceback(str(headers['dead-letter-reason']))}"
     attempts = str(headers.get("dead-letter-attempts"))[:5]
     count = int(attempts) if attempts.isdecimal() else None
     return DeliveryStatus("dead_lettered", reason, count, dead_letter=letter.id)

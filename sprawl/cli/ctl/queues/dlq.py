@@ -17,6 +17,7 @@ from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp
 from sprawl.errors import InvalidRequest, NotFound
+from sprawl.text import without_traceback
 
 _DEAD_LETTER_HEADER_PREFIX = "dead-letter-"
 
@@ -47,6 +48,10 @@ def ls(
     async def work() -> None:
         async with Client(nodes) as client:
             found = [row_of(letter) async for letter in letters(client, subscription, from_, limit)]
+        if output == "table":
+            for row in found:
+                if isinstance(reason := row["reason"], str):
+                    row["reason"] = without_traceback(reason)
         out.rows(found, output, if_empty="no dead letters")
 
     run(work())
