@@ -53,6 +53,10 @@ def _run(argv: list[str], environment: Mapping[str, str]) -> int:
         return _print([f"sprawl {__version__}"])
     loaded = load(invocation, environment)
     if invocation.asks_print_config:
+        from sprawl.node.object_store import object_store_warnings
+
+        for warning in (*loaded.warnings, *object_store_warnings(loaded.settings)):
+            _print_error(f"sprawl: warning: {warning}")
         return _print(config_lines(loaded.settings))
 
     from sprawl.node.process.runtime import (

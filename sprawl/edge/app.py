@@ -6,6 +6,7 @@ slash.
 """
 
 import logging
+import re
 from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Final
@@ -21,7 +22,7 @@ from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replic
 from sprawl.broker.operation_table.permissions import authorize
 from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
 from sprawl.edge.audit import is_audited, run_audited
-from sprawl.edge.console import console_response
+from sprawl.edge.console import console_response, health_port_response
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.endpoints.endpoint import Endpoint
 from sprawl.edge.endpoints.openapi import document
@@ -53,6 +54,7 @@ from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
 _CACHED_PATH_LENGTH_MAX: Final = 256
+_EMPTY_JSON_REGEX: Final = re.compile(rb"\s*+(?:\{\s*+\}|null)?\s*+")
 _JSON_TYPES: Final = ("application/json",)
 
 
@@ -158,7 +160,11 @@ class Application:
 
     async def _handle_unmatched_path(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
-        if not self._context.is_health_port and (static := await console_response(request)):
+        if self._context.is_health_port:
+            static = health_port_response(request, self._context.broker.view.http_port)
+        else:
+            static = await console_response(request)
+        if static:
             await static(scope, receive, send)
             return
         path: str = scope["path"]
@@ -296,7 +302,8 @@ def _reject_unexpected_input(endpoint: Endpoint, request: Request, body: bytes) 
                 f"unknown parameter {name[:64]!r}; allowed parameters: {allowed}",
                 code="invalid_parameter",
             )
-    if body and endpoint.request is None:
+    # Many HTTP libraries send an empty object or null with every POST.
+    if body and endpoint.request is None and not _EMPTY_JSON_REGEX.fullmatch(body):
         raise InvalidRequest(
             f"{endpoint.method} on this path does not accept a body", code="bad_request"
         )

@@ -8,7 +8,7 @@ import asyncio
 from typing import Final
 
 from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
 
 from sprawl.console.assets import load_assets
 from sprawl.edge.request.accept import best
@@ -43,6 +43,19 @@ async def console_response(request: Request) -> Response | None:
     if asset.etag in request.headers.get("if-none-match", ""):
         return Response(status_code=304, headers=headers)
     return Response(asset.body, headers=headers, media_type=asset.media_type)
+
+
+def health_port_response(request: Request, http_port: int) -> Response | None:
+    """Tell a browser that has opened the health port where the console is, or return None."""
+    is_page = request.scope["path"] in ("/", "/console", "/console/")
+    if request.method not in ("GET", "HEAD") or not (is_page and _prefers_html(request)):
+        return None
+    # A redirect could be wrong, because a container's ports are often mapped to others.
+    text = (
+        "This is the health port of a Sprawl node. It serves /health, /ready and /metrics.\n"
+        f"The console is at /console/ on the node's HTTP port, {http_port}.\n"
+    )
+    return PlainTextResponse(text, 404, {"Vary": "Accept"})
 
 
 def _prefers_html(request: Request) -> bool:

@@ -3,9 +3,10 @@
 import os
 
 from sprawl.cloud.store.credential_settings import AuthOptions
-from sprawl.cloud.store.location import StoreLocation, parse_location
+from sprawl.cloud.store.location import StoreLocation, check_bucket_name, parse_location
 from sprawl.errors import SettingsError
 from sprawl.settings import Settings
+from sprawl.settings.table import TABLE
 
 
 def object_store(settings: Settings) -> StoreLocation:
@@ -30,3 +31,21 @@ def object_store(settings: Settings) -> StoreLocation:
             environment=os.environ,
         ),
     )
+
+
+def object_store_warnings(settings: Settings) -> list[str]:
+    """Describe object store settings that are invalid or have no effect, for ``-printConfig``."""
+    warnings = []
+    try:
+        check_bucket_name(settings.s3_bucket)
+        if settings.has_cloud:
+            object_store(settings)
+    except SettingsError as error:
+        warnings.append(error.detail)
+    if not settings.has_cloud:
+        warnings += (
+            f"{settings.origin(name).where} has no effect: the cloud tier is off"
+            for name in ("s3_bucket", "s3_endpoint")
+            if getattr(settings, name) != TABLE[name].default
+        )
+    return warnings

@@ -19,7 +19,7 @@ from sprawl.security import placeholders
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.redaction import TOKEN_PREFIX
 from sprawl.security.scram import HASH_NAMES, Verifier
-from sprawl.text import BOOLEANS, BYTE_ORDER_MARK
+from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, bare_time
 from sprawl.units import parse_bytes, parse_integer
 
 KINDS: Final = ("token", "certificate", "jwt")
@@ -183,7 +183,7 @@ def is_topic_pattern(text: str) -> bool:
 def parse_time(text: str) -> int:
     """Parse an ISO 8601 date or time, by default in UTC, as Unix time."""
     try:
-        time = datetime.fromisoformat(text.upper())
+        time = datetime.fromisoformat(bare_time(text).upper())
         return int(time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC).timestamp())
     except (ValueError, OverflowError):
         raise ValueError(

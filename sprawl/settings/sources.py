@@ -136,6 +136,10 @@ def load(
                 warnings.append(f"{empty} is empty, so it does not override {origin.where}{hint}")
             values[row.name] = row.parse(text, origin.where)
             origins[row.name] = origin
+            if row.kind == "size" and _lacks_unit(cleaned):
+                warnings.append(
+                    f"{origin.where} is only {cleaned} bytes; add a unit, such as {cleaned}MB"
+                )
             if origin.source == "environment" and (syntax := _env_file_syntax(row, cleaned)):
                 warnings.append(f"{origin.where} contains {syntax}, used as part of the value")
 
@@ -173,6 +177,11 @@ def _settings_paths(invocation: Invocation, environment: Mapping[str, str]) -> l
     flags = [(text, f"-{row.flag}") for text in invocation.settings_files]
     given = flags or [(environment.get(variable, ""), variable) for variable in row.variables]
     return [str(row.parse(text, source)) for text, source in given if row.clean(text)]
+
+
+def _lacks_unit(size: str) -> bool:
+    """Return whether a size is a number so small that it was probably not meant as bytes."""
+    return size.isascii() and size.isdecimal() and len(size) <= 4 and int(size) > 0
 
 
 def _env_file_syntax(row: Setting, text: str) -> str:

@@ -78,7 +78,7 @@ ROWS = [
     ),
     ("memoryToDiskAge", "60", "memoryToDiskAge = 60", "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE"),
     ("diskToCloudAge", "600", "diskToCloudAge = 600", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE"),
-    ("", "5000", "diskMaxSize = 5000", "SPRAWL_STORAGE_DISK_MAX_SIZE"),
+    ("", "5000000", "diskMaxSize = 5000000", "SPRAWL_STORAGE_DISK_MAX_SIZE"),
     ("", "true", "cloudEnabled = true", "SPRAWL_STORAGE_CLOUD_ENABLED"),
     (
         "s3Endpoint",
@@ -88,7 +88,7 @@ ROWS = [
     ),
     ("s3AccessKey", "k", '# s3AccessKey = "***"', "MINIO_ACCESS_KEY SPRAWL_S3_ACCESS_KEY"),
     ("s3SecretKey", "k", '# s3SecretKey = "***"', "MINIO_SECRET_KEY SPRAWL_S3_SECRET_KEY"),
-    ("s3Bucket", "b", 's3Bucket = "b"', "SPRAWL_STORAGE_CLOUD_BUCKET SPRAWL_S3_BUCKET"),
+    ("s3Bucket", "archive", 's3Bucket = "archive"', "SPRAWL_STORAGE_CLOUD_BUCKET SPRAWL_S3_BUCKET"),
     ("", "eu-west-1", 's3Region = "eu-west-1"', "MINIO_REGION SPRAWL_S3_REGION"),
     ("", "t.json", 'aiConfigFile = "t.json"', "SPRAWL_AI_CONFIG_FILE SPRAWL_CONFIG_FILE"),
     ("", "1m30s", "configReloadInterval = 90", "SPRAWL_CONFIG_RELOAD_INTERVAL"),
@@ -112,6 +112,12 @@ def kebab(flag: str) -> str:
     return re.sub(r"[A-Z]", lambda found: f"-{found[0].lower()}", flag)
 
 
+def _unexpected_lines(err: str) -> list[str]:
+    """Omit the warnings that one setting of the cloud tier causes without the others."""
+    expected = ("the cloud tier is off", "the cloud tier needs an endpoint: set SPRAWL_S3_ENDPOINT")
+    return [line for line in err.splitlines() if not line.endswith(expected)]
+
+
 @pytest.mark.parametrize(
     ("flag", "value", "line"), [(f, value, line) for f, value, line, _ in ROWS if f]
 )
@@ -120,7 +126,7 @@ def test_every_flag_spelling_is_accepted(sprawl: Run, flag: str, value: str, lin
     spellings += [[f"--{flag}", value], [f"--{kebab(flag)}={value}"], [f"--{kebab(flag)}", value]]
     for argv in spellings:
         status, out, err = sprawl("-printConfig", *argv)
-        assert (status, err) == (0, ""), argv
+        assert (status, _unexpected_lines(err)) == (0, []), argv
         output = [row for row in out.splitlines() if row.startswith(f"{line}  # flag -")]
         assert len(output) == 1, argv
 
@@ -131,7 +137,7 @@ def test_every_flag_spelling_is_accepted(sprawl: Run, flag: str, value: str, lin
 )
 def test_every_variable_is_accepted(sprawl: Run, variable: str, value: str, line: str) -> None:
     status, out, err = sprawl("-printConfig", **{variable: value})
-    assert (status, err) == (0, "")
+    assert (status, _unexpected_lines(err)) == (0, [])
     assert f"{line}  # environment {variable}" in out.splitlines()
     # An empty variable is treated as unset.
     _, out, _ = sprawl("-printConfig", **{variable: ""})

@@ -71,12 +71,7 @@ def parse_location(
         raise _settings_error(
             "the cloud tier needs an endpoint: set SPRAWL_S3_ENDPOINT", "MINIO_ENDPOINT"
         )
-    if not _BUCKET_NAME_REGEX.fullmatch(bucket):
-        raise _settings_error(
-            f"invalid bucket {bucket!r}: use 3 to 63 lowercase letters, digits, hyphens "
-            "and single dots",
-            "SPRAWL_S3_BUCKET",
-        )
+    check_bucket_name(bucket)
     scheme, _, rest = endpoint.rpartition("://")
     scheme = scheme.lower()
     if scheme == "file":
@@ -115,6 +110,16 @@ def parse_location(
         role=role,
         proxy=parse_proxy(proxy),
     )
+
+
+def check_bucket_name(bucket: str) -> None:
+    """Raise SettingsError unless S3 accepts ``bucket`` as a name."""
+    if _BUCKET_NAME_REGEX.fullmatch(bucket):
+        return
+    advice = "use 3 to 63 lowercase letters, digits, hyphens and single dots"
+    if url := re.match(r"(?:s3a?://|gs://|arn:aws:s3:::)([^/]+)", bucket, re.IGNORECASE):
+        advice = f"give only its name, {url[1]!r}"
+    raise _settings_error(f"invalid bucket {bucket!r}: {advice}", "SPRAWL_S3_BUCKET")
 
 
 def is_amazon_s3(host: str) -> bool:

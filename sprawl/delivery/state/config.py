@@ -13,6 +13,7 @@ from sprawl._native import valid_pattern
 from sprawl.clock import SECOND_NS
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_RESPONSE_S_MAX, TOPIC_BYTES_MAX
+from sprawl.text import canonical_position
 
 DEAD_LETTER_SUFFIX: Final = ".dead"
 # Less than one message a day.
@@ -142,7 +143,7 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
             )
     headers = cast("dict[str, dict[str, str]]", given.pop("filter", {})).get("headers", {})
     if "from" in given:
-        given["start"] = given.pop("from")
+        given["start"] = canonical_position(cast("str", given.pop("from")))
     if "retry" in given:
         given["retry"] = tuple(cast("list[float]", given["retry"]))
     if "push" in given:

@@ -28,6 +28,7 @@ from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.limits import READ_LIMIT_MAX
 from sprawl.security import rights
+from sprawl.text import canonical_position
 
 _PAGE_DEFAULT: Final = 100
 _CURSOR_PREFIX: Final = "cursor:"
@@ -39,7 +40,7 @@ async def page(call: Call) -> Response:
     """Return one page of the dead letters that were neither redriven nor purged."""
     live = _subscription(call)
     limit = integer(call.query, "limit", _PAGE_DEFAULT, 1, READ_LIMIT_MAX)
-    start = call.query.get("from", "earliest")
+    start = canonical_position(call.query.get("from", "earliest"))
     topics = _topics_left_to_read(call.engine, _readable_topics(call, live), start)
     found = await _read_letters(call.context.connect, live.name, topics, start, limit)
     ledger = await call.broker.redrives.ledger(live)

@@ -35,6 +35,7 @@ from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.features import Feature, require_feature
 from sprawl.limits import GROUP_NAME_LENGTH_MAX, OFFSET_MAX
 from sprawl.security import rights
+from sprawl.text import canonical_position
 from sprawl.units import parse_nanoseconds
 
 _Partition = tuple[str, int]
@@ -97,7 +98,7 @@ def _select_positions(call: Call, request: OffsetReset) -> dict[_Partition, _Pos
     elif request.to is UNSET:
         raise InvalidRequest("set to, shift_by or offsets", code="missing_member", location="/to")
     else:
-        position = _parse_position(request.to.strip(), call.view.now_ns())
+        position = _parse_position(canonical_position(request.to.strip()), call.view.now_ns())
     topics = [] if request.topic is UNSET else [request.topic]
     _require_resettable(call, topics)
     if not (topics or groups.exists(name)):

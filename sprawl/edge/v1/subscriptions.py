@@ -29,6 +29,7 @@ from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotFound, Timeout, Unavailable
 from sprawl.limits import LEASE_S_MAX, PULL_MESSAGES_MAX, READ_BYTES_MAX, SUBSCRIPTIONS_PAGE_MAX
+from sprawl.text import canonical_position
 
 
 async def put(call: Call) -> Response:
@@ -168,7 +169,7 @@ async def seek(call: Call) -> Response:
 
 def _seek_target(request: requests.Seek) -> str | list[tuple[str, int, int]]:
     if request.start is not UNSET and request.offsets is UNSET:
-        return request.start
+        return canonical_position(request.start)
     if request.start is not UNSET or request.offsets is UNSET:
         raise InvalidRequest(
             "a seek requires exactly one of from and offsets",

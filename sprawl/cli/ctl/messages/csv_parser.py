@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sprawl.cli.ctl.common.output import encoded
+from sprawl.cli.ctl.messages.field_names import match_field
 from sprawl.cli.ctl.messages.line_parsers import InputError, InputRecord, LineParser
 from sprawl.client import Outgoing
 
@@ -200,8 +201,10 @@ class CsvParser(LineParser):
         for name, count in Counter(names).items():
             if count > 1:
                 raise InputError(f'line {number} has {count} columns named "{name}"; rename them')
-        if self._key_field is not None and self._key_field not in names:
-            raise InputError(f'line {number} has no column "{self._key_field}"; found {shown}')
+        if self._key_field is not None:
+            if (column := match_field(self._key_field, names)) is None:
+                raise InputError(f'line {number} has no column "{self._key_field}"; found {shown}')
+            self._key_field = column
         self._header, self._field_names = header, names
         self._cells_count_max = len(cells)
 

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.messages.field_names import match_field
 from sprawl.cli.ctl.messages.message_json import (
     is_printed_message,
     mask_lone_surrogates,
@@ -165,7 +166,11 @@ class KeyedEventParser(_JsonLineParser):
         """Return the field's JSON text. A name with dots takes precedence over a nested field."""
         fields, path = _FIELDS_DECODER.decode(line), self._key_field
         while path not in fields:
-            name, _, path = path.partition(".")
+            name, _, rest = path.partition(".")
+            # A nested field with the exact name takes precedence over another letter case.
+            if name not in fields and (similar := match_field(path, fields)) is not None:
+                return bytes(fields[similar])
+            name, path = match_field(name, fields) or name, rest
             if not (nested := bytes(fields.get(name, b""))).startswith(b"{"):
                 raise InvalidRequest(
                     f'key field "{self._key_field}" is missing; '

@@ -1,6 +1,7 @@
 """``sprawlctl pub``: publish an argument or standard input and print the receipts."""
 
 import os
+import shlex
 import sys
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -52,6 +53,26 @@ def _parse_delimiter(text: str) -> str:
             f"{text!r} is not a delimiter; use a character such as ';', or tab"
         )
     return text
+
+
+def _check_payload_argument(topic: str, payload: str | None, line_flag: str | None) -> None:
+    """Explain how to publish a file whose name was given as the payload."""
+    if payload is None or payload == "-":
+        return
+    path = payload.removeprefix("@")
+    is_file = os.path.isfile(path)  # noqa: PTH113 - Path raises for a long payload
+    command = f"sprawlctl pub {shlex.quote(topic)}"
+    source = shlex.quote(path) if is_file else "FILE"
+    if line_flag:
+        raise click.UsageError(
+            f"{line_flag} takes no payload, because it reads standard input; "
+            f"use: {command} {line_flag} < {source}"
+        )
+    if is_file and ("." in path or "/" in path):
+        out.print_stderr(
+            f"warning: publishing the text {payload!r}; "
+            f"to publish that file's contents, use: {command} < {source}"
+        )
 
 
 def _parse_encoding(name: str) -> str:
@@ -179,10 +200,9 @@ def pub(
     form = None if quiet or dry_run else output
     fields = {field: os.fsencode(value) for field, value in unique_headers(headers).items()}
     raw_key = None if key is None else os.fsencode(key)
-    if lines and (
-        payload not in {None, "-"} or name or if_match is not None or partition is not None
-    ):
-        raise click.UsageError(f"{line_flag} takes no payload, --id, --if-match or --partition")
+    _check_payload_argument(topic, payload, line_flag if lines else None)
+    if lines and (name or if_match is not None or partition is not None):
+        raise click.UsageError(f"{line_flag} takes no --id, --if-match or --partition")
     if count is not None and (lines or name or if_match is not None):
         raise click.UsageError(f"--count cannot be combined with {line_flag}, --id or --if-match")
     if delay is not None and at is not None:

@@ -27,7 +27,7 @@ from sprawl.security.principal import Principal, Quotas
 from sprawl.security.redaction import TOKEN
 from sprawl.security.rules import QUOTA_MAX, hash_token, parse_time
 from sprawl.security.users import TOKEN_HASH_PREFIX
-from sprawl.text import clean_path, clean_secret, clean_value, decode_file
+from sprawl.text import bare_time, clean_path, clean_secret, clean_value, decode_file
 from sprawl.units import parse_seconds
 
 _PASSWORD_BYTES_MAX: Final = 4_096
@@ -64,7 +64,7 @@ def _parse_expiry(
 ) -> int | None:
     if text is None:
         return None
-    text, now_s = clean_value(text), time.time()
+    text, now_s = bare_time(clean_value(text)), time.time()
     if text.lower() == "never":
         return 0
     try:
