@@ -193,6 +193,7 @@ def test_overview_theme_and_keyboard(page, node, api):
           ? Response.json({enabled: true, anomalies}) : original(url, init);
     """)
     page.click("Overview")
+    page.click("Forecast, anomalies and leader moves", "summary")
     page.click("Host CPU")
     page.find("[aria-label=Forecast] canvas")
     page.expect("a spike", "td")

@@ -57,5 +57,8 @@ def test_the_usage_of_a_quota_is_shown(page, tmp_path):
         page.fill(token=admin.token + ENTER)
         page.expect("2 of 5 partitions · 0 B of 1")
         page.click("shop")
-        page.expect("Rights and quotas")
-        page.expect("2 of 5 partitions")
+        page.wait(lambda: page.texts("h2") == ["Rights", "Quotas", "Credential"])
+        assert page.texts("dt") == ["Publish to", "Storage", "Partitions", "Kind", "Expires"]
+        page.expect("2 of 5", "dd")
+        page.click("Overview")
+        page.expect("40% of partitions", ".badge")

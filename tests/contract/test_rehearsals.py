@@ -76,11 +76,12 @@ def test_only_a_real_restore_calls_webhooks_and_its_ids_are_new(nodes, tmp_path)
     with Receiver(lambda _: OK) as receiver:
         call(node, "PUT", "topics/t", partitions=1)
         call(node, "PUT", "subscriptions/hook", topics=["t"], push={"url": receiver.url()})
-        assert last_backup_s() == 0
+        assert last_backup_s() == 0 and ask(node, "/v1/node")["last_backup"] is None
         create_backup(node, backup)
         node.kill()
         node.start()
         assert started_s - 1 <= last_backup_s() <= time.time()
+        assert ask(node, "/v1/node")["last_backup"]
         store(node, "t", "lost")
         received(1)
         node.kill()

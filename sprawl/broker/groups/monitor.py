@@ -42,6 +42,7 @@ class GroupStatus(NamedTuple):
     lag: int | None
     lag_s: float | None
     diagnosis: Diagnosis | None
+    stalled: Sequence[PartitionLag] = ()
 
 
 class _Position(NamedTuple):
@@ -158,7 +159,7 @@ class GroupMonitor:
                 self.stuck[name] = True
             else:
                 self.stuck.discard(name)
-        return GroupStatus(report, bounds, seen.partitions, lag, lag_s, diagnosis)
+        return GroupStatus(report, bounds, seen.partitions, lag, lag_s, diagnosis, seen.stalled)
 
     def _observe(
         self,

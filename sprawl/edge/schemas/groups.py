@@ -1,6 +1,6 @@
 """Request and response bodies of ``/v1/consumer-groups``."""
 
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -38,7 +38,10 @@ class GroupMember(TypedDict):
 
 
 class GroupPartition(TypedDict):
-    """A group's position in a partition. `committed` is the time of the last commit."""
+    """A group's position in a partition. `committed` is the time of the last commit.
+
+    `stalled_offset` is present while the group makes no progress although messages are waiting.
+    """
 
     topic: str
     partition: Count
@@ -48,6 +51,7 @@ class GroupPartition(TypedDict):
     lag_s: Seconds | None
     member_id: str | None
     committed: Time | None
+    stalled_offset: NotRequired[Count]
 
 
 class ConsumerGroup(GroupSummary):

@@ -283,7 +283,10 @@ class Clock(WithEffects):
 
 
 class Node(TypedDict):
-    """The identity, state, ports and storage of one node."""
+    """The identity, state, ports and storage of one node.
+
+    `last_backup` is the recovery point of the last intact backup that was taken through this node.
+    """
 
     node_id: str
     version: str
@@ -293,6 +296,7 @@ class Node(TypedDict):
     clock: NotRequired[Clock]
     ports: NotRequired[JsonObject]
     storage: NotRequired[JsonObject]
+    last_backup: NotRequired[Time | None]
 
 
 class LoadHistory(TypedDict):

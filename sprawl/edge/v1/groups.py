@@ -76,6 +76,7 @@ async def get(call: Call) -> Response:
     report = await report_with_assignments(call.engine, groups, name)
     (status,) = await call.broker.group_monitor.measure([report], call.principal)
     lags_s = {(one.topic, one.partition): one.lag_s for one in status.partitions}
+    stalled = {(one.topic, one.partition): one.offset for one in status.stalled}
     details: ConsumerGroup = {
         **_summary(call.broker.group_listing.entry(status)),
         "generation": report.generation,
@@ -86,6 +87,9 @@ async def get(call: Call) -> Response:
             for one in status.report.partitions
         ],
     }
+    for row in details["partitions"]:
+        if (offset := stalled.get((row["topic"], row["partition"]))) is not None:
+            row["stalled_offset"] = offset
     return json_response(details)
 
 

@@ -31,6 +31,7 @@ def get(call: Call) -> Response:
     view, stats = call.view, call.context.stats()
     report = store_report(call.engine, call.broker.disk_tier, call.broker.cloud)
     tiers = {"memory": report.memory, "disk": report.disk, "cloud": report.cloud}
+    backup_ns = 0 if call.broker.backups is None else call.broker.backups.last_backup_ns
     return json_response(
         {
             "node_id": view.node_id,
@@ -51,6 +52,7 @@ def get(call: Call) -> Response:
                 "tiers": [name for name, tier in tiers.items() if tier is not None],
                 **{name: _tier(tier) for name, tier in tiers.items() if tier is not None},
             },
+            "last_backup": rfc3339(backup_ns) if backup_ns else None,
             "topics": report.topic_count,
             "connections": gauge(stats, "connections"),
         }

@@ -107,6 +107,8 @@ def test_stopped_and_stalled_groups_are_reported_until_they_catch_up(sprawl, top
     sprawl.publish(topic, "x")
     eventually(lambda: len(member.values) == 33, member, new)
     eventually(lambda: sprawl.warnings().items() >= expected.items(), member, new)
+    stalled = [one for one in sprawl.group(group)["partitions"] if "stalled_offset" in one]
+    assert stalled and all(one["stalled_offset"] == one["committed_offset"] for one in stalled)
     for query in ("", "?dry_run=true"):
         assert sprawl.reset(group, query, to="latest").json()["code"] == "group_not_empty"
     member.consumer.commit(asynchronous=False)

@@ -66,6 +66,7 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
             "appended_per_s": member.load and member.load.appended_per_s,
             "connections": member.load and member.load.connections,
             "cpu_percent": member.load and member.load.cpu_percent,
+            "process_cpu_percent": member.load and member.load.process_cpu_percent,
             "memory_mib": member.load and round(member.load.memory_bytes / MIB, 1),
             "uptime_s": member.load and round(member.load.uptime_s),
             "clock_ahead_s": member.load and round(member.load.clock_ahead_s, 1),

@@ -85,6 +85,7 @@ class Load(msgspec.Struct, frozen=True):
     delivered_per_s: float = 0.0
     snapshot_bytes: int = 0
     snapshot_total_bytes: int = 0
+    process_cpu_percent: float | None = None
 
 
 class Member(msgspec.Struct, frozen=True):

@@ -65,6 +65,7 @@ def _row(member: Member, before: Load | None) -> out.Row:
         "forwarded_per_s": rate(load, before, "requests_forwarded"),
         "connections": load and load.connections,
         "cpu_percent": load and load.cpu_percent,
+        "process_cpu_percent": load and load.process_cpu_percent,
         "disk_percent": load and load.disk_percent,
         "memory_mib": load and round(load.memory_bytes / MIB, 1),
         "uptime_s": load and round(load.uptime_s),

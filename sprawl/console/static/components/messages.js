@@ -1,5 +1,6 @@
 // A table of messages whose rows expand to show the details.
 import { NONE, time } from "../lib/format.js";
+import { splitReason } from "../lib/messages.js";
 import { html, useState } from "../lib/preact.js";
 import { link } from "../lib/router.js";
 import { Facts, Fields } from "./page.js";
@@ -15,10 +16,14 @@ const keyOf = ({ key, key_base64 }) => key ?? (key_base64 ? `base64:${key_base64
 const explainLink = ({ id }) => html`<a class="button" href=${link("messages", id)}>Explain</a>`;
 
 export function MessageDetails({ message, children }) {
-  const { headers = {} } = message;
+  const { reason, traceback } = splitReason(message);
+  const headers = { ...message.headers, ...(traceback && { "dead-letter-reason": reason }) };
   return html`
     <div class="message">
-      <${Payload} message=${message} />
+      <div class="stack">
+        <${Payload} message=${message} />
+        ${traceback && html`<div class="traceback"><h3>Traceback</h3><pre>${reason}${"\n"}${traceback}</pre></div>`}
+      </div>
       <div>
         <${Facts} items=${[
           ["ID", html`<code>${message.id}</code>`],

@@ -2,7 +2,7 @@
 import { savedToken, switchToken } from "../lib/api.js";
 import { ClusterHealth, loadHealth } from "../lib/health.js";
 import { supportsExactIntegers } from "../lib/json.js";
-import { html, useLayoutEffect, useRef } from "../lib/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
@@ -32,6 +32,7 @@ const ICONS = {
   messages: "M7 2a5 5 0 100 10A5 5 0 007 2zM11 11l3 3",
   theme: "M13.5 9.5a6 6 0 11-7-7 5 5 0 007 7z",
   keyboard: "M1.5 4h13v8.5h-13zM5 10h6M4.5 7h.1M8 7h.1M11.5 7h.1",
+  menu: "M2 4h12M2 8h12M2 12h12",
   exit: "M6 2.5H2.5v11H6M6.5 8H14M11 5l3 3-3 3",
 };
 
@@ -43,6 +44,7 @@ export function Shell({ route: { section, name }, children }) {
   const isShown = { capacity: monitor, users: caller.admin && caller.authentication };
   const theme = useTheme();
   const main = useRef();
+  const [isMenuOpen, setMenuOpen] = useState(false);
   const health = useResource(loadHealth, [], POLL_MS);
   useLayoutEffect(() => {
     document.title = [name, SECTIONS.get(section), "Sprawl"].filter(Boolean).join(" · ");
@@ -51,9 +53,12 @@ export function Shell({ route: { section, name }, children }) {
   }, [section, name]);
   return html`
     <div class="shell">
-      <aside>
+      <aside class=${isMenuOpen ? "open" : ""}>
         <a class="brand" href="#/"><img src="icon.svg" alt="" />Sprawl</a>
-        <nav aria-label="Sections">
+        <button class="nav menu" aria-expanded=${isMenuOpen} onClick=${() => setMenuOpen(!isMenuOpen)}>
+          ${item("menu", "Menu")}
+        </button>
+        <nav aria-label="Sections" onClick=${() => setMenuOpen(false)}>
           ${[...SECTIONS].filter(([id]) => isShown[id] ?? true).map(([id, label]) => html`
             <a class="nav" href=${link(id)} aria-current=${id === section ? "page" : null}>
               ${item(id || "overview", label)}

@@ -8,14 +8,14 @@ export const cells = (columns, row) =>
   columns.map(([title, cell, kind]) => html`<td class=${kind} data-label=${title}>${cell(row)}</td>`);
 
 /** Show `rows`, or the children if there are none. A column is [heading, cell(row), class]. */
-export function Table({ columns, rows, children }) {
+export function Table({ columns, rows, rowProps, children }) {
   if (!rows.length) return children;
   return html`
     <div class="scroll">
       <table>
         <thead><tr>${headings(columns)}</tr></thead>
         <tbody>
-          ${rows.map((row) => html`<tr>${cells(columns, row)}</tr>`)}
+          ${rows.map((row) => html`<tr ...${rowProps?.(row)}>${cells(columns, row)}</tr>`)}
         </tbody>
       </table>
     </div>`;

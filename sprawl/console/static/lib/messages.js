@@ -93,3 +93,10 @@ export async function readNewest(name, partition, signal) {
     gaps: pages.flatMap((page) => page.gaps),
   };
 }
+
+/** Separate a dead letter's reason from the traceback that a worker may have appended. */
+export function splitReason({ headers }) {
+  const text = headers?.["dead-letter-reason"];
+  const [reason, traceback] = typeof text === "string" ? text.split(/\n\nTraceback:\n(.*)/s) : [text];
+  return { reason, traceback };
+}

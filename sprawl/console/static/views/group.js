@@ -1,6 +1,6 @@
 import { DiagnosisNotice } from "../components/diagnosis.js";
 import { DialogButton } from "../components/dialog.js";
-import { Empty, Loaded } from "../components/feedback.js";
+import { Badge, Empty, Loaded } from "../components/feedback.js";
 import { GroupState } from "../components/group-state.js";
 import { Card, Header, Stats } from "../components/page.js";
 import { Table } from "../components/table.js";
@@ -9,7 +9,7 @@ import { NONE, ago, count, duration } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
-import { link, navigate } from "../lib/router.js";
+import { link, navigate, queryString } from "../lib/router.js";
 import { ResetOffsets } from "./group-reset.js";
 
 const member = ({ member_id }) => html`<span title=${member_id}>${member_id ?? NONE}</span>`;
@@ -32,7 +32,22 @@ const MEMBERS = [
   ["Partitions", (one) => count(one.partitions_count), "number"],
 ];
 
+const isStalled = (one) => one.stalled_offset !== undefined;
+
+function stall(one, mayRead) {
+  if (!isStalled(one)) return null;
+  const position = queryString({ partition: String(one.partition), from: `offset:${one.stalled_offset}` });
+  return html`
+    <${Badge} tone="warn">Stalled<//>${" "}
+    ${mayRead(one.topic) && html`<a href="${link("topics", one.topic, "messages")}${position}">Show blocking record</a>`}`;
+}
+
 function Details({ group }) {
+  const { read } = useRights();
+  const rows = group.partitions.toSorted((a, b) => isStalled(b) - isStalled(a));
+  const columns = rows.some(isStalled)
+    ? PARTITIONS.toSpliced(2, 0, ["State", (one) => stall(one, read)])
+    : PARTITIONS;
   const stats = [
     ["Lag", count(group.lag), group.lag_s > 0 && `${duration(group.lag_s)} behind`],
     ["Members", count(group.members_count), group.assignor],
@@ -42,7 +57,9 @@ function Details({ group }) {
     <${DiagnosisNotice} diagnosis=${group.diagnosis} />
     <${Stats} items=${stats} />
     <${Card} title="Partitions">
-      <${Table} columns=${PARTITIONS} rows=${group.partitions}><${Empty} title="No offsets" /><//>
+      <${Table} columns=${columns} rows=${rows} rowProps=${(one) => ({ class: isStalled(one) ? "stalled" : "" })}>
+        <${Empty} title="No offsets" />
+      <//>
     <//>
     <${Card} title="Members" note="Coordinator: ${group.coordinator}">
       <${Table} columns=${MEMBERS} rows=${group.members}><${Empty} title="No members" /><//>

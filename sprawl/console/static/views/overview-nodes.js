@@ -2,7 +2,7 @@ import { Badge, Loaded } from "../components/feedback.js";
 import { Card } from "../components/page.js";
 import { Table } from "../components/table.js";
 import { get } from "../lib/api.js";
-import { NONE, bytes, count, duration, plural, sentence, sum } from "../lib/format.js";
+import { NONE, bytes, count, duration, percent as formatPercent, plural, sentence, sum } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { VERSION_COLUMNS } from "./overview-upgrade.js";
@@ -24,8 +24,9 @@ function status({ liveness, state }) {
 const LOAD_COLUMNS = [
   ["Msg/s", ({ load }) => count(load?.appended_per_s), "number"],
   ["Memory", ({ load }) => bytes(load?.memory_bytes), "number"],
-  ["CPU", ({ load }) => usage(load?.process_cpu_percent)],
-  ["Disk", ({ load }) => usage(load?.disk_percent)],
+  ["Process CPU", ({ load }) => formatPercent(load?.process_cpu_percent), "number"],
+  ["Host CPU", ({ load }) => usage(load?.cpu_percent)],
+  ["Disk volume", ({ load }) => usage(load?.disk_percent)],
   ["Uptime", ({ load }) => duration(load?.uptime_s), "number"],
 ];
 
@@ -50,7 +51,7 @@ export function Nodes({ cluster, nodeId, withLoad }) {
   ];
   const rows = cluster.members.toSorted((a, b) => a.node_id.localeCompare(b.node_id));
   const connections = plural(sum(rows, ({ load }) => load?.connections), "connection");
-  const note = withLoad && `${connections}. CPU is each node's own; 100% is one core`;
+  const note = withLoad && `${connections}. A process CPU of 100% is one core. The volume includes other programs' files`;
   return html`<${Card} title="Nodes" note=${note}><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
@@ -62,13 +63,13 @@ const TIER_COLUMNS = [
   ["Messages", (tier) => count(tier.stored_messages), "number"],
   ["Size", (tier) => bytes(tier.stored_bytes), "number"],
   ["Limit", (tier) => bytes(limitOf(tier) || null), "number"],
-  ["Used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(limitOf(tier)))],
+  ["Limit used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(limitOf(tier)))],
 ];
 
 export function Storage({ nodeId }) {
   const storage = useResource((signal) => get("v1/tiers", {}, signal), [], 15_000);
   return html`
-    <${Card} title="Storage" note=${nodeId}>
+    <${Card} title="Storage" note=${nodeId && `messages on ${nodeId}`}>
       <${Loaded} resource=${storage}>
         ${({ tiers }) => html`<${Table} columns=${TIER_COLUMNS} rows=${tiers} />`}
       <//>

@@ -3,22 +3,36 @@ import { Loaded } from "../components/feedback.js";
 import { Card, Facts, Header, Stats } from "../components/page.js";
 import { get } from "../lib/api.js";
 import { bytes, count, sum, time } from "../lib/format.js";
-import { html } from "../lib/preact.js";
+import { html, useState } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
+import { useRoute } from "../lib/router.js";
 import { BacklogChart, BackloggedSubscriptions, ThroughputChart, backlogStats, useClusterActivity } from "./overview-backlog.js";
 import { Anomalies, Forecast } from "./overview-forecast.js";
 import { HealthBadge } from "./overview-health.js";
 import { LeaderMoves } from "./overview-moves.js";
 import { Nodes, Storage } from "./overview-nodes.js";
+import { Operations, ScheduleWarnings, useSchedules } from "./overview-operations.js";
 import { UpgradeNotice } from "./overview-upgrade.js";
 import { MirrorWarnings, useStalledMirrors } from "./topic-mirror.js";
 
 const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
 
-function Dashboard({ cluster }) {
-  const node = useResource((signal) => get("v1/node", {}, signal), [], 15_000);
+function LoadAnalysis({ cluster, nodeId }) {
   const anomalies = useResource((signal) => get("ai/anomalies", {}, signal), [], 15_000);
+  return html`
+    <div class="stack">
+      <div class="columns">
+        <${Forecast} cluster=${cluster} nodeId=${nodeId} anomalies=${anomalies} />
+        <${Anomalies} nodeId=${nodeId} anomalies=${anomalies} />
+      </div>
+      ${cluster.members.length > 1 && html`<${LeaderMoves} />`}
+    </div>`;
+}
+
+function Dashboard({ cluster, schedules }) {
+  const [isAnalysisOpen, setAnalysisOpen] = useState(Boolean(useRoute().query.forecast));
+  const node = useResource((signal) => get("v1/node", {}, signal), [], 15_000);
   const activity = useClusterActivity();
   const alive = cluster.members.filter((member) => member.liveness === "alive");
   const nodeId = node.data?.node_id;
@@ -37,14 +51,14 @@ function Dashboard({ cluster }) {
     <div class="columns">
       <${ThroughputChart} activity=${activity}
         note="messages per second, ${bytes(total(cluster, "appended_bytes_per_s"))}/s published" />
-      <${Forecast} cluster=${cluster} nodeId=${nodeId} anomalies=${anomalies} />
+      <${Operations} node=${node.data} schedules=${schedules} />
     </div>
     <${Nodes} cluster=${cluster} nodeId=${nodeId} withLoad />
-    ${cluster.members.length > 1 && html`<${LeaderMoves} />`}
-    <div class="columns">
-      <${Storage} nodeId=${nodeId} />
-      <${Anomalies} nodeId=${nodeId} anomalies=${anomalies} />
-    </div>`;
+    <${Storage} nodeId=${nodeId} />
+    <details open=${isAnalysisOpen} onToggle=${(event) => setAnalysisOpen(event.target.open)}>
+      <summary>Forecast, anomalies and leader moves</summary>
+      ${isAnalysisOpen && html`<${LoadAnalysis} cluster=${cluster} nodeId=${nodeId} />`}
+    </details>`;
 }
 
 function Access({ cluster }) {
@@ -74,7 +88,9 @@ export function Overview() {
   const subscriptions = useWarnings("v1/diagnoses");
   const groups = useWarnings("v1/group-diagnoses");
   const mirrors = useStalledMirrors();
-  const badge = html`<${HealthBadge} warnings=${[subscriptions, groups, mirrors]} />`;
+  const schedules = useSchedules();
+  const failing = { ...schedules, data: schedules.data?.items.filter((one) => one.error) };
+  const badge = html`<${HealthBadge} warnings=${[subscriptions, groups, mirrors, failing]} />`;
   return html`
     <${Header} title="Overview" badge=${badge}>
       ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
@@ -83,7 +99,8 @@ export function Overview() {
     <${ConsumerWarnings} warnings=${subscriptions.data} />
     <${ConsumerWarnings} warnings=${groups.data} />
     <${MirrorWarnings} stalled=${mirrors.data} />
+    <${ScheduleWarnings} failing=${failing.data} />
     <${Loaded} resource=${cluster}>
-      ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} />`}
+      ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} schedules=${schedules} />`}
     <//>`;
 }

@@ -6,7 +6,7 @@ import { Card } from "../components/page.js";
 import { Pager } from "../components/table.js";
 import { find, get, post, request, subscriptionPath } from "../lib/api.js";
 import { ago, plural, sentence } from "../lib/format.js";
-import { fillPage } from "../lib/messages.js";
+import { fillPage, splitReason } from "../lib/messages.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useAction, useResource } from "../lib/resource.js";
 import { link, queryString } from "../lib/router.js";
@@ -15,7 +15,7 @@ const CAUSES = { "": "Any", max_attempts: "Out of attempts", terminated: "Reject
 const TONES = { done: "good", failed: "bad", cancelled: "warn" };
 const header = (letter, name) => letter.headers[`dead-letter-${name}`];
 const COLUMNS = [
-  ["Reason", (letter) => header(letter, "reason") ?? CAUSES[header(letter, "cause")], "clip"],
+  ["Reason", (letter) => splitReason(letter).reason ?? CAUSES[header(letter, "cause")], "clip"],
   ["Attempts", (letter) => header(letter, "attempts"), "number"],
 ];
 

@@ -1,5 +1,5 @@
 // @ts-check
-// A subscription's unsettled messages by state, and the actions that run delayed ones now.
+// A subscription's unsettled messages by state, and the actions that promote or cancel them.
 import { DialogButton } from "../components/dialog.js";
 import { Badge, Empty, Failure, Loaded, Notice } from "../components/feedback.js";
 import { Card } from "../components/page.js";
@@ -10,6 +10,7 @@ import { NONE, bytes, count, duration, plural, sentence, time } from "../lib/for
 import { html } from "../lib/preact.js";
 import { useAction, useResource } from "../lib/resource.js";
 import { link, navigate, queryString, withQuery } from "../lib/router.js";
+import { CancelJob } from "./message-cancel.js";
 
 /**
  * @import { Column } from "../lib/sorting.js"
@@ -48,6 +49,12 @@ export function timeUntil(text) {
   const seconds = (Date.parse(text) - Date.now()) / 1000;
   return html`<span title=${time(text)}>${seconds < 1 ? "now" : `in ${duration(seconds)}`}</span>`;
 }
+
+/**
+ * Tie a row to its message, so that an open dialog never moves to another one after a refresh.
+ * @param {Job} job
+ */
+const keyOf = ({ id }) => ({ key: id });
 
 /** @param {Job} job */
 function payloadOf({ preview, preview_base64: base64, payload_bytes: size }) {
@@ -94,8 +101,11 @@ export function SubscriptionMessages({ subscription: { name, states }, query }) 
     ["Due", (job) => timeUntil(job.state === "delayed" ? job.until : null), "number"],
     ["Payload", payloadOf, "wrap"],
     ["Reason", (job) => (job.last_error ? `Last error: ${job.last_error}` : sentence(job.reason)), "wrap"],
-    ["", ({ id, state }) => state === "delayed" && html`
-      <button disabled=${promote.busy} onClick=${() => promote.run(id)}>Promote</button>`],
+    ["", ({ id, state }) => html`
+      <div class="row-actions">
+        ${state === "delayed" && html`<button disabled=${promote.busy} onClick=${() => promote.run(id)}>Promote</button>`}
+        <${CancelJob} id=${id} deliveries=${[{ subscription: name, state }]} reload=${resource.reload} />
+      </div>`],
   ];
   const retryAll = () => post(`${subscriptionPath(name)}:retry`).then(resource.reload);
   const retrying = states?.retrying ?? 0;
@@ -117,7 +127,7 @@ export function SubscriptionMessages({ subscription: { name, states }, query }) 
       <${Loaded} resource=${resource}>
         ${(/** @type {JobPage} */ { messages, next_page_token: next, complete }) => html`
           ${!complete && html`<${Notice}>Blocked messages may be missing just after a crash.<//>`}
-          <${Table} columns=${columns} rows=${messages}>
+          <${Table} columns=${columns} rows=${messages} rowProps=${keyOf}>
             <${Empty} title="No ${query.state ?? "unsettled"} messages${next || query.page ? " on this page" : ""}" />
           <//>
           <${Pager} query=${query} next=${next} />`}

@@ -24,7 +24,9 @@ import { parseDuration } from "../lib/units.js";
  * @property {number} acls_count
  * @property {string | null} expires
  * @property {string | null} previous_secret_expires
- * @property {{partitions: number, stored_bytes: number}} quotas
+ * @property {string[]} subscriptions
+ * @property {Record<"partitions" | "stored_bytes" | "connections" | "requests_per_s" | "publish_bytes_per_s"
+ *   | "read_bytes_per_s", number>} quotas
  * @property {{partitions: number, stored_bytes: number} | null} [usage]
  *
  * @typedef {UserFields & Record<typeof TOPIC_RIGHTS[number], string[]>} User
@@ -41,7 +43,7 @@ export const userPath = (name) => `v1/users/${encodeURIComponent(name)}`;
 const EXPIRY = {
   parse(text) {
     if (/^never$/i.test(text)) return null;
-    return /^\d{4}-/.test(text) ? text : new Date(Date.now() + 1000 * parseDuration(text)).toISOString();
+    return /^(@|time:)?\d{4}-/i.test(text) ? text : new Date(Date.now() + 1000 * parseDuration(text)).toISOString();
   },
   format: (value) => value ?? "",
 };
@@ -50,7 +52,7 @@ const PATTERNS = { codec: NAMES, fallback: [], placeholder: "None" };
 const QUOTA = { codec: COUNT, zero: "Unlimited", isAdvanced: true };
 
 /** @type {Setting[]} */
-export const USER_SETTINGS = [
+const USER_SETTINGS = [
   { path: "/publish", label: "Publish to", ...PATTERNS, hint: "Such as orders.>, refunds" },
   { path: "/read", label: "Read from", ...PATTERNS, hint: "Also through subscriptions" },
   { path: "/subscriptions", label: "Subscriptions and groups", ...PATTERNS, placeholder: "Any name", hint: "Such as billing-*" },

@@ -3,8 +3,7 @@
 import { DialogButton } from "../components/dialog.js";
 import { Badge, Empty, Loaded, Notice } from "../components/feedback.js";
 import { Search } from "../components/form.js";
-import { Card, Header } from "../components/page.js";
-import { SettingsList } from "../components/settings-form.js";
+import { Card, Facts, Header } from "../components/page.js";
 import { SortedTable } from "../components/sorted-table.js";
 import { Table } from "../components/table.js";
 import { get, list, request } from "../lib/api.js";
@@ -13,7 +12,7 @@ import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { link, navigate } from "../lib/router.js";
 import { loadSortedPage } from "../lib/sorting.js";
-import { CreateUser, EditUser, OutcomeDialog, RotateUser, TOPIC_RIGHTS, USER_SETTINGS, userPath } from "./user-settings.js";
+import { CreateUser, EditUser, OutcomeDialog, RotateUser, TOPIC_RIGHTS, userPath } from "./user-settings.js";
 
 /**
  * @import { Column } from "../lib/sorting.js"
@@ -97,6 +96,43 @@ export function Users({ query }) {
     ${dialog}`;
 }
 
+/**
+ * List only the rights that the user has.
+ * @param {User} user
+ */
+function rightsOf(user) {
+  if (user.admin) return [["Admin", "All rights"]];
+  /** @type {[string, string[]][]} */
+  const lists = [
+    ["Publish to", user.publish],
+    ["Read from", user.read],
+    ["Fetch from", user.fetch],
+    ["Describe", user.describe],
+    ["Manage", user.manage],
+    ["Subscriptions and groups", user.subscriptions],
+  ];
+  const rights = lists.filter(([, names]) => names.length).map(([label, names]) => [label, html`<code>${names.join(", ")}</code>`]);
+  if (user.read.length && !user.subscriptions.length) rights.push(["Subscriptions and groups", "Any name"]);
+  if (user.monitor) rights.push(["Monitor", "Yes"]);
+  return rights.length ? rights : [["Topics", user.acls_count ? "Only through Kafka ACLs" : "No access"]];
+}
+
+/**
+ * List the quotas that are set, with their usage if it is measured.
+ * @param {User} user
+ */
+function quotasOf({ quotas, usage }) {
+  const limits = [
+    quotas.stored_bytes && ["Storage", `${usage ? `${bytes(usage.stored_bytes)} of ` : ""}${bytes(quotas.stored_bytes)}`],
+    quotas.partitions && ["Partitions", `${usage ? `${count(usage.partitions)} of ` : ""}${count(quotas.partitions)}`],
+    quotas.connections && ["Connections", count(quotas.connections)],
+    quotas.requests_per_s && ["Requests", `${count(quotas.requests_per_s)}/s`],
+    quotas.publish_bytes_per_s && ["Publishing", `${bytes(quotas.publish_bytes_per_s)}/s`],
+    quotas.read_bytes_per_s && ["Reading", `${bytes(quotas.read_bytes_per_s)}/s`],
+  ].filter(Boolean);
+  return limits.length ? limits : [["All quotas", "Unlimited"]];
+}
+
 /** @param {UserDetails} user */
 function details(user) {
   const credential = [sentence(user.kind), ...user.scram].join(", ");
@@ -105,8 +141,12 @@ function details(user) {
       <${Notice}>This user is in the auth file. To edit it here, import the file and delete the user's line on every node.<//>`}
     ${user.previous_secret_expires && html`
       <${Notice}>The previous secret is valid until ${time(user.previous_secret_expires).slice(0, 19)}.<//>`}
-    <${Card} title="Rights and quotas">
-      <${SettingsList} settings=${USER_SETTINGS} config=${user} extra=${[["Credential", credential], ...(user.usage ? [["Quota usage", describeUsage(user)]] : [])]} />
+    <div class="columns">
+      <${Card} title="Rights"><${Facts} items=${rightsOf(user)} /><//>
+      <${Card} title="Quotas" note="rates and connections count per node"><${Facts} items=${quotasOf(user)} /><//>
+    </div>
+    <${Card} title="Credential">
+      <${Facts} items=${[["Kind", credential], ["Expires", user.expires ? time(user.expires).slice(0, 16) : "Never"]]} />
     <//>
     ${user.acls.length > 0 && html`<${Card} title="Kafka ACLs"><${Table} columns=${ACL_COLUMNS} rows=${user.acls} /><//>`}`;
 }
