@@ -25,8 +25,8 @@ const LOAD_COLUMNS = [
   ["Msg/s", ({ load }) => count(load?.appended_per_s), "number"],
   ["Memory", ({ load }) => bytes(load?.memory_bytes), "number"],
   ["Process CPU", ({ load }) => formatPercent(load?.process_cpu_percent), "number"],
-  ["Host CPU", ({ load }) => usage(load?.cpu_percent)],
-  ["Disk volume", ({ load }) => usage(load?.disk_percent)],
+  ["Host CPU", ({ load }) => formatPercent(load?.cpu_percent), "number"],
+  ["Disk volume", ({ load }) => formatPercent(load?.disk_percent), "number"],
   ["Uptime", ({ load }) => duration(load?.uptime_s), "number"],
 ];
 
