@@ -10,8 +10,11 @@ from typing import Final, NamedTuple
 from sprawl.atomic_files import write_atomically
 from sprawl.errors import StartError
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.model import start_of
 
 MARKER_NAME: Final = "expected"
+# Up to 0.5.0, a node without seeds recorded only that a cluster expects it, and not which one.
+_OLD_MARKER_PATH: Final = "raft/missed"
 
 
 class Expectation(NamedTuple):
@@ -19,6 +22,11 @@ class Expectation(NamedTuple):
 
     caller: str
     node_id: str = ""
+
+
+def may_have_lost_disk(directory: Path, boot_count: int, *, has_data: bool) -> bool:
+    """Return True if a cluster that lists this node's address may mean this node."""
+    return start_of(boot_count) == 1 or not has_data or (directory / _OLD_MARKER_PATH).exists()
 
 
 def read_expectation(directory: Path) -> Expectation | None:

@@ -51,6 +51,7 @@ from sprawl.node.process.memory import fit_to_memory
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.settings.show import effective_lines
+from sprawl.upgrade.caller_marker import convert_caller_marker
 
 _log: Final = logging.getLogger("sprawl.node")
 
@@ -145,7 +146,9 @@ async def run_node(
             await store_check.wait()
         directory = stack.enter_context(_open_directory(settings))
         require_all_processes(directory.path, directory.identity.node_id, settings.processes)
-        if not directory.seeds(settings.seeds) and (expected := read_expectation(directory.path)):
+        has_seeds = bool(directory.seeds(settings.seeds))
+        convert_caller_marker(directory.path, has_seeds=has_seeds)
+        if not has_seeds and (expected := read_expectation(directory.path)):
             raise expected_member_error(directory.path, expected)
         if settings.audit_file:
             stack.enter_context(open_audit_file(settings.audit_file, clock))

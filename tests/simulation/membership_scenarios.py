@@ -76,6 +76,48 @@ def wiped_sole_seed(nodes: SimulatedNodes, _: Path) -> None:
     assert payloads(first, "orders") == ["before"]
 
 
+def markers_of_earlier_releases(nodes: SimulatedNodes, _: Path) -> None:
+    """A node that had found its cluster under 0.5.0 does not serve alone after an upgrade."""
+    deployment = Deployment(nodes, 3, None, 0)
+    first, second, _third = deployment.nodes
+    deployment.stop(first, is_graceful=False)
+    shutil.rmtree(first.directory)
+    first.settings["SPRAWL_NODE_ID"] = "new"
+    deployment.isolate(first)
+    assert _supervise(first, 3)
+    first.kill()
+    (raft := first.directory / "raft").mkdir(exist_ok=True)
+    (raft / "alone").touch()
+
+    (raft / "caller").write_text(f"127.0.0.1:{second.bind_port}")
+    first.settings[_SEEDS] = f"localhost:{first.bind_port}"
+    assert _supervise(first, 10) == []
+    first.kill()
+
+    (first.directory / "expected").unlink()
+    (raft / "missed").touch()
+    del first.settings[_SEEDS]
+    deployment.heal()
+    time.sleep(10)
+    assert _supervise(first, 3) == []
+    assert "expects node n0 here" in first.log.read_text()
+
+
+def unsafe_seeds_are_logged(nodes: SimulatedNodes, _: Path) -> None:
+    """A member warns if it would bootstrap a second cluster after losing its disk."""
+    deployment = Deployment(nodes, 3, None, 0)
+    first, *others = deployment.nodes
+    assert first.log.read_text().count("This node has no seeds") == 1
+    first.settings[_SEEDS] = f"127.0.0.1:{first.bind_port}"
+    for expected_count, warnings_count in ("0", 0), ("1", 1):
+        deployment.stop(first, is_graceful=True)
+        first.settings["SPRAWL_BOOTSTRAP_EXPECT"] = expected_count
+        deployment.start_stopped()
+        deployment.wait_until_settled()
+        assert first.log.read_text().count("is its own only seed") == warnings_count
+    assert not any("second cluster" in node.log.read_text() for node in others)
+
+
 def _publish_jobs(deployment: Deployment) -> None:
     """Publish to slots of every leader, whose timestamps then reach all replicas."""
     for topic in _TOPICS:
@@ -146,6 +188,6 @@ def wrong_clock_while_running(nodes: SimulatedNodes, _: Path) -> None:
 
 
 MEMBERSHIP_SCENARIOS: Final = (
-    *(wiped_first_node, wiped_sole_seed),
+    *(wiped_first_node, wiped_sole_seed, markers_of_earlier_releases, unsafe_seeds_are_logged),
     *(wrong_clock_at_a_restart, wrong_clock_at_a_full_restart, wrong_clock_while_running),
 )

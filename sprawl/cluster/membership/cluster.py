@@ -619,6 +619,7 @@ class Cluster:
         self._reapply_raft_state()
 
     def _on_registered(self) -> None:
+        self._split_brain.check_seeds()
         if self._replication is not None:
             self._replication.metadata_caught_up()
 

@@ -43,7 +43,10 @@ class AddressWatch:
         parsed = [ip_address(address.partition("%")[0]) for address in addresses]
         # The node could not start with such an address.
         is_usable = not any(one.is_unspecified or one.is_multicast for one in parsed)
-        has_moved = bool(addresses) and is_usable and self._address not in addresses
+        # A resolver returns only the AAAA records if its query for A records fails, and vice versa.
+        version = ip_address(self._address).version
+        has_family = any(one.version == version for one in parsed)
+        has_moved = has_family and is_usable and self._address not in addresses
         self._mismatch_count = self._mismatch_count + 1 if has_moved else 0
         if self._mismatch_count >= _CONFIRMATIONS_COUNT:
             self._restart(f"{self._name} has moved from {self._address} to {', '.join(addresses)}")

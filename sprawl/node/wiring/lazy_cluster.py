@@ -14,6 +14,7 @@ from sprawl.broker.topics.lookup import listed_topics
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
+from sprawl.cluster.expected_member import may_have_lost_disk
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
@@ -21,7 +22,6 @@ from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
-from sprawl.model import start_of
 from sprawl.node.components import ClusterService
 from sprawl.node.network import address_watch
 from sprawl.node.network.cert_reload import watch_certificates
@@ -121,7 +121,9 @@ class LazyCluster:
 
     async def suspend_if_new(self, is_contacted: Callable[[], Awaitable[bool]]) -> bool:
         """Stop serving alone, and return True, if a peer contacts a node that may have been wiped."""
-        is_new = start_of(self._view.boot_counter) == 1 or not self._describe_data()
+        is_new = may_have_lost_disk(
+            self._directory.path, self._view.boot_counter, has_data=bool(self._describe_data())
+        )
         if not (is_new and await is_contacted()):
             return False
         self.is_alone, self._is_contacted = False, True

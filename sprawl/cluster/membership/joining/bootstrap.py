@@ -260,11 +260,14 @@ class Bootstrap:
         siblings = self._siblings()
         if siblings and not self._is_first_sibling():
             return None
+        if siblings and not others:
+            # The name may not list every node yet, and a missing one may have a cluster or data.
+            is_complete = len(self.sibling_group | self._probers) >= self.expected_count
+            return Serve() if is_complete else None
         if not others:
             # Nothing is gained by creating a cluster that would only wait for more nodes.
             is_useful = self.expected_count <= 1 or bool(self._probers)
-            has_waited = is_useful and self.now_ns >= self._caller_deadline_ns
-            return Serve() if siblings or has_waited else None
+            return Serve() if is_useful and self.now_ns >= self._caller_deadline_ns else None
         if any(seed.response is not None and seed.response.has_records for seed in others):
             # That seed is about to serve a cluster.
             return None

@@ -202,6 +202,7 @@ class JoinHandler:
         outcome = await raft.propose(Join(member))
         if not outcome.is_ok:
             raise StartError(outcome.detail, code="cannot_join")
+        self._split_brain.check_seeds()
         return self._encode_cluster_description(node_time_ns=self._clock.now_ns())
 
     def _enable_replication(self, member: Member) -> None:

@@ -38,6 +38,15 @@ async def resolve(seed: Address) -> list[Address]:
     return sorted({(str(address[0]), seed[1]) for *_, address in found})
 
 
+async def is_only_address(seed: Address, address: Address) -> bool:
+    """Return True if ``seed`` resolves to ``address``, and to no other address of its kind."""
+    try:
+        addresses = await resolve(seed)
+    except ConnectionFailed:
+        return False
+    return [one for one in addresses if _scope(one) == _scope(address)] == [address]
+
+
 async def query_seed(links: Links, seed: str, request: JoinRequest) -> SeedResult:
     """Send ``request`` to the addresses of a seed. The result has an error if nothing responds."""
 

@@ -10,7 +10,12 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl.cluster.addresses import Address, format_address, parse_address
-from sprawl.cluster.expected_member import Expectation, expected_member_error, record_expectation
+from sprawl.cluster.expected_member import (
+    Expectation,
+    expected_member_error,
+    may_have_lost_disk,
+    record_expectation,
+)
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_protocol import (
@@ -18,15 +23,14 @@ from sprawl.cluster.membership.join_protocol import (
     JoinRequest,
     JoinResponse,
     query_cluster,
-    send_request,
 )
 from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.cluster.membership.joining.join_errors import data_loss_message
+from sprawl.cluster.membership.joining.seed_query import is_only_address, query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError
 from sprawl.limits import GOSSIP_SEEDS_MAX
-from sprawl.model import start_of
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -36,6 +40,10 @@ _HANDSHAKE_WAIT_S: Final = 2.0
 # A member that has dialed this node is queried for this long, in case it is busy or restarting.
 _CALLER_WAIT_S: Final = 30.0
 _CALLER_RETRY_S: Final = 0.5
+_UNSAFE_SEEDS: Final = (
+    "This node %s, so it can start a second cluster if it loses its data directory; "
+    "before its next start, %s"
+)
 
 
 class SplitBrainGuard:
@@ -66,6 +74,7 @@ class SplitBrainGuard:
         self._describe_data: Final = describe_data
         self._foreign_callers: Final[set[Address]] = set()
         self._on_fatal: Final = on_fatal
+        self._has_checked_seeds = False
         # The members that have dialed this node, until ``check_callers`` has finished.
         self._early_callers: list[Address] | None = [] if node.is_contacted else None
 
@@ -108,6 +117,24 @@ class SplitBrainGuard:
                 callers.append(address)
         elif self._discovery.is_running or self._is_standalone():
             self._spawn("cluster.caller", self._check(address, is_seed_probe=is_seed_probe))
+
+    def check_seeds(self) -> None:
+        """Warn once if this node has peers, but would bootstrap without them after losing its disk."""
+        node = self._node
+        # The processes of one host share a disk.
+        if self._has_checked_seeds or node.process_group or self._raft.is_sole_member:
+            return
+        self._has_checked_seeds = True
+        if not node.seeds:
+            _log.warning(_UNSAFE_SEEDS, "has no seeds", "list the other nodes in -seeds")
+        elif len(node.seeds) == 1 and node.bootstrap_expect == 1:
+            self._spawn("cluster.check_seed", self._check_sole_seed())
+
+    async def _check_sole_seed(self) -> None:
+        node = self._node
+        if await is_only_address(parse_address(node.seeds[0]), (node.host, node.port)):
+            advice = "add the other nodes to -seeds, or set -bootstrapExpect=0"
+            _log.warning(_UNSAFE_SEEDS, "is its own only seed", advice)
 
     async def _check(self, address: Address, *, is_seed_probe: bool) -> None:
         response = await query_cluster(self._links, address, self._node.member)
@@ -156,12 +183,8 @@ class SplitBrainGuard:
             return not self._discovery.has_other_seeds
         request = JoinRequest(VERSION, self._node.member)
         for seed in self._node.seeds:
-            try:
-                await send_request(self._links, parse_address(seed), request)
-            except SprawlError as error:
-                if error.members.get("reason") == "self":
-                    continue
-            return False
+            if not (await query_seed(self._links, seed, request)).is_self:
+                return False
         return bool(self._node.seeds)
 
     def _expected_member(self, response: JoinResponse) -> str | None:
@@ -169,7 +192,8 @@ class SplitBrainGuard:
         node = self._node
         # Losing the disk also loses a generated node id, so a new node matches by address too,
         # unless its seeds point to another cluster.
-        is_new = start_of(node.boot_count) == 1 or not self._describe_data()
+        has_data = bool(self._describe_data())
+        is_new = may_have_lost_disk(node.directory, node.boot_count, has_data=has_data)
         by_address = is_new and not self._discovery.has_other_seeds
         matches = (
             member.node_id

@@ -350,3 +350,14 @@ def test_sole_seed_that_expects_more_nodes_waits_for_one_to_ask() -> None:
     assert decision(search) is None
     search.probed_by("other")
     assert decision(search) == Serve()
+
+
+def test_nodes_under_a_shared_name_wait_for_the_expected_count() -> None:
+    search = Bootstrap("me", ("all:1",), has_records=False, now_ns=0, expected_count=3)
+    search.mark_self("all:1", [sibling("x", "me", "x")])
+    search.probed_by("x")
+    pass_time(search, 60)
+    assert decision(search) is None
+    # A node that uses the name as its seed counts, even if the name does not list it.
+    search.probed_by("y")
+    assert decision(search) == Serve()
