@@ -398,8 +398,9 @@ class Subscription:
     def lose(self, delivery: Delivery) -> None:
         """Count a pending message as removed."""
         message = delivery.message
-        may_be_in_backlog = message.key is not None and (
-            self.was_reloaded or self.config.get("fair")
+        # With fair delivery, the messages without a key have a backlog too.
+        may_be_in_backlog = self.config.get("fair") or (
+            message.key is not None and self.was_reloaded
         )
         # A purge invalidates the count of a backlog.
         is_counted = not message.predates_job_state and all(
