@@ -83,10 +83,13 @@ def lower_retention(context: Context) -> None:
 
 def _await_dead_letters(context: Context) -> None:
     """Wait for the pending dead letters, which are copied from messages that a limit would remove."""
-    paths = [one.path for one in context.model.subscriptions if one.listed]
+    counts = {one.path: len(one.listed) for one in context.model.subscriptions if one.listed}
     context.wait_until(
         "the dead letters are stored",
-        lambda: not any(context.client.call("GET", path)["dead"] for path in paths),
+        lambda: all(
+            len(context.client.read_all(f"{path}/dead-letters")) >= count
+            for path, count in counts.items()
+        ),
         invariant="G1",
     )
 
