@@ -127,6 +127,9 @@ def check_backlog(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
         for place, deliveries in partitions.items():
             least, most = _backlog_bounds(subscription, deliveries, stats)
             most += sum(model.may_reappear(one.message) for one in deliveries)
+            if deliveries and "backlog" in stats["estimated"]:
+                # A backlog is at most the partition's count of messages, which can be an estimate too.
+                least -= model.count_error_max(deliveries[0].message.topic)
             if not least <= found[place] <= most:
                 pending = [one.message.payload for one in deliveries if one.is_active]
                 yield Violation(
