@@ -317,6 +317,8 @@ def _hide_a_transaction_after_compaction(nodes: SimulatedNodes, folder: Path, co
     assert report["hidden_records"] == 1, report
     assert payloads(node, "orders") == ["old"], "a key is lost"
     node.kill()
+    options = "--path", folder / "again", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"]
+    assert "compacted topics orders;" in deployment.sprawlctl("tier", "restore", *options).stderr
     _upload(deployment)
     until(lambda: payloads(first, "orders") == ["new"], timeout_s=120, interval_s=5)
 
