@@ -27,8 +27,10 @@ def corrupt_replica(context: Context) -> None:
         path, payloads = f"/v1/topics/{topic}/messages", [f"<{topic}#{at}>" for at in range(3)]
         for payload in payloads:
             deployment.call("POST", path, content=payload, headers={"Idempotency-Key": payload[-2]})
-        deployment.call("POST", "/store/tiers", {"topic": topic, "tier": "disk"})
-        _corrupt_payload(context, leader_of(context, topic, 0), context.choose(payloads))
+        leader, victim = leader_of(context, topic, 0), context.choose(payloads)
+        deployment.call("POST", "/store/tiers", {"topic": topic, "tier": "disk"}, node=leader)
+        if not _corrupt_payload(context, leader, victim):
+            raise Violation(f"no log file of {leader.name} has {victim} after a move to disk", "G9")
         if (found := [one["payload"] for one in context.admin.read_all(path)]) != payloads:
             raise Violation(f"a read of {payloads} returns {found}", "G10")
 
@@ -56,7 +58,7 @@ def corrupt_restored_node(context: Context) -> None:
         if (message.topic, message.partition) != (victim.topic, victim.partition):
             continue
         if (found := read.get(message.offset)) is None:
-            if not any(gap["from"] <= message.offset <= gap["to"] for gap in gaps):
+            if not any(gap["from"] <= message.offset < gap["to"] for gap in gaps):
                 raise Violation(f"a read omits {message} without a gap", "G10")
         elif (found.get("payload"), found.get("key")) != (message.payload, message.key):
             raise Violation(f"{message} is read as {found}", "G10")
@@ -70,12 +72,15 @@ def _read_pages(client: Client, topic: Topic, partition: int) -> Iterator[dict[s
         yield (page := client.call("GET", f"{topic.path}/messages", params=query))
 
 
-def _corrupt_payload(context: Context, node: NodeProcess, payload: str) -> None:
-    """Flip a bit of a payload in a node's log files."""
+def _corrupt_payload(context: Context, node: NodeProcess, payload: str) -> bool:
+    """Flip a bit of a payload in a node's log files. Return False if none has it."""
+    is_found = False
     for path in sorted(node.directory.rglob(f"{FILES_FOLDER_NAME}/*")):
         for start, data in list(read_extents(path)):
             if (position := data.find(payload.encode())) >= 0:
                 _flip_bit(context, path, start + position + context.random.randrange(len(payload)))
+                is_found = True
+    return is_found
 
 
 def _flip_bit(context: Context, path: Path, position: int) -> None:

@@ -84,6 +84,10 @@ def _rehearsal_accepts_peers() -> None:
     node.is_rehearsal = lambda _: False
 
 
+# These match only within the list of each partition's copies, because a timeout has digits too.
+_MISSING: Final = r"\[[^]]*0[^]]*\] copies"
+_DUPLICATED: Final = r"\[[^]]*2[^]]*\] copies"
+
 BUGS: Final = {
     "rehearsal-accepts-peers": PlantedBug(
         _rehearsal_accepts_peers, "rehearsal_at_a_members_address_stays_alone", "reached"
@@ -91,18 +95,15 @@ BUGS: Final = {
     "compacted-past-recovery-point": PlantedBug(
         _compacted_past_recovery_point, "hidden_transaction_loses_no_key", "a key is lost"
     ),
-    "moved-unverified": PlantedBug(_moved_unverified, "truncated_upload", "copies of the messages"),
-    "bucket-left": PlantedBug(_bucket_left, "crash_during_upload", "orphaned objects|2.* copies"),
-    "grant-outlives": PlantedBug(
-        _grant_outlives, "two_leaders_upload", "2.* copies of the messages"
+    "moved-unverified": PlantedBug(_moved_unverified, "truncated_upload", _MISSING),
+    # An orphaned manifest counts as a second copy.
+    "bucket-left": PlantedBug(
+        _bucket_left, "crash_during_upload", f"orphaned objects|{_DUPLICATED}"
     ),
-    "windows-passed": PlantedBug(
-        _windows_passed, "transfer_during_upload", "0.* copies of the messages"
-    ),
-    "uploads-cleared": PlantedBug(
-        _uploads_cleared, "cleanup_during_upload", "0.* copies of the messages"
-    ),
+    "grant-outlives": PlantedBug(_grant_outlives, "two_leaders_upload", _DUPLICATED),
+    "windows-passed": PlantedBug(_windows_passed, "transfer_during_upload", _MISSING),
+    "uploads-cleared": PlantedBug(_uploads_cleared, "cleanup_during_upload", _MISSING),
     "unknown-objects-deleted": PlantedBug(
-        _unknown_objects_deleted, "cleanup_during_upload", "0.* copies of the messages"
+        _unknown_objects_deleted, "cleanup_during_upload", _MISSING
     ),
 }
