@@ -145,6 +145,11 @@ def _backlog_bounds(
     """Return the backlog that one partition may report. An estimate needs a documented cause."""
     active = [one for one in deliveries if one.is_active]
     least, most = len(active), len(active) + sum(map(subscription.may_repeat, deliveries))
+    if (lost := subscription.lost).awaits_scan:
+        # A known issue: a key's stored backlog counts its removed messages until a pull reads it.
+        removed = [one.message for one in deliveries if one.state == "removed"]
+        keyed = sum(one.removed_by == "retention" and one.key is not None for one in removed)
+        most += min(keyed, max(0, lost.most - stats["lost"]))
     if "backlog" in stats["estimated"]:
         least -= sum(map(subscription.may_be_uncounted, active))
         # With fair delivery, only a pull finds that a message in a key's queue has expired.

@@ -116,6 +116,21 @@ def readded_topic_starts_again(nodes: SimulatedNodes, _: Path) -> None:
     queue.expect([], "after a start at the latest offset")
 
 
+def key_order_keeps_leases(nodes: SimulatedNodes, _: Path) -> None:
+    """Leases of one key are still reported as leases after key order is turned on."""
+    queue = _Queue(nodes, 1, order="none")
+    leased = queue.expect(sorted(chain(*map(_round, range(4)))), "at first")
+    queue.call("PATCH", _SUBSCRIPTION, {"order": "key"})
+    # The first pull completes the replay of the restored progress.
+    for _pull in range(2):
+        paths = [f"{_SUBSCRIPTION}/messages/{one['id']}" for one in leased]
+        assert {queue.call("GET", path)["state"] for path in paths} == {"leased"}
+        listed = queue.call("GET", f"{_SUBSCRIPTION}/messages?state=leased")["messages"]
+        assert len(listed) == queue.call("GET", _SUBSCRIPTION)["in_flight"] == len(leased)
+        queue.expect([], "after the edit")
+    queue.ack(leased)
+
+
 def retention_hold_follows_acks(nodes: SimulatedNodes, _: Path) -> None:
     """Every replica keeps exactly the messages that a holding subscription has not settled."""
     queue = _Queue(nodes, 3, order="key", hold_retention=True)
@@ -139,5 +154,6 @@ DELIVERY_SCENARIOS: Final = {
     for scenario in (
         *(restarts_keep_progress, lease_expiry_wakes_a_pull, stream_credit_spans_leaders),
         *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
+        key_order_keeps_leases,
     )
 }

@@ -2,7 +2,7 @@
 
 from tests.accounting.context import Context
 from tests.accounting.kafka_client import KafkaClient
-from tests.accounting.model import Violation
+from tests.accounting.model import Topic, Violation
 from tests.accounting.operations.registry import Uses, operation
 
 _BATCH_TYPE = "application/vnd.sprawl.messages+json"
@@ -17,6 +17,13 @@ def publish(context: Context) -> None:
             context.publish_request(topic)
         else:
             context.publish(topic)
+
+
+def publish_burst(context: Context, topic: Topic) -> None:
+    """Publish several messages with one key. Evenly drawn keys rarely build up a backlog."""
+    key = context.choose("abcd")
+    for _ in range(context.random.randint(0, 12)):
+        context.publish(topic, key=key)
 
 
 @operation(2, Uses.PRODUCER)

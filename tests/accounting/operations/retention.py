@@ -12,6 +12,7 @@ from tests.accounting.bucket_contents import cluster_objects, find_payloads
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.model import Message, Model, Subscription, Topic, Violation
 from tests.accounting.operations.jobs import lease_some
+from tests.accounting.operations.publishing import publish_burst
 from tests.accounting.operations.registry import Uses, operation
 from tests.accounting.operations.subscriptions import edit
 from tests.accounting.operations.tiers import move_to_disk, move_to_tier
@@ -51,6 +52,9 @@ def lower_retention(context: Context) -> None:
     topics = [one for one in context.model.live_topics if one.readable and not one.is_compacted]
     topic = context.choose(topics)
     name = context.choose(["age_s", "count", "count"])
+    # A publish would promote a mirror.
+    if topic.imported_ends is None:
+        publish_burst(context, topic)
     _use_subscriptions(context, topic, lease_some, edit)
     _await_dead_letters(context)
     # Both limits are 1, so a count keeps the newest message of each partition.
@@ -78,7 +82,8 @@ def lower_retention(context: Context) -> None:
             [one for one in excess if not any(one is it or one.follows(it) for it in delayed)],
         )
     context.configure_topic(topic, retention={name: None})
-    _use_subscriptions(context, topic, _read_statistics, edit)
+    # Only a drain makes `lost` exact, and a later seek or purge would excuse a wrong count.
+    _use_subscriptions(context, topic, _read_statistics, edit, Context.drain)
 
 
 def _await_dead_letters(context: Context) -> None:
@@ -104,7 +109,7 @@ def _use_subscriptions(
 ) -> None:
     """Apply some actions to a topic's subscriptions, between two checks."""
     for subscription, action in product(context.model.subscriptions, actions):
-        if subscription.reads(topic) and context.random.random() < 0.6:
+        if subscription.reads(topic) and context.random.random() < 0.75:
             action(context, subscription)
 
 
