@@ -168,21 +168,22 @@ class RuleAuthenticator:
     def authenticate_certificate(self, name: str, subject: str = "") -> Principal | None:
         """Authenticate a verified certificate as ``cert:NAME``, or else by its mapped subject.
 
-        If both users exist, the subject's ACLs also apply, so that no Deny is ignored.
+        If both users exist, the subject's ACLs also apply, so that no Deny is ignored. A user of
+        the auth file gets only the denials.
         """
         mapping, user = self._principal_mapping, CERTIFICATE_PREFIX + name
         mapped = mapping.map_subject(subject) if mapping is not None and subject else None
         if user not in self.file_users and user not in self.users:
             return self._resolve_principal(Identity("subject", mapped)) if mapped else None
         principal = self._resolve_principal(Identity("certificate", name))
-        if (
-            principal is None
-            or not principal.has_own_acls
-            or mapped is None
-            or mapped not in self.users
-        ):
+        if principal is None or mapped is None or mapped not in self.users:
             return principal
-        return replace(principal, acls=(*principal.acls, self._cluster_index.acl_set(mapped)))
+        acls = self._cluster_index.acl_set(mapped)
+        if principal.has_own_acls:
+            return replace(principal, acls=(*principal.acls, acls))
+        if not (denials := acls.denials.bindings):
+            return principal
+        return with_denials(principal, AclSet(denials + self.shared_acls.denials.bindings))
 
     def authenticate_anonymous(self) -> Principal | None:
         """Return the user of anonymous clients, which needs no secret. None if it is not known."""

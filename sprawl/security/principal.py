@@ -102,9 +102,9 @@ def with_acls(principal: Principal, own: AclSet, all_users: AclSet) -> Principal
     return principal if principal.admin else replace(principal, acls=(own, all_users))
 
 
-def with_denials(principal: Principal, all_users: AclSet) -> Principal:
-    """Attach the denials of ``User:*`` to a JWT or a user of the auth file, unless it is an admin."""
-    denials = all_users.denials
+def with_denials(principal: Principal, acls: AclSet) -> Principal:
+    """Attach the denials in ``acls`` to a JWT or a user of the auth file, unless it is an admin."""
+    denials = acls.denials
     return (
         replace(principal, acls=(denials,))
         if denials.bindings and not principal.admin

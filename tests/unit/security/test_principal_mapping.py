@@ -136,6 +136,20 @@ def test_a_deny_for_the_subject_restricts_the_certificates_own_user():
     assert not rights.may_read(principal, "salaries")
 
 
+@pytest.mark.parametrize("is_admin", [False, True])
+def test_a_certificate_of_the_auth_file_gets_only_the_denials_of_its_subject(is_admin):
+    acls = (binding("deny read topic team.salaries"), binding("allow read topic orders"))
+    shared = with_acl("*", "deny read topic team.audit")
+    auth = authenticator("DEFAULT", UserRecord(SUBJECT, acls=acls), shared)
+    auth.use_rules(
+        parse_rules(f"certificate Intern {'admin' if is_admin else 'read=team.>'}").values()
+    )
+    principal = auth.authenticate_certificate("Intern", SUBJECT)
+    assert rights.may_read(principal, "team.news") and not principal.has_own_acls
+    for topic in ("team.salaries", "team.audit", "orders"):
+        assert rights.may_read(principal, topic) == is_admin
+
+
 def test_an_expired_certificate_user_does_not_fall_back_to_the_subject():
     auth = authenticator("DEFAULT", UserRecord("cert:Intern", expires_at_s=1), with_acl(SUBJECT))
     assert auth.authenticate_certificate("Intern", SUBJECT) is None
