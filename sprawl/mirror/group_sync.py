@@ -45,6 +45,8 @@ class GroupSync:
     _comparisons: dict[str, Comparison] = field(default_factory=dict)
     _confirmed: dict[str, _Confirmed] = field(default_factory=dict)
     _names: set[str] = field(default_factory=set)
+    # The topics for which each group was not copied, because it has members in the target.
+    _blocked_topics: dict[str, set[str]] = field(default_factory=dict)
 
     def comparison_of(self, target_id: str) -> Comparison:
         """Return the comparison for the topic that has this id in the target."""
@@ -71,10 +73,15 @@ class GroupSync:
         else:
             for name in self._names - names:
                 self._confirmed.pop(name, None)
+                self._blocked_topics.pop(name, None)
                 self.problems.update(f"group {name}", None)
             self._names.clear()
         self._names |= names
         notes = {
+            topic: f"group {name} is not copied while it has members in the target"
+            for name, blocked in self._blocked_topics.items()
+            for topic in blocked
+        } | {
             partition.topic: f"share group {group.name} is not copied"
             for group in listing.groups
             if group.kind == "share"
@@ -116,6 +123,7 @@ class GroupSync:
         async def send(item: tuple[str, dict[Partition, Commit]]) -> None:
             name, offsets = item
             self._confirmed.pop(name, None)
+            self._blocked_topics.pop(name, None)
             try:
                 limits = await self._put(name, offsets)
             except SprawlError as error:
@@ -123,7 +131,8 @@ class GroupSync:
                 self.problems.update(f"group {name}", error.detail)
                 return
             self.problems.update(f"group {name}", None)
-            if not limits:
+            # A blocked group is sent in every pass, because its members may stop at any time.
+            if not limits and name not in self._blocked_topics:
                 self._confirmed[name] = _Confirmed(time.monotonic(), offsets)
             for partition, offset in limits.items():
                 # An offset beyond the last known end is newer than the records' comparison too.
@@ -150,6 +159,7 @@ class GroupSync:
                 self.problems.warn(
                     f"group {name} is not copied for topic {topics[0]} while it has members in the target"
                 )
+                self._blocked_topics.setdefault(name, set()).add(topics[0])
                 return limits
             # The members may read only some of the topics.
             for topic in topics:

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sprawl.errors import Unavailable
+from sprawl.errors import Conflict, Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.freshness import assess
 from sprawl.mirror.group_members import find_active_groups
@@ -131,6 +131,25 @@ async def test_nothing_is_taken_from_a_recreated_topic(source):
         with pytest.raises(Unavailable, match="recreated"):
             await request
     assert not stored
+
+
+async def test_the_status_names_a_group_until_its_members_in_the_target_stop(source):
+    del source.brokers[1].groups["c"]
+    sync, topics, stored = await start_sync(source)
+    put = sync.target.put_group_offsets
+
+    async def reject_a(group, offsets):
+        if group == "a":
+            raise Conflict("it has members", code="group_not_empty")
+        return await put(group, offsets)
+
+    sync.target.put_group_offsets = reject_a
+    await sync.sync(topics)
+    assert "a" not in stored
+    assert sync.comparison_of("id").note.startswith("group a is not copied")
+    sync.target.put_group_offsets = put
+    await sync.sync(topics)
+    assert stored["a"] == 1 and sync.comparison_of("id").note is None
 
 
 async def test_members_of_every_type_of_group_are_found(source):
