@@ -20,6 +20,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.groups.monitor import GroupMonitor
+from sprawl.broker.groups.offset_lookups import OffsetLookups
 from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.idempotency.key_checks import KeyChecks
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
@@ -183,10 +184,11 @@ class BrokerServices(ABC):
             engine, view, router, self.delivery, self.push, partitions
         )
         self.time_lookup: Final = TimeLookup(engine, view, router, self.timestamps, self.disk_waits)
+        self.offset_lookups: Final = OffsetLookups(view.now_ns)
         self.group_monitor: Final = GroupMonitor(
             engine=engine,
             partitions=partitions,
-            start_offsets=StartOffsets(partitions),
+            start_offsets=StartOffsets(partitions, router.run),
             times=self.time_lookup,
             subscription_names=self.delivery.table.by_name,
             now_ns=view.now_ns,

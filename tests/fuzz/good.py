@@ -16,6 +16,7 @@ from kio.index import load_request_schema
 from msgspec import structs
 
 from sprawl.broker.operations.requests import subscriptions
+from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.requests.users import (
@@ -226,6 +227,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         ExchangeStoredBytes("node-b", {"shop": 1 << 40}),
         FindAppendTimes([(TopicPartition(77, 1, 9), 5)]),
         FindOffsets([(TopicPartition(77, 1, 9), 1_700_000_000_000)]),
+        FindOffsetLookups(TopicPartition(77, 1, 9), [("billing", "10.0.0.9")]),
         ReservePartitions("orders", 12),
         subscriptions.PutSubscription("billing", {"topics": ["orders"]}, replaces=True),
         subscriptions.PatchSubscription("billing", {"lease_s": 5}, {"lease_s": 30}, {"lease_s": 5}),

@@ -1,26 +1,32 @@
 """Estimate where the members of a Kafka group started in the partitions that have no commit.
 
 ``auto.offset.reset`` is known only to the consumers. Whatever its value, they owe a commit for the
-records that were appended after they subscribed. Older records count only once the group has
-committed such records in another partition of the topic. The estimates are kept in memory, so that
-the rebalances of a consumer that crashes on its first record do not move them.
+records that were appended after they subscribed. Older records count if the members asked a leader
+only for the earliest offset. If their requests are unknown or ambiguous, older records count once
+the group has committed such records in another partition of the topic. The estimates are kept in
+memory, so that the rebalances of a consumer that crashes on its first record do not move them.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec.structs import replace
 
+from sprawl.broker.groups.offset_lookups import client_key
 from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, PartitionReport
+from sprawl.broker.operations.requests.groups import FindOffsetLookups, LookupTimes
 from sprawl.broker.pacing import paced
+from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Committed
 from sprawl.errors import SprawlError
 
 _LOOKUPS_TIMEOUT_S: Final = 2
+# A ListOffsets request this close to a rebalance is attributed to the group.
+_RESET_WINDOW_NS: Final = 60 * SECOND_NS
 
 
 @dataclass(slots=True)
@@ -29,7 +35,24 @@ class _TopicStart:
     subscribed_ns: int
     end_offsets: dict[int, int] = field(default_factory=dict)
     """The end offset of each partition at ``subscribed_ns``."""
-    reads_older_records: bool = False
+    has_committed_older_records: bool = False
+    starts_at_earliest: bool | None = None
+    """What the members' ListOffsets requests show, if anything."""
+    lookups_checked_ns: int = 0
+
+    @property
+    def reads_older_records(self) -> bool:
+        if self.starts_at_earliest is None:
+            return self.has_committed_older_records
+        return self.starts_at_earliest
+
+    def observe_lookups(self, times: LookupTimes, rebalanced_ns: int) -> None:
+        # Another application on a member's host can have the same client id.
+        since_ns = max(1, self.subscribed_ns - _RESET_WINDOW_NS)
+        if times.other_ns >= since_ns:
+            self.starts_at_earliest = None if times.earliest_ns else False
+        elif since_ns <= times.earliest_ns <= rebalanced_ns + _RESET_WINDOW_NS:
+            self.starts_at_earliest = True
 
     def observe(self, partitions: Sequence[PartitionBounds], commits: dict[int, Committed]) -> None:
         for number, known in enumerate(partitions):
@@ -37,13 +60,18 @@ class _TopicStart:
                 self.end_offsets.setdefault(number, known.end)
             if (commit := commits.get(number)) and commit.at_ns > self.subscribed_ns:
                 is_older = known.start < commit.offset <= self.end_offsets.get(number, 0)
-                self.reads_older_records |= is_older
+                self.has_committed_older_records |= is_older
 
 
 class StartOffsets:
     """The estimates for this node's groups."""
 
-    def __init__(self, partitions: Partitions | None) -> None:
+    def __init__(
+        self,
+        partitions: Partitions | None,
+        find_lookups: Callable[[FindOffsetLookups], Awaitable[LookupTimes]],
+    ) -> None:
+        self._find_lookups: Final = find_lookups
         self._partitions: Final = partitions
         self._by_group: Final[dict[str, dict[str, _TopicStart]]] = {}
 
@@ -63,10 +91,13 @@ class StartOffsets:
         async for report in paced(reports):
             if report.has_kafka_members:
                 self._track_topics(report, bounds, now_ns)
-        tracked = [one.name for one in reports if reads_log and one.name in self._by_group]
+        tracked = [one for one in reports if reads_log and one.name in self._by_group]
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOOKUPS_TIMEOUT_S):
-                await asyncio.gather(*(self._look_up(name, bounds) for name in tracked))
+                await asyncio.gather(
+                    *(self._look_up(one.name, bounds) for one in tracked),
+                    *(self._check_lookups(one, bounds, now_ns) for one in tracked),
+                )
 
     def apply(self, report: GroupReport, bounds: Bounds | None = None) -> GroupReport:
         """Set each known ``start_offset``. With ``bounds``, set only those that records follow."""
@@ -118,3 +149,22 @@ class StartOffsets:
                 with suppress(SprawlError):
                     found = await self._partitions.offsets(keys, start.subscribed_ns)
                     start.end_offsets.update((key[1], one.at_time) for key, one in found.items())
+
+    async def _check_lookups(self, report: GroupReport, bounds: Bounds, now_ns: int) -> None:
+        """Ask one leader of each topic which offsets the members requested after a rebalance."""
+        committed = {(it.topic, it.partition) for it in report.partitions if it.committed}
+        for topic, start in tuple(self._by_group.get(report.name, {}).items()):
+            rebalanced_ns = max(report.rebalanced_ns, start.subscribed_ns)
+            if start.lookups_checked_ns > rebalanced_ns + _RESET_WINDOW_NS:
+                continue
+            waiting = (
+                known.target
+                for number, known in enumerate(bounds.get(topic, ()))
+                if known.records and (topic, number) not in committed
+            )
+            if report.has_kafka_members and (target := next(waiting, None)) is not None:
+                clients = {client_key(it.client_id or "", it.host or "") for it in report.members}
+                with suppress(SprawlError):
+                    times = await self._find_lookups(FindOffsetLookups(target, sorted(clients)))
+                    start.observe_lookups(times, rebalanced_ns)
+                    start.lookups_checked_ns = now_ns

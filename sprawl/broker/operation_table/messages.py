@@ -15,8 +15,8 @@ from sprawl.broker.messages.read import read_local
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.subscriptions import PATH, subscription_row
 from sprawl.broker.operation_table.topics import BY_PARTITION
+from sprawl.broker.operations.requests import groups, messages, subscriptions
 from sprawl.broker.operations.requests import idempotency_keys as keys
-from sprawl.broker.operations.requests import messages, subscriptions
 from sprawl.broker.operations.requests.subscriptions import AckCommand
 from sprawl.broker.operations.routing import BY_SLOT, BY_SUBSCRIPTION, BY_TOPIC, Route
 from sprawl.broker.subscriptions import access
@@ -144,6 +144,12 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     ),
     _find(messages.FindAppendTimes),
     _find(messages.FindOffsets),
+    Row(
+        groups.FindOffsetLookups,
+        Route(lambda op, _: op.target.slot),
+        lambda it, op: it.broker.offset_lookups.find(op.clients, op.target.topic_id),
+        feature=Feature.OFFSET_LOOKUPS,
+    ),
     subscription_row(
         subscriptions.PullMessages,
         handler=_pull,

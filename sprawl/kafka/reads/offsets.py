@@ -4,11 +4,12 @@ Both check the client's leader epoch (KIP-320).
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, partial
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from sprawl._native import KafkaEpochSearch, ListOffsetsRequest
+from sprawl.broker.groups.offset_lookups import client_key
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.search import ScanBudget
 from sprawl.errors import Unavailable
@@ -19,20 +20,35 @@ from sprawl.native_types import KafkaPendingSearch
 from sprawl.security import rights
 from sprawl.security.acls import Operation
 
+# The timestamp -2. No other field of a valid request can contain these bytes.
+_EARLIEST: Final = (-2).to_bytes(8, signed=True)
+# Larger requests come from monitoring tools, which would evict the lookups of consumers.
+_RECORDED_TOPICS_MAX: Final = 100
 
-def decode_list_offsets(frame: bytes) -> ListOffsetsRequest:
+
+class ListOffsets(NamedTuple):
+    """A request, and whether it asks for the earliest offset of some partition."""
+
+    native: ListOffsetsRequest
+    wants_earliest: bool
+
+
+def decode_list_offsets(frame: bytes) -> ListOffsets:
     """Parse a request in native code. Raises ProtocolError if it is malformed."""
     try:
-        return ListOffsetsRequest(frame)
+        return ListOffsets(ListOffsetsRequest(frame), _EARLIEST in frame)
     except ValueError as error:
         raise ProtocolError(str(error)) from None
 
 
 async def list_offsets(call: Call) -> bytes:
     """Check the caller's rights and search by timestamp. Native code finds all other offsets."""
-    request: ListOffsetsRequest = call.request
-    names = () if rights.is_admin(call.principal) else dict.fromkeys(request.topic_names())
-    denied = [name async for name in paced(names) if not _authorize(call, name)]
+    request: ListOffsetsRequest = call.request.native
+    names = dict.fromkeys(request.topic_names())
+    checked = () if rights.is_admin(call.principal) else names
+    denied = [name async for name in paced(checked) if not _authorize(call, name)]
+    if len(names) <= _RECORDED_TOPICS_MAX:
+        _record_lookups(call, names.keys() - denied)
     budget = ScanBudget()
     async for search in paced(request.resolve(call.node.engine, denied)):
         try:
@@ -44,12 +60,18 @@ async def list_offsets(call: Call) -> bytes:
     return request.encode_response()
 
 
+def _record_lookups(call: Call, names: Iterable[str]) -> None:
+    client = client_key(call.client_id, call.client_host)
+    for topic_id, _ in filter(None, map(call.node.engine.topic_id_and_partitions, names)):
+        call.node.offset_lookups.record(client, topic_id, is_earliest=call.request.wants_earliest)
+
+
 async def _search(call: Call, wanted: KafkaPendingSearch, budget: ScanBudget) -> tuple[int, int]:
     """Return a timestamp and an offset, or -1 for both if no record matches. Raises Unavailable."""
     if (topic := call.node.engine.topic_id_and_partitions(wanted.topic)) is None:
         raise Unavailable(f"topic {wanted.topic!r} was deleted")
     partition_id = topic[0], wanted.partition
-    search = call.node.timestamps.open_search(partition_id, call.request.is_read_committed)
+    search = call.node.timestamps.open_search(partition_id, call.request.native.is_read_committed)
     if wanted.timestamp_ms is None:
         return await search.find_largest()
     return await search.find_first(wanted.timestamp_ms, budget)

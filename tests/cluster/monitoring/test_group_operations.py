@@ -205,6 +205,12 @@ def test_a_partition_that_is_stuck_on_its_first_record_has_lag(sprawl, topic):
     assert "group show" not in ctl(sprawl.nodes[0], "group", "show", topic).stdout
 
 
+def test_a_group_that_is_stuck_before_its_first_commit_has_lag(sprawl, topic):
+    member = sprawl.member(topic, topic)
+    eventually(lambda: sprawl.warnings().get(topic) == "no_commits", member)
+    assert [one["lag"] for one in sprawl.group(topic)["partitions"]] == [5] * 8
+
+
 def test_a_group_that_starts_at_the_end_lags_only_by_later_records(sprawl, topic):
     member = sprawl.member(topic, topic, auto_offset_reset="latest")
     eventually(lambda: len(member.owned) == 8, member)

@@ -6,10 +6,12 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl.broker.diagnosis.group_rules import GroupObservation
-from sprawl.broker.groups import lag
+from sprawl.broker.groups import lag, offset_lookups
 from sprawl.broker.groups.monitor import GroupMonitor
+from sprawl.broker.groups.offset_lookups import OffsetLookups
 from sprawl.broker.groups.report import report_group
 from sprawl.broker.groups.start_offsets import StartOffsets
+from sprawl.broker.topics.stats import partition_keys
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, Commit
@@ -28,10 +30,11 @@ class Coordinator(Log):
         self.partitions = [{}]
         self.groups = self.open()
         self.groups._now_ns = lambda: self.now_ns
+        self.lookups, self.lookup_requests_count = OffsetLookups(lambda: self.now_ns), 0
         self.monitor = GroupMonitor(
             engine=self,
             partitions=None,
-            start_offsets=StartOffsets(self),
+            start_offsets=StartOffsets(self, self.find_lookups),
             times=self,
             subscription_names=(),
             now_ns=lambda: self.now_ns,
@@ -48,6 +51,14 @@ class Coordinator(Log):
 
     async def offsets(self, keys, _at_ns):
         return dict.fromkeys(keys, Mock(at_time=1000))
+
+    def list_offsets(self, position, client=("", "")):
+        topic_id, _ = partition_keys(self.topic_get("t")["topic_id"], 1)[0]
+        self.lookups.record(client, topic_id, is_earliest=position == "earliest")
+
+    async def find_lookups(self, request):
+        self.lookup_requests_count += 1
+        return self.lookups.find(request.clients, request.target.topic_id)
 
     async def lag(self):
         (status,) = await self.monitor.measure([report_group(self.groups, "g")])
@@ -202,6 +213,51 @@ async def test_older_records_count_if_the_group_reads_them_in_another_partition(
     node.commit(offset)
     await node.after(0)
     assert (await node.after(60), await node.lag()) == (expected, expected_lag)
+
+
+@pytest.mark.parametrize(
+    ("positions", "client", "expected"),
+    [
+        (["earliest"], ("", ""), ("warning no_commits", 990)),
+        (["latest"], ("", ""), ("info no_commits", None)),
+        (["latest", "earliest"], ("", ""), ("info no_commits", None)),
+        (["earliest", "latest"], ("", ""), ("info no_commits", None)),
+        (["earliest"], ("other", ""), ("info no_commits", None)),
+        (["earliest"], ("", "10.0.0.9"), ("info no_commits", None)),
+    ],
+)
+async def test_older_records_count_if_the_members_asked_only_for_the_earliest_offset(
+    node, positions, client, expected
+):
+    node.join()
+    for position in positions:
+        node.list_offsets(position, client)
+        await node.after(1)
+    assert (await node.after(62), await node.lag()) == expected
+    requests_count = node.lookup_requests_count
+    node.list_offsets("earliest")
+    assert (await node.after(1), await node.lag()) == expected
+    assert node.lookup_requests_count == requests_count
+
+
+async def test_a_backlog_in_one_partition_gives_no_lag_to_one_that_started_at_the_end(node):
+    node.partitions = [{}, {}]
+    node.commit(500)
+    node.join()
+    node.list_offsets("latest")
+    await node.after(0)
+    node.now_ns += SECOND_NS
+    node.commit(1000)
+    await node.after(0)
+    assert (await node.after(60), await node.lag()) == ("info no_commits", 0)
+
+
+def test_the_oldest_offset_lookup_is_evicted(monkeypatch):
+    monkeypatch.setattr(offset_lookups, "_ENTRIES_MAX", 2)
+    lookups = OffsetLookups(lambda: 7)
+    for topic_id in (1, 2, 1, 3):
+        lookups.record(("app", "host"), topic_id, is_earliest=True)
+    assert [lookups.find([("app", "host")], one).earliest_ns for one in (1, 2, 3)] == [7, 0, 7]
 
 
 async def test_a_rebalance_does_not_move_the_start_of_a_partition_without_a_commit(node):

@@ -7,8 +7,11 @@ from msgspec import Meta, Struct
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.delivery.groups.configs import GroupConfig
-from sprawl.delivery.transactions.records import Slot
+from sprawl.delivery.transactions.records import Slot, TopicPartition
 from sprawl.limits import SLOTS_COUNT
+
+ClientKey = tuple[str, str]
+"""A Kafka client id and the host that it connects from."""
 
 
 class GroupEntry(Struct, array_like=True, frozen=True):
@@ -56,3 +59,17 @@ class ConfigureGroup(Operation[GroupConfig], tag=11, frozen=True):
 
     group: str
     changes: dict[str, int | None]
+
+
+class LookupTimes(Struct, array_like=True, frozen=True):
+    """When clients last asked for a topic's earliest offset, and for any other. 0 means never."""
+
+    earliest_ns: int = 0
+    other_ns: int = 0
+
+
+class FindOffsetLookups(Operation[LookupTimes], tag=46, frozen=True):
+    """Ask a partition's leader when some clients last sent it ListOffsets for the topic."""
+
+    target: TopicPartition
+    clients: list[ClientKey]
