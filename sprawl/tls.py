@@ -36,6 +36,14 @@ def client_context(
     return normalize_verification(context)
 
 
+def empty_client_context(*, checks_revocation: bool = False) -> ssl.SSLContext:
+    """Build a client context into which the caller loads CAs and, if needed, a revocation list."""
+    context = normalize_verification(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    if checks_revocation:
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+    return context
+
+
 def server_context(
     cert_file: str, key_file: str, client_ca_file: str = "", *, requires_client: bool = False
 ) -> tuple[ssl.SSLContext, str]:

@@ -6,7 +6,6 @@ import hashlib
 import hmac
 import json
 import secrets
-import ssl
 import urllib.error
 import urllib.request
 from collections.abc import Awaitable, Callable, Mapping
@@ -15,6 +14,7 @@ from typing import Final
 from urllib.parse import urlencode, urlsplit
 
 from sprawl.errors import InvalidRequest, NotAllowed, Unavailable
+from sprawl.tls import client_context
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 """Sends one SASL message, and returns the broker's."""
@@ -73,9 +73,9 @@ class Login:
             "Authorization", f"Basic {_encode(f'{client}:{secret}'.encode())}"
         )
         try:
-            context = ssl.create_default_context(
-                cafile=self._config.get("https.ca.location"),
-                cadata=self._config.get("https.ca.pem"),
+            context = client_context(
+                self._config.get("https.ca.location", ""),
+                ca_pem=self._config.get("https.ca.pem", ""),
             )
             opener = urllib.request.build_opener(urllib.request.HTTPSHandler(context=context))
             with opener.open(request, timeout=_TOKEN_TIMEOUT_S) as response:

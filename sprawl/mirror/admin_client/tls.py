@@ -11,6 +11,7 @@ from typing import Final
 from cryptography.hazmat.primitives import serialization
 
 from sprawl.errors import InvalidRequest
+from sprawl.tls import empty_client_context
 
 _CERTIFICATE: Final = re.compile(
     rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL
@@ -19,7 +20,7 @@ _CERTIFICATE: Final = re.compile(
 
 def create_context(config: Mapping[str, str]) -> ssl.SSLContext:
     """Load the certificates and the key. Raise InvalidRequest."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = empty_client_context(checks_revocation=bool(config.get("ssl.crl.location")))
     if config.get("ssl.endpoint.identification.algorithm", "").lower() == "none":
         context.check_hostname = False
     if config.get("enable.ssl.certificate.verification", "").lower() in {"false", "f", "0"}:
@@ -49,7 +50,6 @@ def _load_authorities(context: ssl.SSLContext, config: Mapping[str, str]) -> Non
         context.load_verify_locations(location)
     if revocations := config.get("ssl.crl.location"):
         context.load_verify_locations(revocations)
-        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
 
 
 def _load_identity(context: ssl.SSLContext, config: Mapping[str, str]) -> None:
