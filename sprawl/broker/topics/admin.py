@@ -129,7 +129,7 @@ class TopicAdmin:
         InvalidRequest if it is private.
         """
         current_id = self.check_delete(name, topic_id)
-        if self._engine.supports(Feature.DATA_RIGHTS) and needs_admin_to_restore:
+        if needs_admin_to_restore and self._engine.supports(Feature.DATA_RIGHTS):
             self._engine.topic_put(name, {"tagged": {_DELETED_BY_ADMIN: True}})
         if not self._engine.topic_delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")

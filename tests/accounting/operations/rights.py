@@ -104,10 +104,12 @@ def deny_unrelated_topic(context: Context) -> None:
     creations = [acls.creation("*", f"deny all topic {name}")]
     creations += [acls.creation("*", f"deny read topic {name}.{at}") for at in range(1, count)]
     admin.change_acls(acls.CREATE_ACLS, {"creations": creations})
-    context.client.call("GET", f"/v1/topics/{topic.name}/messages?from=latest")
+    context.client.read_all(f"{topic.path}/messages")
     names = [one["resource_name"] for one in creations]
     filters = [acls.ANY_ACL | {"resource_name_filter": one} for one in names]
     admin.change_acls(acls.DELETE_ACLS, {"filters": filters})
+    # An open connection gets its new rights at the next check of its session.
+    context.sleep(2)
 
 
 @operation(0.5, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
