@@ -84,7 +84,7 @@ def test_an_exactly_once_streams_job_continues_its_totals(tmp_path, kafka, targe
     selection, purging = "--topics=orders,totals.*", "repartition.purge.interval.ms=1000"
     with mirror.running(selection):
         with start_running_totals(
-            tmp_path, kafka.address, purging, "group.protocol=streams"
+            tmp_path, kafka.address, f"{purging}\ngroup.protocol=streams"
         ) as job:
             order(kafka, 100)
             assert_totals(kafka, job)
@@ -94,7 +94,9 @@ def test_an_exactly_once_streams_job_continues_its_totals(tmp_path, kafka, targe
             assert "group.protocol=classic" in rows["totals"]["note"]
             order(kafka, 100)  # The job is killed while it processes these.
         order(kafka, 100)
-        wait_for(is_promoted, "the job's session and transaction to expire", interval_s=5)
+        wait_for(
+            is_promoted, "the job's session and transaction to expire", timeout_s=300, interval_s=5
+        )
     commits, copies = (
         administer(side.address, lambda admin: admin.list_consumer_group_offsets("totals"))
         for side in (kafka, target)

@@ -87,7 +87,7 @@ def test_a_standby_keeps_old_records_key_placement_and_times(
         assert 0 <= seconds(copies[1], "expires") - seconds(originals[1], "expires") < 2
         assert -1 < seconds(copies[2], "expires") - seconds(originals[2], "timestamp") - 9000 < 2
         standby.call(
-            "PUT", "/v1/subscriptions/s", json={"topics": [topic], "start": "earliest"}
+            "PUT", "/v1/subscriptions/s", json={"topics": [topic], "from": "earliest"}
         ).raise_for_status()
         pulled = set()
 
