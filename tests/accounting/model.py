@@ -74,6 +74,8 @@ class Topic:
     """Whether its group may have members or offsets that ``group_offsets`` lacks."""
     has_grown: bool = False
     """Whether partitions were added."""
+    has_had_limit: bool = False
+    """Whether an age or count limit may have moved its start offsets."""
 
     @property
     def path(self) -> str:
@@ -507,7 +509,9 @@ class Model:
     def count_error_max(self, topic: Topic) -> int:
         """How far a topic's count may be off: part of a segment with hidden offsets is estimated."""
         removed = [one for one in topic.messages if one.removed_by in {"retention", "purge"}]
-        return len(removed) if self.has_bucket and self.has_transactions else 0
+        # A limit can also move a start offset past hidden offsets alone.
+        count = len(removed) + topic.partition_count * topic.has_had_limit
+        return count if self.has_bucket and self.has_transactions else 0
 
     def deliveries_of(self, message: Message) -> Iterator[tuple[Subscription, Delivery]]:
         for subscription in self.subscriptions:

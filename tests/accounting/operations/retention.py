@@ -66,6 +66,7 @@ def lower_retention(context: Context) -> None:
     for message in excess:
         if not _is_held(context, message) and not _is_kept_for_delay(context, message):
             message.removable_by = "retention"
+    topic.has_had_limit = True
     context.configure_topic(topic, retention={name: 1})
     model = context.model
     # A hold lags behind the acks, and a count is a minimum in a segment with hidden offsets.

@@ -279,6 +279,16 @@ class PlainEngine:
         self.deleted[name] = held
         return True
 
+    def topic_plan_undelete(
+        self, name: str, topic_id: str | None, *, rename: bool
+    ) -> tuple[str, int]:
+        if name not in self.deleted:
+            raise NotFound(f"no topic {name} was deleted", code="topic_not_found")
+        return name, 1
+
+    def deleted_topics_with(self, name: str, setting: str) -> list[int]:
+        return []
+
     def topic_undelete(
         self, name: str, topic_id: str | None = None, *, rename: bool = False
     ) -> str:
