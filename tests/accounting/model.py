@@ -510,7 +510,7 @@ class Model:
         """How far a topic's count may be off: part of a segment with hidden offsets is estimated."""
         removed = [one for one in topic.messages if one.removed_by in {"retention", "purge"}]
         # A limit can also move a start offset past hidden offsets alone.
-        count = len(removed) + topic.partition_count * topic.has_had_limit
+        count = len(removed) + (topic.partition_count if topic.has_had_limit else 0)
         return count if self.has_bucket and self.has_transactions else 0
 
     def deliveries_of(self, message: Message) -> Iterator[tuple[Subscription, Delivery]]:
