@@ -114,7 +114,7 @@ def _use_subscriptions(
             action(context, subscription)
 
 
-@operation(2, Uses.USER | Uses.CONVERGED)
+@operation(2, Uses.USER | Uses.CONVERGED | Uses.NODES)
 def remove_acknowledged(context: Context) -> None:
     """Turn acknowledged retention on until it has taken effect. No pending message may go."""
     model = context.model
