@@ -94,16 +94,19 @@ def test_a_member_given_the_seeds_of_another_cluster_stays_in_its_own(nodes: Nod
 
 
 @pytest.mark.no_failover
-def test_clock_skew_is_reported_on_both_nodes(nodes: Nodes) -> None:
+def test_a_joiner_with_a_wrong_clock_reports_it_and_uses_the_clusters_time(nodes: Nodes) -> None:
     first = nodes.start("one")
     second = nodes.make("two", first)
     second.program = "ahead"
     second.start()
-    until(lambda: is_logged(first, "The clock of node two is 86", " s ahead of that of this node"))
-    until(lambda: is_logged(second, "The clock of node one is 86", " s behind that of this node"))
-    one, two = (load["clock_ahead_s"] for load in loads(first))
-    assert one == 0
-    assert abs(two - 86_400) < 5
+    until(lambda: is_logged(second, "the system clock is 86", " s ahead of the cluster's time"))
+
+    def suspects() -> set[str]:
+        problems = ask(first, "/v1/cluster?load")["problems"]
+        return {one["node_id"] for one in problems if one["code"] == "clock_suspect"}
+
+    until(lambda: suspects() == {"two"})
+    assert all(abs(load["clock_ahead_s"]) < 5 for load in loads(first))
     # TTLs follow the leader's clock.
     store(second, "t", "0", headers={"Sprawl-TTL": "3600"})
     assert payloads(first, "t") == payloads(second, "t") == ["0"]

@@ -170,7 +170,7 @@ def test_client_imports_only_what_its_wheel_provides():
         "backend: sprawl._hot",
         "background: uvloop",
         "_gevent: gevent",  # Imported only after gevent has patched the process.
-        "message: pydantic_core",  # Only Pydantic calls the method that imports it.
+        "_record: pydantic_core",  # Only Pydantic calls the method that imports it.
     }
 
 

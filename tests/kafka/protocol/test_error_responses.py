@@ -92,7 +92,8 @@ def test_a_string_that_no_response_can_hold_is_not_stored(client):
 async def respond_after(error, api, version, fields):
     """Return the response to a request whose handler raises ``error``."""
     key = API_KEYS[api]
-    dispatcher = Dispatcher([Api(key, version, version, AsyncMock(side_effect=error))], None, None)
+    apis = [Api(key, version, version, AsyncMock(side_effect=error))]
+    dispatcher = Dispatcher(apis, None, Mock(listener=Mock(is_anonymous=False)))
     login = Mock(is_required=False, has_failed=False, sasl=None)
     data = await dispatcher.respond(frame(key, version, fields)[4:], login)
     assert not login.has_failed

@@ -62,7 +62,7 @@ def test_invalid_rows_are_identified_by_their_first_line():
         ("Who,,What\nid,name,note\n", "line 1 looks like a title"),
         ("id,id\n", '2 columns named "id"'),
         ("id;total, net\n", "choose one with --delimiter"),
-        ("ID,note\n", 'no column "id"; found .*"ID"'),
+        ("number,note\n", 'no column "id"; found .*"number"'),
         ("id,note\n1;2\n", "line 2: it has 1 column"),
         (SHEET + '9,"a\n10,b\n', "line 6 has an unclosed quote"),
         (SHEET + '9,"a\n10,"b"\n', "line 6 is not valid CSV"),
