@@ -52,7 +52,7 @@ impl OpenRequests {
             Some(_) if self.listed.iter().any(is_same) => {}
             Some(_) if self.listed.len() >= LISTED_MAX => return false,
             Some((target, reads, writes)) => {
-                self.listed.push(OpenRequest { target: target.into(), reads, writes })
+                self.listed.push(OpenRequest { target: target.into(), reads, writes });
             }
         }
         true
