@@ -211,7 +211,7 @@ class Pipeline:
             self._enqueue(transfer, [Chunk(end_offset)])
 
     def _check_last_record(self, transfer: Transfer, messages: list[Message]) -> bool:
-        """Stop the transfer for good if the source has reused the offsets that were copied."""
+        """Stop the transfer permanently if the source has reused the offsets that were copied."""
         last, transfer.last_record = transfer.last_record, None
         assert last is not None
         if messages and messages[0].offset() == last.offset:

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 
 class KnownSubscription(NamedTuple):
-    """What access to a subscription depends on. ``creator`` is empty without authentication."""
+    """The inputs of a subscription's access check. ``creator`` is empty without authentication."""
 
     topics: tuple[str, ...]
     creator: str

@@ -37,7 +37,7 @@ class _TopicStart:
     """The end offset of each partition at ``subscribed_ns``."""
     has_committed_older_records: bool = False
     starts_at_earliest: bool | None = None
-    """What the members' ListOffsets requests show, if anything."""
+    """The start position that the members' ListOffsets requests show, if any."""
     lookups_checked_ns: int = 0
 
     @property

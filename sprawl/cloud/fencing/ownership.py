@@ -171,7 +171,7 @@ class Ownership:
             self.is_owner = False
 
     def lock_out(self, reason: str) -> None:
-        """Block this node's writes under the current prefix for good."""
+        """Block this node's writes under the current prefix permanently."""
         self.set_fence(reason)
         self.is_locked_out = True
 

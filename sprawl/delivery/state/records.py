@@ -125,7 +125,7 @@ class LastSeek(NamedTuple):
 
 
 class PushBackoff(NamedTuple):
-    """What a webhook's responses require of later requests to the same URL. 0 means nothing.
+    """The limits that a webhook's responses put on later requests to its URL. 0 means none.
 
     ``retry_at_s`` is the end of its ``Retry-After``. ``deferred_since_s`` is when it began to respond
     with 429 or 503 and to accept nothing. Both are in node time.

@@ -37,7 +37,7 @@ _STAGING_NAME: Final = "restoring"
 
 
 class RestoreMode(NamedTuple):
-    """What the restored node may do. A rehearsal has no effect outside its data directory."""
+    """The mode of the restored node. A rehearsal has no effect outside its data directory."""
 
     is_rehearsal: bool = False
     pauses_webhooks: bool = False

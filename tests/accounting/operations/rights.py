@@ -95,7 +95,7 @@ def read_foreign_dead_letters(context: Context) -> None:
 
 @operation(1, Uses.USER | Uses.NODES, Needs.AUTHENTICATION, in_rollback_test=False)
 def deny_unrelated_topic(context: Context) -> None:
-    """Add denials for ``User:*`` that concern nobody, and remove them. The user can still read."""
+    """Add denials for ``User:*`` on an unused topic, and remove them. The user can still read."""
     _require_token(context)
     topic, name = context.choose(context.model.live_topics), f"unused.{context.step_id}"
     # A large set of bindings is forwarded differently.

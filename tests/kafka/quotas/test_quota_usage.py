@@ -1,4 +1,4 @@
-"""What a quota counts, where its usage is shown, and simultaneous changes at its limit."""
+"""The data that a quota counts, the reports of its usage, and simultaneous changes at its limit."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""``sprawlctl tier move``: move all messages to a colder tier, and wait until they are there."""
+"""``sprawlctl tier move``: move all messages to a lower tier, and wait until they are there."""
 
 import asyncio
 import time
@@ -39,7 +39,7 @@ class _Flush(msgspec.Struct):
 @nodes_option
 @output_option
 def move(topic: str | None, to: str, timeout: float, nodes: tuple[str, ...], output: str) -> None:
-    """Move the current messages of all topics to a colder tier, and wait until they are there.
+    """Move the current messages of all topics to a lower tier, and wait until they are there.
 
     Topics share one log and cannot move separately. TOPIC, if given, only has to exist. Exit 1 if
     an open transaction blocks the upload of some partitions; they follow when it ends.
