@@ -89,11 +89,15 @@ def lower_retention(context: Context) -> None:
 
 def _await_dead_letters(context: Context) -> None:
     """Wait for the pending dead letters, which are copied from messages that a limit would remove."""
-    counts = {one.path: len(one.listed) for one in context.model.subscriptions if one.listed}
+    counts = {
+        one.path: len(one.dead_letters) - one.uncounted_dead_letters
+        for one in context.model.subscriptions
+        if one.dead_letters
+    }
     context.wait_until(
-        "the dead letters are stored",
+        "the dead letters are stored and counted",
         lambda: all(
-            len(context.client.read_all(f"{path}/dead-letters")) >= count
+            context.client.call("GET", path)["dead_letters"] >= count
             for path, count in counts.items()
         ),
         invariant="G1",
