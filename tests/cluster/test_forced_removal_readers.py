@@ -69,17 +69,25 @@ def test_a_cursor_is_rejected_wherever_its_partition_is_stored(nodes):
     rows = partition_rows(node, "wide")
     assert len({frozenset(rows[at]["replicas"]) for at in emptied}) > 1
 
-    def assert_diverged(partition):
-        url = f"{node.url}{path}&from=cursor:{cursors[partition]}"
+    ends = {
+        one["partition"]: one["high_offset"] for one in ask(node, "/v1/topics/wide")["partitions"]
+    }
 
+    def read_error(cursor, partition):
         def read():
             # 416 is correct while the node cannot rule out replication lag.
-            response = httpx.get(url, timeout=60)
+            response = httpx.get(f"{node.url}{path}&from=cursor:{cursor}", timeout=60)
             return response.status_code not in {416, 503} and response.json()
 
         body = until(read)
-        assert body.get("code") == "cursor_diverged"
-        assert cursor_decode(body["cursor"])[partition][3] == 0
+        return body.get("code"), body["cursor"], cursor_decode(body["cursor"])[partition][3]
+
+    def assert_diverged(partition):
+        code, cursor, resume_at = read_error(cursors[partition], partition)
+        # A replica's log can start after the skipped offsets, in this partition or another one.
+        if code == "offset_expired" and resume_at != ends[partition]:
+            code, cursor, resume_at = read_error(cursor, partition)
+        assert (code, resume_at) in {("cursor_diverged", 0), ("offset_expired", ends[partition])}
 
     for partition in emptied:
         assert_diverged(partition)

@@ -38,6 +38,8 @@ def send(audited):
         def send(method, path, body=None, **options):
             status = http.request(method, path, json=body, **options).status_code
             records = [json.loads(line) for line in log if '"sprawl.audit"' in line]
+            # The creation of a topic by an earlier publish is recorded up to a second later.
+            records = [record for record in records if record["action"] != "auto_create_topic"]
             assert all(record["status"] == status for record in records)
             return records
 
@@ -101,5 +103,6 @@ def test_the_audit_file_can_be_rotated(audited, send):
     file.rename(file.with_suffix(".1"))
     (record,) = send("PUT", "/v1/topics/rotated")
     until(lambda: file.exists() and "rotated" in file.read_text())
-    assert json.loads(file.read_text().splitlines()[-1]) | {"time": ""} == record | {"time": ""}
+    (line,) = (line for line in file.read_text().splitlines() if "rotated" in line)
+    assert json.loads(line) | {"time": ""} == record | {"time": ""}
     assert file.stat().st_mode & 0o777 == 0o600

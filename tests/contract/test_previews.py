@@ -151,7 +151,9 @@ class World(httpx.Client):
 
     def audited(self):
         lines = (self.admin.file.parent / "audit").read_text().splitlines()
-        return [one for one in map(json.loads, lines) if "query.dry_run" not in one]
+        # The creation of a topic by an earlier publish is recorded up to a second later.
+        records = (one for one in map(json.loads, lines) if one["action"] != "auto_create_topic")
+        return [one for one in records if "query.dry_run" not in one]
 
 
 def bearer(token):
