@@ -47,6 +47,8 @@ def failing_jobs(node):
 
 def test_retried_jobs_are_reported_by_every_node_until_they_recover(nodes, node, listed, capsys):
     peer, names = nodes.all[0], {name for name in started_jobs(node) if JOBS[name].retried == RETRY}
+    # This job ends once the node may upload.
+    names.discard("cloud.handover")
     assert names >= {"broker.activity", "broker.acknowledged-retention", "kafka.timeouts"}
     listed.write_text(" ".join(names))
     until(lambda: failing_jobs(peer) == names)
