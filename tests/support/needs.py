@@ -550,6 +550,10 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
     "kafkajs": (kafkajs, "no KafkaJS driver (scripts/kafka-clients.sh)"),
     "kafka-python": (kafka_python, "no kafka-python 2.0.2 (scripts/kafka-clients.sh)"),
+    "kerberos": (
+        lambda: shutil.which("krb5kdc") and shutil.which("kadmin.local"),
+        "no Kerberos KDC on PATH (Debian: apt install krb5-kdc krb5-admin-server)",
+    ),
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
     "kubernetes": (kubernetes, "no Kubernetes control plane (scripts/kubernetes.sh install)"),
     "opentofu": (opentofu, "no OpenTofu with the Kafka provider (scripts/opentofu.sh install)"),
