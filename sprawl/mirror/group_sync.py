@@ -1,13 +1,13 @@
 """Copy the committed offsets of consumer groups.
 
 The target compares the offsets that it receives with its own, and stores those that differ. Each
-pass sends the groups that have changed, and the others that were compared longest ago.
+pass sends every group, because the target may have lost offsets that it once had.
 """
 
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError
@@ -18,15 +18,9 @@ from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target
 from sprawl.mirror.topic_identity import require_identity
-from sprawl.mirror.topic_sync import FULL_COMPARISON_PASSES, MirroredTopic
+from sprawl.mirror.topic_sync import MirroredTopic
 
-_UNCHANGED_GROUPS_MIN: Final = 100
 _SUBJECT: Final = "group offsets"
-
-
-class _Confirmed(NamedTuple):
-    at_s: float
-    offsets: dict[Partition, Commit]
 
 
 @dataclass(kw_only=True)
@@ -43,7 +37,6 @@ class GroupSync:
     problems: Problems
     clamped: dict[Partition, int] = field(default_factory=dict)
     _comparisons: dict[str, Comparison] = field(default_factory=dict)
-    _confirmed: dict[str, _Confirmed] = field(default_factory=dict)
     _names: set[str] = field(default_factory=set)
     # The topics for which each group was not copied, because it has members in the target.
     _blocked_topics: dict[str, set[str]] = field(default_factory=dict)
@@ -55,8 +48,6 @@ class GroupSync:
     async def sync(self, topics: Mapping[str, MirroredTopic]) -> None:
         """Read the source's offsets, and copy them. Raise SprawlError if some may be missing."""
         started_s = time.monotonic()
-        if not {one.target_id for one in topics.values()} <= self._comparisons.keys():
-            self._confirmed.clear()
         try:
             listing = await GroupReader(self.source, self.selection, topics).read(self._names)
             for name, topic in (await self.source.describe_topics(topics)).items():
@@ -72,7 +63,6 @@ class GroupSync:
             errors |= dict.fromkeys(topics, listing.error)
         else:
             for name in self._names - names:
-                self._confirmed.pop(name, None)
                 self._blocked_topics.pop(name, None)
                 self.problems.update(f"group {name}", None)
             self._names.clear()
@@ -95,8 +85,7 @@ class GroupSync:
     ) -> dict[str, str]:
         """Send offsets to the target. Return an error for each topic whose offsets may differ."""
         errors: dict[str, str] = {}
-        changed: list[tuple[str, dict[Partition, Commit]]] = []
-        unchanged = changed.copy()
+        wanted: list[tuple[str, dict[Partition, Commit]]] = []
         for group in groups:
             offsets = {
                 at: it for at, it in group.offsets.items() if self.selection.has_partition(at)
@@ -112,17 +101,11 @@ class GroupSync:
             elif not offsets:
                 self.problems.update(subject, None)
             else:
-                is_same = (
-                    group.name in self._confirmed and self._confirmed[group.name].offsets == offsets
-                )
-                (unchanged if is_same else changed).append((group.name, offsets))
-        unchanged.sort(key=lambda one: self._confirmed[one[0]].at_s)
-        count = max(_UNCHANGED_GROUPS_MIN, len(unchanged) // FULL_COMPARISON_PASSES + 1)
+                wanted.append((group.name, offsets))
         clamped: dict[Partition, int] = {}
 
         async def send(item: tuple[str, dict[Partition, Commit]]) -> None:
             name, offsets = item
-            self._confirmed.pop(name, None)
             self._blocked_topics.pop(name, None)
             try:
                 limits = await self._put(name, offsets)
@@ -131,17 +114,12 @@ class GroupSync:
                 self.problems.update(f"group {name}", error.detail)
                 return
             self.problems.update(f"group {name}", None)
-            # A blocked group is sent in every pass, because its members may stop at any time.
-            if not limits and name not in self._blocked_topics:
-                self._confirmed[name] = _Confirmed(time.monotonic(), offsets)
             for partition, offset in limits.items():
                 # An offset beyond the last known end is newer than the records' comparison too.
                 if offset < topics[partition.topic].source_ends.get(partition.number, 0):
                     clamped[partition] = min(offset, clamped.get(partition, offset))
 
-        await map_concurrently(send, changed + unchanged[:count])
-        for name, _ in unchanged[count:]:
-            self.problems.update(f"group {name}", None)
+        await map_concurrently(send, wanted)
         self.clamped = clamped
         return errors
 

@@ -9,17 +9,13 @@ from sprawl.client.topics import PartitionDetails
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import NotAllowed, SprawlError
 from sprawl.mirror.freshness import Comparison
-from sprawl.mirror.kafka_cluster import Identity, KafkaCluster, Offsets, Topic
+from sprawl.mirror.kafka_cluster import Identity, KafkaCluster, Offsets
 from sprawl.mirror.pipeline import COPY_AGAIN, Pipeline, Transfer
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target
 from sprawl.mirror.topic_plan import TopicPlan, plan_topics
 
-FULL_COMPARISON_PASSES: Final = 6
-"""With many topics or groups, the unchanged ones are compared with the target over this many passes."""
-
-_UNCHANGED_TOPICS_MIN: Final = 50
 # librdkafka can stop fetching after a failover. A partition can also wait for the others' backlog.
 _STALL_S: Final = 30
 _STARVATION_S: Final = 600
@@ -74,10 +70,9 @@ class PartitionState:
 
 @dataclass
 class TopicState:
-    """A selected topic. ``version`` has the ids and partition count at its last comparison."""
+    """A selected topic. ``identity`` has the source's ids, if the last comparison succeeded."""
 
-    version: tuple[Identity, int] | None = None
-    compared_s: float = 0
+    identity: Identity | None = None
     target_id: str = ""
     tombstone_retention_s: float = math.inf
     error: str | None = None
@@ -108,11 +103,11 @@ class TopicSync:
         return {
             name: MirroredTopic(
                 one.target_id,
-                one.version[0],
+                one.identity,
                 {at: it.source.end for at, it in one.partitions.items() if it.source},
             )
             for name, one in self.topics.items()
-            if one.target_id and one.version
+            if one.target_id and one.identity
         }
 
     async def load_earlier_contacts(self) -> None:
@@ -137,7 +132,7 @@ class TopicSync:
             else:
                 self._stop_topic(name, None)
                 del self.topics[name]
-        plans = await plan_topics(self.source, self.target, self._select_for_comparison(topics))
+        plans = await plan_topics(self.source, self.target, topics)
         await map_concurrently(self._apply, plans)
         copied, listed_s = self.copied_topics, time.monotonic()
         offsets = await self.source.list_offsets(one for one in topics if one.name in copied)
@@ -148,13 +143,11 @@ class TopicSync:
                 state.source_error = found
                 return
             state.source_error, state.source, state.contact_s = None, found, listed_s
-            plan, transfer = compared.get(state.partition.topic), state.transfer
-            stored = (
-                plan.existing.partitions[state.partition.number] if plan and plan.existing else None
-            )
+            plan, transfer = compared[state.partition.topic], state.transfer
+            stored = plan.existing.partitions[state.partition.number] if plan.existing else None
             if transfer and not transfer.is_stopped:
                 self._check_transfer(state, transfer, copied_ends.get(transfer, 0), stored, found)
-            elif plan and stored and state.partition not in running:
+            elif stored and state.partition not in running:
                 await self._start(state, plan, stored, found)
             if not state.error:
                 self._check_pause(state.partition)
@@ -218,21 +211,9 @@ class TopicSync:
                 "it may keep deleted keys; check it with sprawlctl mirror verify"
             )
 
-    def _select_for_comparison(self, topics: list[Topic]) -> list[Topic]:
-        """Return the topics that have changed, and the others that were compared longest ago."""
-        changed, unchanged = list[Topic](), list[Topic]()
-        for topic in topics:
-            state = self.topics.setdefault(topic.name, TopicState())
-            is_running = not any(one.needs_start for one in state.partitions.values())
-            is_same = state.version == (topic.identity, len(topic.leaders))
-            (unchanged if is_same and is_running else changed).append(topic)
-        unchanged.sort(key=lambda topic: self.topics[topic.name].compared_s)
-        count = max(_UNCHANGED_TOPICS_MIN, len(unchanged) // FULL_COMPARISON_PASSES + 1)
-        return changed + unchanged[:count]
-
     async def _apply(self, plan: TopicPlan) -> None:
         name = plan.topic.name
-        state = self.topics[name]
+        state = self.topics.setdefault(name, TopicState())
         for warning in plan.warnings:
             self.problems.warn(f"topic {name}: {warning}")
         if plan.settings:
@@ -260,8 +241,7 @@ class TopicSync:
         if plan.error and not plan.is_promoted:
             self._stop_topic(name, plan.error)
             return
-        state.error, state.version = None, (plan.topic.identity, len(plan.topic.leaders))
-        state.compared_s = time.monotonic()
+        state.error, state.identity = None, plan.topic.identity
         self.problems.update(f"topic {name}", None)
 
     async def _start(
@@ -317,7 +297,7 @@ class TopicSync:
 
     def _stop_topic(self, name: str, error: str | None) -> None:
         state = self.topics[name]
-        state.error, state.version, state.target_id = error, None, ""
+        state.error, state.identity, state.target_id = error, None, ""
         self.problems.update(f"topic {name}", error)
         for one in state.partitions.values():
             if one.transfer:

@@ -110,18 +110,6 @@ async def test_offsets_follow_a_restarted_or_moved_coordinator(source):
     assert stored["a"] == 5
 
 
-async def test_unchanged_groups_are_compared_with_the_target_in_turn(source):
-    source.brokers[0].groups |= {f"g{number}": ("consumer", 1) for number in range(250)}
-    sync, topics, stored = await start_sync(source)
-    await sync.sync(topics)
-    stored.clear()
-    counts = []
-    for _ in range(3):
-        await sync.sync(topics)
-        counts.append(len(stored))
-    assert counts == [100, 200, 253]
-
-
 async def test_nothing_is_taken_from_a_recreated_topic(source):
     sync, topics, stored = await start_sync(source)
     check = IdentityCheck(source.client)
@@ -177,3 +165,13 @@ async def test_members_of_every_type_of_group_are_found(source):
     assert await find_active_groups(source.client, groups, {"t"}) == ["a", "b", "c", "d"]
     script("u")
     assert await find_active_groups(source.client, groups, {"t"}) == ["d"]
+
+
+async def test_every_pass_compares_every_group_with_the_target(source):
+    source.brokers[0].groups |= {f"g{n}": ("classic", n) for n in range(150)}
+    sync, topics, stored = await start_sync(source)
+    await sync.sync(topics)
+    expected = dict(stored)
+    stored.clear()
+    await sync.sync(topics)
+    assert len(expected) > 150 and stored == expected
