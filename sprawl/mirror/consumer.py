@@ -58,9 +58,15 @@ def create_producer(config: Mapping[str, str]) -> Producer:
 
 
 def describe_error(error: KafkaException) -> str:
-    """Return librdkafka's text."""
+    """Return librdkafka's text, or a remedy where that text has none."""
     cause = error.args[0]
-    return str(cause.str() if hasattr(cause, "str") else cause)
+    text = str(cause.str() if hasattr(cause, "str") else cause)
+    if "No provider for SASL mechanism GSSAPI" in text:
+        return (
+            "this build of confluent-kafka lacks Kerberos; install one that has it, such as "
+            "conda-forge's python-confluent-kafka"
+        )
+    return text
 
 
 def _with_log_level(config: Mapping[str, str]) -> dict[str, object]:

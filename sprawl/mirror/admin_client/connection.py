@@ -65,7 +65,7 @@ class Connection:
             offered = apis.checked(await connection.request(apis.API_VERSIONS, {})).api_keys
             connection._versions = {it.api_key: (it.min_version, it.max_version) for it in offered}
             if options.login:
-                await connection._log_in(options.login)
+                await connection._log_in(options.login, address.host)
         except BaseException:
             connection.close()
             raise
@@ -106,7 +106,7 @@ class Connection:
             return "; if the port needs SASL, set security.protocol and sasl.mechanism"
         return ""
 
-    async def _log_in(self, login: Login) -> None:
+    async def _log_in(self, login: Login, host: str) -> None:
         response = await self.request(apis.SASL_HANDSHAKE, {"mechanism": login.mechanism})
         if response.error_code:
             offered = ", ".join(response.mechanisms) or "no SASL mechanism"
@@ -116,7 +116,7 @@ class Connection:
             result = await self.request(apis.SASL_AUTHENTICATE, {"auth_bytes": message})
             return bytes(apis.checked(result).auth_bytes)
 
-        await login.authenticate(exchange)
+        await login.authenticate(exchange, host)
 
 
 def describe_failure(error: OSError) -> str:

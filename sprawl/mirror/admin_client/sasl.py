@@ -14,6 +14,7 @@ from typing import Final
 from urllib.parse import urlencode, urlsplit
 
 from sprawl.errors import InvalidRequest, NotAllowed, Unavailable
+from sprawl.mirror.admin_client import kerberos
 from sprawl.tls import client_context
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
@@ -26,6 +27,7 @@ _REQUIRED: Final = {
     "SCRAM-SHA-256": _PASSWORD,
     "SCRAM-SHA-512": _PASSWORD,
     "OAUTHBEARER": (f"{_OAUTH}token.endpoint.url", f"{_OAUTH}client.id", f"{_OAUTH}client.secret"),
+    "GSSAPI": (),
 }
 _ITERATIONS_MAX: Final = 1_000_000
 _TOKEN_TIMEOUT_S: Final = 10
@@ -36,7 +38,9 @@ class Login:
     """A mechanism with its credentials. Raises InvalidRequest if they are incomplete."""
 
     def __init__(self, config: Mapping[str, str]) -> None:
-        self.mechanism: Final = config.get("sasl.mechanism", "")
+        # Kafka's clients default to GSSAPI. Without its properties, an omission is more likely.
+        has_kerberos = any(name.startswith("sasl.kerberos.") for name in config)
+        self.mechanism: Final = config.get("sasl.mechanism", "GSSAPI" if has_kerberos else "")
         self._config = config
         if self.mechanism not in _REQUIRED:
             found = f"{self.mechanism} is not supported" if self.mechanism else "is missing"
@@ -46,8 +50,11 @@ class Login:
                 f"{self.mechanism} needs {' and '.join(missing)}, or the same in sasl.jaas.config"
             )
 
-    async def authenticate(self, exchange: Exchange) -> None:
-        """Run the mechanism. Raise SprawlError."""
+    async def authenticate(self, exchange: Exchange, host: str) -> None:
+        """Run the mechanism with the broker on ``host``. Raise SprawlError."""
+        if self.mechanism == "GSSAPI":
+            await kerberos.log_in(exchange, self._config, host)
+            return
         if self.mechanism == "OAUTHBEARER":
             token = await asyncio.to_thread(self._fetch_token)
             extensions = filter(None, self._config.get(f"{_OAUTH}extensions", "").split(","))

@@ -83,9 +83,11 @@ def apache_kafka(
     settings: Mapping[str, object] | None = None,
     jvm: Sequence[str] = QUICK_JVM,
     format_options: Sequence[str] = (),
+    port: int = 0,
 ) -> Iterator[Broker]:
     """Run a single broker on loopback. ``settings`` are added to ``server.properties``."""
-    port, controller_port = free_ports(2)
+    default_port, controller_port = free_ports(2)
+    port = port or default_port
     properties = {
         "node.id": 1,
         "process.roles": "broker,controller",

@@ -14,7 +14,7 @@ SASL = {"security.protocol": "SASL_PLAINTEXT"}
     ("config", "cause"),
     [
         (SASL, "sasl.mechanism is missing; set it to one of PLAIN"),
-        (SASL | {"sasl.mechanism": "GSSAPI"}, "GSSAPI is not supported"),
+        (SASL | {"sasl.mechanism": "AWS_MSK_IAM"}, "AWS_MSK_IAM is not supported"),
         (SASL | {"sasl.mechanism": "PLAIN", "sasl.username": "u"}, "PLAIN needs sasl.password"),
         ({"security.protocol": "TLS"}, "security.protocol TLS is not one of"),
         ({"security.protocol": "SSL", "ssl.ca.pem": "text"}, "cannot use the CA certificates"),
