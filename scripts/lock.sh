@@ -10,7 +10,7 @@ compile() { # OUTPUT ARGUMENT...
   local output=$1
   shift
   say "resolving $output"
-  build/lock/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
+  build/lock/bin/uv pip compile --quiet --universal --python-version "${FLOOR:-3.11}" --generate-hashes --no-annotate \
     --custom-compile-command scripts/lock.sh --output-file "$output" "$@"
 }
 # Quix Streams has the tightest upper bounds and is installed beside the other sets, so it goes first.
@@ -23,6 +23,7 @@ compile requirements/image.lock pyproject.toml --extra operator --no-emit-packag
 compile requirements/build.lock --group build --constraint requirements/dev.lock
 compile requirements/dist.lock --group dist --constraint requirements/dev.lock "$@"
 compile requirements/readers.lock --group readers --constraint requirements/dev.lock "$@"
+FLOOR=3.12 compile requirements/django.lock --group django "$@"
 
 # Catch large packages pulled in as transitive dependencies.
 if heavy=$(grep -nE '^(pandas|scipy|pyarrow)==' requirements/*.lock); then

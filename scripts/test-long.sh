@@ -17,6 +17,11 @@ build_test_programs
 run_shard() { # NAME
   local pytest=parallel_pytest
   case $1 in failover-faults | cluster-faults) pytest=fault_pytest ;; esac
+  if [ "$1" = recipes ]; then
+    # If one cannot be installed, pytest lists the skipped tests, or fails them under SPRAWL_REQUIRE.
+    scripts/django.sh install >/dev/null || true
+    scripts/jars.sh install debezium >/dev/null || true
+  fi
   # shellcheck disable=SC2046,SC2086 # several files and options
   $pytest -o tmp_path_retention_policy=failed \
     $("$VENV/bin/python" -m tests.shards "$1") ${T:-} || return
