@@ -5,6 +5,9 @@ default settings, or Redis with ``appendfsync always``. A worker has a concurren
 empty handler, and starts on a backlog. The enqueue row makes one blocking call at a time. The
 Celery rows run the app of ``celery_jobs.py`` on both brokers, with its pool on CPU 1 too.
 
+The handler of ``jobs-python-cpu`` encodes, decodes and formats 500 records, and ``handler_cpu_us``
+is its cost without a worker.
+
 Rows that end in ``2ms`` or ``20ms`` add that round trip with ``bench.network``, which needs root,
 and also run Sprawl on loopback. At 20 ms, each handler sleeps for 20 ms.
 

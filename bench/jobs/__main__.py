@@ -86,7 +86,8 @@ def javascript_row(handler_ms: int) -> dict[str, Sampler]:
 
 
 ROWS: dict[str, Comparison] = {
-    "jobs-python-worker": ("plain Python handler", "jobs/s", python_row("worker", 0)),
+    "jobs-python-worker": ("plain Python handler", "jobs/s", python_row("worker", "empty")),
+    "jobs-python-cpu": ("Python handler with CPU work", "jobs/s", python_row("worker", "cpu")),
     "jobs-enqueue": ("blocking enqueue", "jobs/s", python_row("enqueue")),
     "celery-enqueue": ("Celery delay()", "tasks/s", celery_row("enqueue")),
     "celery-worker": ("Celery prefork worker", "tasks/s", celery_row("worker")),
@@ -94,12 +95,12 @@ ROWS: dict[str, Comparison] = {
     "jobs-python-2ms": (
         "plain Python handler, 2 ms round trip",
         "jobs/s",
-        delayed_row(2, python_row("worker", 0)),
+        delayed_row(2, python_row("worker", "empty")),
     ),
     "jobs-python-20ms": (
         "Python handler of 20 ms, 20 ms round trip",
         "jobs/s",
-        delayed_row(20, python_row("worker", 20)),
+        delayed_row(20, python_row("worker", "sleep")),
     ),
     "jobs-js-20ms": (
         "JavaScript handler of 20 ms, 20 ms round trip",

@@ -1,4 +1,4 @@
-"""One measurement with a Python client: ``python_jobs.py SYSTEM-WORK [HANDLER_MS] PORT``.
+"""One measurement with a Python client: ``python_jobs.py SYSTEM-WORK [HANDLER] PORT``.
 
 It runs in the environment of the system under test, so it imports nothing from ``bench``.
 """
@@ -10,11 +10,33 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 CONCURRENCY = 8
-SLOW_JOBS_COUNT = 1_000
 PAYLOAD = {"user": 12345, "action": "resize"}
+ORDER_LINES = [{"sku": f"item-{n}", "count": n % 7, "price": n * 0.25} for n in range(500)]
+
+
+class Handler(NamedTuple):
+    """The work of one job, and the number of jobs to time on each system."""
+
+    work: Callable[[], object]
+    sprawl_count: int
+    dramatiq_count: int
+
+
+def render_invoice() -> str:
+    """Encode, decode and format 500 order lines, holding the GIL throughout."""
+    lines = json.loads(json.dumps(ORDER_LINES))
+    return "\n".join(f"{line['sku']:12}{line['count'] * line['price']:10.2f}" for line in lines)
+
+
+HANDLERS = {
+    "empty": Handler(lambda: None, 50_000, 8_000),
+    "cpu": Handler(render_invoice, 4_000, 4_000),
+    "sleep": Handler(partial(time.sleep, 0.02), 1_000, 1_000),
+}
 
 
 class Meter:
@@ -62,14 +84,13 @@ def sprawl_enqueue(port: int) -> Meter:
     return meter
 
 
-def sprawl_worker(handler_ms: int, port: int) -> Meter:
+def sprawl_worker(handler: Handler, port: int) -> Meter:
     from sprawl.client.sync import Client, Outgoing
 
-    meter = Meter(SLOW_JOBS_COUNT if handler_ms else 50_000)
+    meter = Meter(handler.sprawl_count)
 
     def handle(message: object) -> None:
-        if handler_ms:
-            time.sleep(handler_ms / 1000)
+        handler.work()
         if meter.tick():
             worker.stop()
 
@@ -94,14 +115,13 @@ def dramatiq_enqueue(port: int) -> Meter:
     return time_calls(lambda: actor.send(PAYLOAD))
 
 
-def dramatiq_worker(handler_ms: int, port: int) -> Meter:
+def dramatiq_worker(handler: Handler, port: int) -> Meter:
     from dramatiq import Worker
 
-    meter = Meter(SLOW_JOBS_COUNT if handler_ms else 8_000)
+    meter = Meter(handler.dramatiq_count)
 
     def handle(payload: object) -> None:
-        if handler_ms:
-            time.sleep(handler_ms / 1000)
+        handler.work()
         meter.tick()
 
     actor = dramatiq_actor(port, handle)
@@ -122,5 +142,23 @@ PROGRAMS: dict[str, Callable[..., Meter]] = {
     "dramatiq-worker": dramatiq_worker,
 }
 
+
+def time_handler(handler: Handler) -> float:
+    """Return the CPU time of a handler without a worker, in microseconds."""
+    calls, began_s = 50, time.process_time()
+    for _ in range(calls):
+        handler.work()
+    return (time.process_time() - began_s) / calls * 1e6
+
+
+def main(program: str, *arguments: str) -> None:
+    *names, port = arguments
+    handlers = [HANDLERS[name] for name in names]
+    result = PROGRAMS[program](*handlers, int(port)).result()
+    if names == ["cpu"]:
+        result["handler_cpu_us"] = time_handler(*handlers)
+    print(json.dumps(result))
+
+
 if __name__ == "__main__":
-    print(json.dumps(PROGRAMS[sys.argv[1]](*map(int, sys.argv[2:])).result()))
+    main(*sys.argv[1:])

@@ -198,6 +198,8 @@ http {{
       nchan_channel_id $1;
       nchan_subscriber_first_message newest;
     }}
+    location ~ ^/stored/(.+)$ {{ nchan_subscriber intervalpoll; nchan_channel_id $1; }}
+    location = /status {{ nchan_stub_status; }}
   }}
 }}
 """
@@ -207,11 +209,10 @@ http {{
     )
 
 
-def nchan_stored(binary: str, workdir: Path, port: int) -> Launch:
-    """Configure nchan to store two million messages per channel for an hour."""
-    return nchan(
-        binary, workdir, port, "nchan_message_buffer_length 2000000; nchan_message_timeout 1h;"
-    )
+def nchan_stored(binary: str, workdir: Path, port: int, retained: int = 2_000_000) -> Launch:
+    """Configure nchan to store ``retained`` messages per channel for an hour."""
+    kept = f"nchan_message_buffer_length {retained}; nchan_message_timeout 1h;"
+    return nchan(binary, workdir, port, kept)
 
 
 def nchan_unstored(binary: str, workdir: Path, port: int) -> Launch:

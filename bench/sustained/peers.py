@@ -1,18 +1,23 @@
-"""Publish samples for Redis, JetStream and the servers that store nothing."""
+"""Publish samples for Redis, JetStream, nchan and the servers that store nothing."""
 
 import base64
+import re
 import socket
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from http.client import HTTPConnection
 from typing import Any, BinaryIO
 
 from bench.peers.measure import LOAD, Invalid, Sample, running
 from bench.peers.process import Launch, accepts
-from bench.peers.systems import SYSTEMS, System, jetstream_request
+from bench.peers.systems import SYSTEMS, System, jetstream_request, nchan_stored
 from bench.replicas import jetstream_cluster
 from bench.sustained.checks import check_count, check_payloads, check_retention
 from bench.sustained.meter import Load, Run, measure
 
-# JetStream is read back one request at a time, so only this many messages are checked.
-JETSTREAM_READS = 1000
+# JetStream and nchan are read back one request at a time, so only this many messages are checked.
+SINGLE_READS = 1000
 
 RUST_CEILING = System(
     "rust-ceiling",
@@ -76,9 +81,47 @@ def jetstream(run: Run, *, load: Load, retention_bytes: int) -> Sample:
         sequences = range(state["first_seq"], state["last_seq"] + 1)
         messages = [
             jetstream_request(port, "STREAM.MSG.GET.j", {"seq": sequence})["message"]
-            for sequence in sequences[:: max(1, len(sequences) // JETSTREAM_READS)]
+            for sequence in sequences[:: max(1, len(sequences) // SINGLE_READS)]
         ]
     check_count(state["last_seq"], sample["total"])
     sample |= check_retention(run, state["first_seq"] - 1, not first_blocks)
     payloads = [base64.b64decode(message["data"]) for message in messages]
+    return sample | {"verified": check_payloads(payloads, load.size, sample["sent"])}
+
+
+def nchan_retaining(count: int) -> System:
+    """Return nchan with a buffer of ``count`` messages per channel."""
+    return replace(SYSTEMS["nchan"], launch=partial(nchan_stored, retained=count))
+
+
+def _read_nchan_channel(connection: HTTPConnection, channel: str) -> list[bytes]:
+    """Return the oldest messages of a channel."""
+    payloads: list[bytes] = []
+    position: dict[str, str] = {}
+    while len(payloads) < SINGLE_READS:
+        connection.request("GET", f"/stored/{channel}", headers=position)
+        response = connection.getresponse()
+        body = response.read()
+        if response.status != 200:
+            break
+        payloads.append(body)
+        position = {
+            "If-Modified-Since": response.headers["Last-Modified"],
+            "If-None-Match": response.headers["Etag"],
+        }
+    return payloads
+
+
+def nchan(run: Run, *, load: Load, retention_bytes: int) -> Sample:
+    """Publish to one channel, whose buffer is in memory."""
+    load = replace(load, arguments=f"{load.arguments} --path /pub/t")
+    with running(nchan_retaining(retention_bytes // load.size)) as (server, address):
+        sample = measure(run, [server], [address], load)
+        with closing(HTTPConnection(address, timeout=60)) as connection:
+            connection.request("GET", "/status")
+            status = connection.getresponse().read()
+            payloads = _read_nchan_channel(connection, "t")
+    if (published := re.search(rb"total published messages: (\d+)", status)) is None:
+        raise Invalid(f"unexpected status from nchan: {status[:300]!r}")
+    check_count(int(published[1]), sample["total"])
     return sample | {"verified": check_payloads(payloads, load.size, sample["sent"])}

@@ -11,6 +11,7 @@ from bench.sustained import (
     backlog,
     cloud_tier,
     disk_rate,
+    fan_out,
     idle,
     join,
     kafka_tools,
@@ -71,6 +72,7 @@ QUORUM_SYNCED = "fsync on two of three nodes before the acknowledgement"
 WRITTEN_BEHIND = "acknowledged from memory, written to disk in the background"
 PAGE_CACHE = "acknowledged from the page cache, without fsync"
 REPLICATED_PAGE_CACHE = "in the page cache of all in-sync replicas (three), without fsync"
+IN_MEMORY = "stored in memory only"
 UNSTORED = "stores nothing"
 
 _sprawl_produce = partial(
@@ -119,6 +121,18 @@ def _kafka_tool_rows(partitions: int) -> list[Row]:
     ]
 
 
+def _fan_out_row(protocol: str, label: str) -> Row:
+    return Row(
+        f"fanout-{protocol}",
+        f"128 B messages to {fan_out.READERS:,} {label} readers, synced, against nchan",
+        {
+            "sprawl": Side(partial(fan_out.sprawl, protocol=protocol), "fsync before the delivery"),
+            "nchan": Side(partial(fan_out.nchan, protocol=protocol), IN_MEMORY),
+        },
+        unit="deliveries/s",
+    )
+
+
 def _application_rows(nodes: int) -> list[Row]:
     def takes(measure: Callable[..., Sample]) -> dict[str, Callable[[Run], Sample]]:
         return {
@@ -163,6 +177,12 @@ SYNCED_SINGLES = {
     "sprawl": partial(_sprawl_singles, durability="disk", cores=ONE_CORE),
     "redis-always": partial(peers.redis, load=REDIS_SINGLES),
 }
+_MEMORY_SINGLES = Side(
+    partial(_sprawl_singles, durability="memory", cores=ONE_CORE), WRITTEN_BEHIND
+)
+_NCHAN_SINGLES = Side(
+    partial(peers.nchan, load=HTTP_SINGLES, retention_bytes=SINGLE_RETENTION_BYTES), IN_MEMORY
+)
 
 _upload_cpu = partial(cloud_tier.upload_cpu, load=PRODUCE)
 _requested_move = partial(tier_move.moving_and_resting, is_requested=True)
@@ -230,9 +250,7 @@ ROWS = {
             "http-single",
             "single 128 B publishes at memory durability, against a Rust server that does no work",
             {
-                "sprawl": Side(
-                    partial(_sprawl_singles, durability="memory", cores=ONE_CORE), WRITTEN_BEHIND
-                ),
+                "sprawl": _MEMORY_SINGLES,
                 "rust-ceiling": Side(
                     partial(peers.unstored, system=peers.RUST_CEILING, load=HTTP_SINGLES), UNSTORED
                 ),
@@ -248,6 +266,18 @@ ROWS = {
             "single 128 B publishes on 64 connections, synced, against Redis appendfsync always",
             {name: Side(take, SYNCED) for name, take in SYNCED_SINGLES.items()},
         ),
+        Row(
+            "http-publish",
+            "single 128 B HTTP publishes on 64 connections at memory durability, against nchan",
+            {"sprawl": _MEMORY_SINGLES, "nchan": _NCHAN_SINGLES},
+        ),
+        Row(
+            "http-publish-synced",
+            "single 128 B HTTP publishes on 64 connections, synced, against nchan without a disk",
+            {"sprawl": Side(SYNCED_SINGLES["sprawl"], SYNCED), "nchan": _NCHAN_SINGLES},
+        ),
+        _fan_out_row("sse", "SSE"),
+        _fan_out_row("ws", "WebSocket"),
         Row(
             "quorum-single",
             "single 128 B publishes to three nodes at quorum-disk, against JetStream with fsync",
