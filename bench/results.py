@@ -8,6 +8,8 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 RESULTS = ROOT / "perf" / "results"
+# A JVM that spends this share of its CPU time in the JIT compiler is not in its steady state.
+COMPILER_SHARE_MAX = 0.05
 
 
 def save_result(directory: Path, result: Mapping[str, Any]) -> None:
@@ -24,9 +26,23 @@ def save_result(directory: Path, result: Mapping[str, Any]) -> None:
             other.unlink()
 
 
+def withheld_reason(entry: Mapping[str, Any]) -> str:
+    """Return why no ratio against a system may be published, or an empty string."""
+    if (share := entry.get("median", {}).get("compiler_share", 0)) < COMPILER_SHARE_MAX:
+        return ""
+    return (
+        f"the JIT compiler used {share:.0%} of its CPU time, and must use under "
+        f"{COMPILER_SHARE_MAX:.0%}; raise --warmup-seconds"
+    )
+
+
 def round_ratios(systems: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Any]]:
     """Return the median and range of Sprawl's ratio within each round, by peer and metric."""
-    samples = {name: entry["samples"] for name, entry in systems.items() if "median" in entry}
+    samples = {
+        name: entry["samples"]
+        for name, entry in systems.items()
+        if "median" in entry and "withheld" not in entry
+    }
     if (ours := samples.pop("sprawl", None)) is None:
         return {}
     found: dict[str, dict[str, Any]] = {name: {} for name in samples}

@@ -126,6 +126,8 @@ def judge(budget: Budget, result: Mapping[str, Any] | None, peer_spread_max: flo
             note = systems.get(name, {}).get("note", f"no {name} in this result")
             return Verdict(budget, "unmeasured", note=note)
     node, measured = systems[NODE], systems[named]
+    if "withheld" in measured:
+        return Verdict(budget, "unmeasured", note=f"{named}: {measured['withheld']}")
     metric = budget.metric
     if metric not in node["median"] or metric not in measured["median"]:
         return Verdict(budget, "unmeasured", note=f"no {metric} in this result")

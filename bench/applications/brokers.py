@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -11,7 +12,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from bench.nodes import until
 from bench.peers.measure import Sample
 from bench.peers.process import Server, on_core
-from bench.sustained.jvm import compiler_seconds
+from bench.sustained import jvm
 from bench.sustained.kafka_cluster import start_kafka
 from bench.sustained.meter import BOTH_CORES, MIB, Run, anonymous_bytes, cpu_seconds
 from bench.sustained.sprawl_cluster import start_sprawl
@@ -51,19 +52,24 @@ class Brokers:
         until(is_ready, TIMEOUT_S)
         return names
 
-    def measure(self, work: Callable[[], int]) -> Sample:
-        """Run ``work``, which returns its number of operations. JIT compilation is not counted."""
-        cpu_s, compiler_s = cpu_seconds(self.servers), compiler_seconds(self.servers)
+    def measure(self, work: Callable[[], int], warmup_s_max: float) -> Sample:
+        """Repeat ``work``, which returns its number of operations, and return its first warm sample.
+
+        The remaining JIT compilation is not counted.
+        """
+        return jvm.first_warm_sample(partial(self._measure_once, work), warmup_s_max)
+
+    def _measure_once(self, work: Callable[[], int]) -> Sample:
+        cpu_s, compilers = cpu_seconds(self.servers), jvm.CompilerMeter(jvm.pids_of(self.servers))
         start_s = time.monotonic()
         count = work()
         seconds = time.monotonic() - start_s
-        compiler_s = compiler_seconds(self.servers) - compiler_s
-        cpu_s = cpu_seconds(self.servers) - cpu_s - compiler_s
-        return {
+        compilation = compilers.sample()
+        cpu_s = cpu_seconds(self.servers) - cpu_s - compilation["compiler_cpu_s"]
+        return compilation | {
             "value": count / seconds,
             "cpu_us": cpu_s * 1e6 / count,
             "server_cpu_share": cpu_s / seconds,
-            "compiler_cpu_s": compiler_s,
             "peak_mib": anonymous_bytes(self.servers) / MIB,
         }
 

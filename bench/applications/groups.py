@@ -69,9 +69,8 @@ def measure(run: Run, *, start: Start) -> Sample:
         workload = Workload(brokers)
         consumers = [pool.submit(workload.consume, topic) for topic in workload.topics]
         try:
-            workload.produce(1)
-            jvm.repeat_until_warm(brokers.servers, partial(workload.produce, jvm.STEP_S))
-            sample = brokers.measure(partial(workload.produce, run.seconds))
+            workload.produce(jvm.STEP_S)
+            sample = brokers.measure(partial(workload.produce, run.seconds), run.warmup_s_max)
         finally:
             workload.is_stopped.set()
             for consumer in consumers:

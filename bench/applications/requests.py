@@ -84,6 +84,7 @@ def measure(run: Run, *, start: Start) -> dict[str, Sample]:
         }
         for name, send in sends.items():
             until(partial(_succeeds, send), TIMEOUT_S)
-            jvm.repeat_until_warm(brokers.servers, partial(_repeat, send, jvm.STEP_S))
-            samples[name] = brokers.measure(partial(_repeat, send, run.seconds))
+            _repeat(send, jvm.STEP_S)
+            work = partial(_repeat, send, run.seconds)
+            samples[name] = brokers.measure(work, run.warmup_s_max / len(sends))
         return samples

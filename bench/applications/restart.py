@@ -62,6 +62,6 @@ def measure(run: Run, *, start: Start) -> Sample:
         try:
             for _ in range(WARMUP_RESTARTS):
                 runner.run(consumers.restart())
-            return brokers.measure(lambda: runner.run(consumers.restart()))
+            return brokers.measure(lambda: runner.run(consumers.restart()), run.warmup_s_max)
         finally:
             runner.run(consumers.stop())

@@ -28,7 +28,7 @@ def ratios(systems: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, floa
     found: dict[str, dict[str, float]] = {}
     for name, entry in systems.items():
         theirs = entry.get("median", {})
-        if name != NODE:
+        if name != NODE and "withheld" not in entry:
             found[name] = {k: node[k] / v for k, v in theirs.items() if k in node and v > 0}
     return found
 

@@ -8,7 +8,7 @@ from bench import sustained
 from bench.peers.measure import build_load
 from bench.results import RESULTS
 from bench.sustained import report
-from bench.sustained.meter import FULL_RUN_S
+from bench.sustained.meter import FULL_RUN_S, WARMUP_S_MAX
 from bench.sustained.rows import ROWS
 from bench.sustained.runner import Runner, exit_on_sigterm
 
@@ -24,6 +24,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("rows", nargs="*", metavar="ROW", help="default: all")
     parser.add_argument(
         "--seconds", type=float, default=FULL_RUN_S, help="measured time per sample"
+    )
+    parser.add_argument(
+        "--warmup-seconds",
+        type=float,
+        default=WARMUP_S_MAX,
+        help=f"the longest wait for Kafka's JIT compiler, per sample (default: {WARMUP_S_MAX:g})",
     )
     parser.add_argument("--rounds", type=int, default=3, help="make perf requires 3")
     parser.add_argument("--systems", nargs="+", default=[], help="run only these systems")
@@ -50,7 +56,7 @@ def main() -> int:
     options = parse_options()
     exit_on_sigterm()
     build_load()
-    runner, results = Runner(options.seconds, options.rounds), []
+    runner, results = Runner(options.seconds, options.rounds, options.warmup_seconds), []
     for row in options.rows:
         wanted = options.systems or [name for name in row.sides if not row.sides[name].is_optional]
         if names := [name for name in row.sides if name in wanted]:

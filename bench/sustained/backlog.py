@@ -8,10 +8,12 @@ them one after the other.
 import os
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from bench.peers.measure import Invalid, Sample, check, run_load
 from bench.peers.process import Server
+from bench.sustained import jvm
 from bench.sustained.checks import check_count
 from bench.sustained.kafka_cluster import start_kafka
 from bench.sustained.memory_limit import MemoryGroup, memory_group
@@ -22,7 +24,7 @@ from bench.sustained.topic import LATEST, PARTITIONS, Topic
 # Kafka's default heap takes half of this.
 MEMORY_BYTES = 2 << 30
 BACKLOG_BYTES = 3 * MEMORY_BYTES
-# Long enough to replace the cached end of the backlog. The fill also warms up the JVM.
+# Long enough to replace the cached end of the backlog.
 WARMUP_S = 6.0
 # The least that a server must read from disk, as a share of the bytes that it delivers.
 DISK_SHARE_MIN = 0.5
@@ -54,8 +56,8 @@ def _fill_and_read(
     load = replace(topic.fetch_load(fill.size, filled["sent"]), warmup_s=WARMUP_S)
     one_partition = replace(load, arguments=f"{load.arguments} --at-once 1", warmup_s=WARMUP_S / 3)
     return {
-        "all": _read(run, servers, topic, load),
-        "one": _read(run, servers, topic, one_partition),
+        name: jvm.first_warm_sample(partial(_read, run, servers, topic, one), run.warmup_s_max / 2)
+        for name, one in (("all", load), ("one", one_partition))
     }
 
 

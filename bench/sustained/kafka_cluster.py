@@ -9,6 +9,7 @@ from pathlib import Path
 from bench.nodes import until
 from bench.peers.measure import Invalid, Missing
 from bench.peers.process import Launch, NotReady, Server, accepts
+from bench.sustained import jvm
 from bench.sustained.credentials import (
     ADMIN_USER,
     APPLICATION_USER,
@@ -24,14 +25,14 @@ from tests.support.kafka.apache import java_command, run_tool
 from tests.support.ports import free_port, free_ports
 
 CLUSTER_ID = "c3ByYXdsLWJlbmNoLXBlZQ"
-CREATE_TOPICS, CREATE_ACLS = 19, 30
+CREATE_TOPICS, DELETE_TOPICS, CREATE_ACLS = 19, 20, 30
 ACL_TOPIC, ACL_GROUP = 2, 3
 ACL_READ, ACL_WRITE = 3, 4
 ACL_LITERAL = ACL_ALLOW = 3
-# The options of Kafka's start script, and one that `jvm.compiler_seconds` needs.
+# The options of Kafka's start script, and one that `jvm.CompilerMeter` needs.
 BROKER_JVM = (
     *("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"),
-    "-XX:-UseDynamicNumberOfCompilerThreads",
+    jvm.FIXED_COMPILER_THREADS,
 )
 # By default, Kafka would delete nothing for the first five minutes.
 PROMPT_RETENTION = {
@@ -71,6 +72,15 @@ class KafkaCluster:
         if created.error_code:
             raise Invalid(f"Kafka did not create the topic: {created.error_message}")
         return Topic.find(self.ports[0], replicas, name, self.credentials)
+
+    def delete_topic(self, name: str) -> None:
+        """Delete a topic, and wait until the brokers have removed its files."""
+        with connect(self.ports[0], self.credentials) as wire:
+            request = {"topic_names": [name], "timeout": timedelta(seconds=60)}
+            [deleted] = wire.call(DELETE_TOPICS, 5, request).responses
+        if deleted.error_code:
+            raise Invalid(f"Kafka did not delete the topic: {deleted.error_message}")
+        until(lambda: not any(any(one.log.parent.glob(f"data/{name}-*")) for one in self.servers))
 
     def authorize_application(self) -> None:
         """Allow the application's user to write the benchmark topic, and to read it in any group."""

@@ -9,11 +9,13 @@ from pathlib import Path
 
 from bench.peers.measure import LOAD, LOAD_CORE, LOAD_S_MAX, SERVER_CORE, Sample, check, run_load
 from bench.peers.process import Server, memory_bytes
+from bench.sustained import jvm
 
 MIB = 1 << 20
 ONE_CORE, BOTH_CORES = (SERVER_CORE,), (SERVER_CORE, LOAD_CORE)
 FULL_RUN_S = 30.0
 WARMUP_S = 2.0
+WARMUP_S_MAX = 600.0
 # The share of a core above which the load generator limits the throughput.
 SATURATED = 0.9
 
@@ -24,6 +26,8 @@ class Run:
 
     seconds: float
     directory: Path
+    #: The longest time for which a JVM is warmed up.
+    warmup_s_max: float = WARMUP_S_MAX
 
     @property
     def is_full(self) -> bool:
@@ -83,15 +87,18 @@ def measure(run: Run, servers: Sequence[Server], addresses: Sequence[str], load:
         end_s = time.monotonic() + warmup_s + run.seconds
         wait([generator], warmup_s)
         cpu_s, peak_bytes = -cpu_seconds(servers), 0
+        compilers = jvm.CompilerMeter(jvm.pids_of(servers))
         while not generator.done() and (left_s := end_s - time.monotonic()) > 0:
             peak_bytes = max(peak_bytes, anonymous_bytes(servers))
             wait([generator], min(left_s, 0.5))
         cpu_s += cpu_seconds(servers)
+        compilation = compilers.sample()
         report = generator.result()
     check(report | {"total": report["count"]})
     sample = usage(report["count"], load.size, run.seconds, cpu_s, peak_bytes)
     share = report["generator_cpu_s"] / (warmup_s + run.seconds)
     return sample | {
+        **compilation,
         **{name: report[name] for name in ("p50_us", "p99_us", "p999_us", "max_us", "total")},
         "sent": load.first_number + report.get("sent", 0),
         "rejected": report.get("refused", 0),

@@ -3,6 +3,7 @@
 ``ProductionLoad.java`` runs Kafka's Java clients. Half of a sample measures the peak rate at which
 all groups receive the records. The other half measures the end-to-end latency at half of Kafka's
 peak rate, so Kafka always runs first. The brokers and the clients share both cores.
+Each half is repeated until Kafka's JIT compilers are nearly idle.
 
 With a network delay, every connection has it: between brokers, and between clients and brokers.
 """
@@ -10,8 +11,10 @@ With a network delay, every connection has it: between brokers, and between clie
 import json
 import os
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from bench.network.link import Link, delayed_network
@@ -33,13 +36,13 @@ RECORD_BYTES = 1024
 RETENTION_BYTES = 64 * MIB
 # All other client settings are the defaults, which include acks=all and idempotence.
 CLIENT_PROPERTIES = {"compression.type": "lz4", "auto.offset.reset": "earliest"}
-CLIENT_JVM = ("-Xms512m", "-Xmx512m", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20")
+CLIENT_JVM = (
+    *("-Xms512m", "-Xmx512m", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"),
+    jvm.FIXED_COMPILER_THREADS,
+)
 CLIENT_SOURCE = Path(__file__).with_name("ProductionLoad.java")
 PEAK_RATE = 0
 ZONE_ROUND_TRIP_MS = 2
-# The longest further warm-up of the brokers, as a multiple of the run. Three JVMs on two cores may
-# still be compiling then, which ``compiler_cpu_s`` shows.
-WARMUP_RUNS_MAX = 4
 
 
 class _Clients:
@@ -47,6 +50,7 @@ class _Clients:
 
     def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
         self._process = process
+        self.pid = process.pid
         self.sent = 0
         self._log = log
 
@@ -82,34 +86,47 @@ def _start_clients(run: Run, topic: Topic) -> Iterator[_Clients]:
             process.kill()
 
 
+def _measure_peak(
+    clients: _Clients, servers: Sequence[Server], seconds: float, link: Link | None
+) -> Sample:
+    cpu_s, compilers = cpu_seconds(servers), jvm.CompilerMeter(jvm.pids_of(servers))
+    relay_s = link.cpu_seconds() if link else 0
+    peak = clients.run(PEAK_RATE, seconds)
+    cpu_s = cpu_seconds(servers) - cpu_s
+    sample = usage(peak["count"], RECORD_BYTES, peak["seconds"], cpu_s, anonymous_bytes(servers))
+    if link:
+        sample["relay_cpu_share"] = (link.cpu_seconds() - relay_s) / peak["seconds"]
+    return sample | compilers.sample()
+
+
+def _measure_latency(
+    clients: _Clients, servers: Sequence[Server], seconds: float, rate: float
+) -> Sample:
+    compilers = jvm.CompilerMeter(jvm.pids_of(servers))
+    return clients.run(rate, seconds) | compilers.sample()
+
+
 def _measure(
     run: Run, servers: Sequence[Server], topic: Topic, kafka_peak: float | None, link: Link | None
 ) -> Sample:
     os.sync()
     with _start_clients(run, topic) as clients:
-        # The clients' own JVM warms up first.
-        clients.run(PEAK_RATE, run.seconds)
-        jvm.repeat_until_warm(
-            servers, lambda: clients.run(PEAK_RATE, jvm.STEP_S), WARMUP_RUNS_MAX * run.seconds
-        )
-        cpu_s, compiler_s = cpu_seconds(servers), jvm.compiler_seconds(servers)
-        relay_s = link.cpu_seconds() if link else 0
-        peak = clients.run(PEAK_RATE, run.seconds / 2)
-        cpu_s, compiler_s = cpu_seconds(servers) - cpu_s, jvm.compiler_seconds(servers) - compiler_s
-        sample = usage(
-            peak["count"], RECORD_BYTES, peak["seconds"], cpu_s, anonymous_bytes(servers)
-        )
-        if link:
-            sample["relay_cpu_share"] = (link.cpu_seconds() - relay_s) / peak["seconds"]
-        rate = (kafka_peak or sample["value"]) / 2
+        end_s, seconds = time.monotonic() + run.warmup_s_max, run.seconds / 2
+        # Otherwise the clients would be warm against Kafka, and still compiling against Sprawl.
+        step = partial(clients.run, PEAK_RATE, seconds)
+        jvm.repeat_until_warm([clients.pid], step, run.warmup_s_max)
+        take = partial(_measure_peak, clients, servers, seconds, link)
+        peak = jvm.first_warm_sample(take, end_s - time.monotonic())
+        rate = (kafka_peak or peak["value"]) / 2
         # A lower rate takes other code paths, which the JVMs compile first.
         clients.run(rate, jvm.STEP_S)
-        paced = clients.run(rate, run.seconds / 2)
+        take = partial(_measure_latency, clients, servers, seconds, rate)
+        paced = jvm.first_warm_sample(take, end_s - time.monotonic())
     check_count(sum(topic.offsets(LATEST)), clients.sent)
-    return sample | {
+    return peak | {
         **{name: paced[name] for name in ("p50_us", "p99_us", "p999_us")},
         "latency_rate": rate,
-        "compiler_cpu_s": compiler_s,
+        "compiler_share": max(peak["compiler_share"], paced["compiler_share"]),
         "verified": GROUPS_COUNT * clients.sent,
     }
 

@@ -3,13 +3,17 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from bench.peers.measure import Sample
+from bench.peers.measure import Sample, check, run_load
+from bench.peers.process import Server
 from bench.sustained import jvm, stable_leaders
 from bench.sustained.checks import check_count, check_retention
 from bench.sustained.kafka_cluster import KafkaCluster, start_kafka
 from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import LARGE_QUOTA, SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
+
+# Without retention, a longer warm-up could fill the disk.
+GROWING_WARMUP_S_MAX = 120.0
 
 
 def _publish(
@@ -64,16 +68,32 @@ def sprawl(
         )
 
 
+def _warm_up(servers: Sequence[Server], topic: Topic, load: Load, seconds_max: float) -> Sample:
+    """Publish until the JIT compilers are nearly idle. Return ``sent`` and ``total``."""
+    counts = {"sent": 0, "total": 0}
+
+    def publish() -> None:
+        options = ("--random", counts["sent"], "--warmup", 0, "--duration", jvm.STEP_S)
+        report = run_load(load.command(topic.addresses, *options))
+        check(report)
+        counts.update({name: count + report[name] for name, count in counts.items()})
+
+    jvm.repeat_until_warm(jvm.pids_of(servers), publish, seconds_max)
+    return counts
+
+
 def kafka(
     run: Run, *, load: Load, retention_bytes: int | None, partitions: int, nodes: int = 1
 ) -> Sample:
     """Produce to the leaders of a topic that retains ``retention_bytes`` per partition."""
     with start_kafka(run.directory, nodes) as cluster:
         topic = cluster.create_topic(partitions, retention_bytes)
-        warm_up = jvm.warm_up(cluster.servers, topic.addresses, load)
+        seconds_max = run.warmup_s_max
+        if not retention_bytes:
+            seconds_max = min(seconds_max, GROWING_WARMUP_S_MAX)
+        warm_up = _warm_up(cluster.servers, topic, load, seconds_max)
         load = replace(load, first_number=warm_up["sent"])
-        compiler_s = jvm.compiler_seconds(cluster.servers)
-        sample = _publish(
+        return _publish(
             run,
             cluster,
             topic,
@@ -82,4 +102,3 @@ def kafka(
             has_retention=bool(retention_bytes),
             acknowledged_before=warm_up["total"],
         )
-        return sample | {"compiler_cpu_s": jvm.compiler_seconds(cluster.servers) - compiler_s}

@@ -29,7 +29,7 @@ REMARKS = {
     "rejected": "{:,.0f} rejected",
     "generator_limited": "limited by the load generator",
     "disk_read_share": "{:.2f} bytes read from disk per byte delivered",
-    "compiler_cpu_s": "{:.1f} s of CPU in the JIT compiler",
+    "compiler_share": "{:.1%} of the CPU time in the JIT compiler",
     "relay_cpu_share": "{:.2f} cores for the network delay",
     "copy_mb_per_s": "copies at {:.0f} MB/s",
     "idle_percent": "{:.2f}% of a core per node",
@@ -63,6 +63,8 @@ def table(result: Mapping[str, Any]) -> str:
         )
         lines.append(f"  {name:16}" + "".join(f"{cell:>12}" for cell in cells))
         remarks.append(f"  {name}: {_remarks(entry)}")
+        if "withheld" in entry:
+            remarks.append(f"  against {name}: no ratio: {entry['withheld']}")
     return "\n".join(lines + remarks + format_round_ratios(result))
 
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from bench.peers.measure import Invalid, Missing, NotReady, Sample
 from bench.peers.result import ratios, summary
-from bench.results import round_ratios
+from bench.results import round_ratios, withheld_reason
 from bench.sustained.idle_disk import wait_for_idle_disk
-from bench.sustained.meter import Run
+from bench.sustained.meter import WARMUP_S_MAX, Run
 from bench.sustained.rows import Row
 
 
@@ -20,17 +20,20 @@ def exit_on_sigterm() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-def take_sample(take: Callable[[Run], Sample], seconds: float) -> Sample:
+def take_sample(
+    take: Callable[[Run], Sample], seconds: float, warmup_s_max: float = WARMUP_S_MAX
+) -> Sample:
     """Take one sample in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="sprawl-bench-") as directory:
         wait_for_idle_disk(Path(directory))
-        return take(Run(seconds, Path(directory)))
+        return take(Run(seconds, Path(directory), warmup_s_max))
 
 
 class Runner:
     """Measures rows. A sample that several rows need is taken once per round."""
 
-    def __init__(self, seconds: float, rounds: int) -> None:
+    def __init__(self, seconds: float, rounds: int, warmup_s_max: float = WARMUP_S_MAX) -> None:
+        self._warmup_s_max = warmup_s_max
         self._seconds = seconds
         self._rounds = rounds
         self._samples: dict[tuple[Callable[[Run], Sample], int], Sample] = {}
@@ -39,7 +42,7 @@ class Runner:
         side = row.sides[name]
         if (key := (side.take, round_index)) not in self._samples:
             print(f"{row.name}: {name}, round {round_index + 1}", file=sys.stderr, flush=True)
-            self._samples[key] = take_sample(side.take, self._seconds)
+            self._samples[key] = take_sample(side.take, self._seconds, self._warmup_s_max)
         return self._samples[key][side.part] if side.part else self._samples[key]
 
     def measure(self, row: Row, names: Sequence[str]) -> dict[str, Any]:
@@ -58,6 +61,8 @@ class Runner:
         for entry in systems.values():
             if "note" not in entry:
                 entry.update(summary(entry["samples"]))
+            if reason := withheld_reason(entry):
+                entry["withheld"] = reason
         options = f"--seconds {self._seconds:g} --rounds {self._rounds}"
         return {
             "row": row.name,
