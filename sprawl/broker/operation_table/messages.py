@@ -6,7 +6,7 @@ The engine serves clients' publishes and reads, and most pulls and acks take a f
 from functools import partial
 from typing import Any, Final
 
-import orjson
+import msgspec
 
 from sprawl._native import slot_of
 from sprawl.broker.explain.delivery import DeliveryExplainer
@@ -51,7 +51,8 @@ async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.
     key = pull_key(op.pull_id, live, it.principal) if live.config.ack == "explicit" else None
     results = b"[]"
     if has_acked:
-        results = orjson.dumps(
+        # The result of `orjson.dumps` would keep its oversized buffer, up to 1 MB, during the wait.
+        results = msgspec.json.encode(
             await it.broker.acks.execute(live.name, AckCommand("ack", op.ack_ids))
         )
         op.ack_ids.clear()  # Release their memory before the wait.
