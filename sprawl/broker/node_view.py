@@ -81,6 +81,13 @@ class NodeView(Protocol):
         """The node's current view of the cluster."""
 
     @property
+    def created_level(self) -> int:
+        """The feature level at which the cluster was created, or 11 for any earlier one.
+
+        An upgrade or a restore keeps it. It is final once the node has joined its cluster.
+        """
+
+    @property
     def storage_type(self) -> str:
         """The configured storage type."""
 

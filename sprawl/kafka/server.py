@@ -5,7 +5,6 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from socket import socket
 from typing import Final, cast
 
@@ -43,6 +42,10 @@ class KafkaServer:
         self._log_lines_left = _LOG_LINES_PER_S
         self._rejection_log_throttle: Final = LogThrottle()
         self._tls_acceptors: Final[list[TlsAcceptor]] = []
+        self._is_strict = False
+        if (rules := services.broker.authenticator) is not None:
+            self._is_strict = rules.policy.is_strict
+            rules.on_change(lambda: self._follow_strict_access(is_strict=rules.policy.is_strict))
 
     async def start(self, listeners: Mapping[KafkaListener, Sequence[socket]]) -> None:
         """Start serving on sockets that are already bound."""
@@ -57,23 +60,26 @@ class KafkaServer:
 
     def _protocol_factory(self, listener: KafkaListener) -> Callable[[], asyncio.BaseProtocol]:
         services, node, apis = self._services, self._services.broker, self._apis
-        if listener.is_anonymous and not node.view.settings.strict_access:
-            services = replace(services, sessions=None)
         if self._services.sessions is not None and not listener.uses_sasl:
             # A token must neither replace a client certificate, nor be accepted without a check.
             apis = [api for api in apis if api.key not in _SASL_API_KEYS]
         brokers = Brokers(node, listener)
-        factory = partial(
-            Connection,
-            services,
-            Dispatcher(apis, node, brokers),
-            self._pages,
-            ReplicaSelector(node, brokers, self._spawn),
-            self._read_buffer,
-            self._connections,
-            self._log_close,
-            self._log_rejection,
-        )
+        dispatcher = Dispatcher(apis, node, brokers)
+        selector = ReplicaSelector(node, brokers, self._spawn)
+        unrestricted = replace(services, sessions=None)
+
+        def factory() -> Connection:
+            return Connection(
+                unrestricted if listener.is_anonymous and not self._is_strict else services,
+                dispatcher,
+                self._pages,
+                selector,
+                self._read_buffer,
+                self._connections,
+                self._log_close,
+                self._log_rejection,
+            )
+
         if not listener.uses_tls:
             return factory
         assert services.certificate is not None, "the settings of the listener were validated"
@@ -96,6 +102,12 @@ class KafkaServer:
         """Close the remaining connections immediately."""
         for connection in tuple(self._connections):
             connection.abort()
+
+    def _follow_strict_access(self, *, is_strict: bool) -> None:
+        """Close the connections that were accepted before the node knew its cluster's default."""
+        if is_strict != self._is_strict:
+            self._is_strict = is_strict
+            self.abort()
 
     def _check_timeouts(self) -> None:
         self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()

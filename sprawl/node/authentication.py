@@ -5,6 +5,7 @@ import logging
 import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -12,7 +13,9 @@ from typing import TYPE_CHECKING, Final
 from sprawl import jobs
 from sprawl.atomic_files import write_atomically
 from sprawl.clock import Clock
-from sprawl.errors import SettingsError
+from sprawl.errors import SettingsError, StartError
+from sprawl.features import Feature
+from sprawl.node.data.directory import Directory
 from sprawl.node.tasks import Tasks
 from sprawl.security.auth_file import parse_text, read_rules, read_text
 from sprawl.security.authenticator import RuleAuthenticator
@@ -58,6 +61,25 @@ def check_authentication(settings: Settings) -> None:
         raise invalid_setting(source, str(error)) from None
 
 
+def has_strict_access(settings: Settings, created_level: int) -> bool:
+    """Return the value of ``-strictAccess``, whose default is on for new clusters."""
+    is_default = not settings.is_given("strict_access")
+    return settings.strict_access or (is_default and created_level >= Feature.STRICT_DEFAULTS)
+
+
+def track_authentication(settings: Settings, directory: Directory) -> None:
+    """Note whether this boot has an auth file. Raises StartError if strict access has lost it."""
+    identity, has_file = directory.identity, bool(settings.auth_file)
+    is_lost = identity.has_authentication and not has_file
+    if is_lost and has_strict_access(settings, directory.created_level):
+        raise StartError(
+            f"the node in {directory.path} last ran with -authFile, and without it any client could "
+            "read its data. Set -authFile, or -strictAccess=false to turn authentication off",
+            location="SPRAWL_AUTH_FILE",
+        )
+    directory.identity = replace(identity, has_authentication=has_file)
+
+
 class Authentication:
     """Owns a node's ``authenticator`` and its background tasks.
 
@@ -67,14 +89,14 @@ class Authentication:
     def __init__(
         self,
         settings: Settings,
-        directory: Path,
+        directory: Directory,
         clock: Clock,
         cluster_keys: Callable[[], Sequence[bytes]],
     ) -> None:
         self._path = Path(settings.auth_file)
         self._text = read_text(self._path)
-        self._jwts = _jwt_verifier(settings, directory, clock) if settings.jwt_issuer else None
-        local_key = _load_ticket_key(directory / _TICKET_KEY_NAME)
+        self._jwts = _jwt_verifier(settings, directory.path, clock) if settings.jwt_issuer else None
+        local_key = _load_ticket_key(directory.path / _TICKET_KEY_NAME)
         self.authenticator: Final = RuleAuthenticator(
             (),
             clock,
@@ -82,7 +104,10 @@ class Authentication:
             self._jwts,
             principal_mapping=_principal_mapping(settings),
         )
-        self.authenticator.policy.is_strict = settings.strict_access
+        directory.on_created_level = lambda: self.authenticator.use_strict_access(
+            is_strict=has_strict_access(settings, directory.created_level)
+        )
+        directory.on_created_level()
         self._use_rules(parse_text(self._path, self._text).values())
 
     async def start(self, tasks: Tasks) -> None:

@@ -17,7 +17,14 @@ from sprawl.errors import Conflict, InvalidRequest, NotFound, SettingsError
 from sprawl.limits import MIB
 from sprawl.portable import fsync
 from sprawl.security.principal import Principal
-from sprawl.security.rules import Rule, check_rule, generate_token, hash_token, parse_rules
+from sprawl.security.rules import (
+    PREVIOUS_SUFFIX,
+    Rule,
+    check_rule,
+    generate_token,
+    hash_token,
+    parse_rules,
+)
 from sprawl.security.scram import derive_verifiers
 from sprawl.security.topic_quotas import check_measurable
 from sprawl.security.users import record_of_rule
@@ -25,7 +32,6 @@ from sprawl.text import decode_file
 
 FILE_BYTES_MAX: Final = 4 * MIB
 
-_PREVIOUS_SUFFIX: Final = ".previous"
 _HEADER: Final = """\
 # Sprawl access rules, one per line. Running nodes reload this file.
 #   token NAME OPTION... sha256=HASH
@@ -90,7 +96,7 @@ def revoke_token(path: Path, name: str) -> None:
         number = _find_token(path, text, name)
         if number is None:
             raise NotFound(f"{path} has no token named {name!r}")
-        numbers = number, _find_token(path, text, name + _PREVIOUS_SUFFIX)
+        numbers = number, _find_token(path, text, name + PREVIOUS_SUFFIX)
         lines = enumerate(text.split("\n"), 1)
         _save(target, "\n".join(line for at, line in lines if at not in numbers))
 
@@ -106,7 +112,7 @@ def rotate_token(
 ) -> tuple[str, int | None]:
     """Replace the secret of a token's line. Return the new token, and when the old one ends.
 
-    The old token stays valid until ``overlap_end_s`` under the name ``NAME.previous``. A password
+    The old token stays valid until ``overlap_end_s`` on the line ``NAME.previous``. A password
     ends at once, because it is bound to the name. An ``expires_at_s`` of 0 removes the expiry.
     """
     with _locked(path) as target:
@@ -123,9 +129,9 @@ def rotate_token(
         rules = [Rule("token", principal, token and hash_token(token), verifiers)]
         if overlap_end_s is not None and old.sha256:
             overlap_end_s = int(min(overlap_end_s, old.principal.expires_at_s or overlap_end_s))
-            previous = replace(principal, name=name + _PREVIOUS_SUFFIX, expires_at_s=overlap_end_s)
+            previous = replace(principal, name=name + PREVIOUS_SUFFIX, expires_at_s=overlap_end_s)
             rules.append(Rule("token", previous, old.sha256))
-        earlier = _find_token(path, text, name + _PREVIOUS_SUFFIX)
+        earlier = _find_token(path, text, name + PREVIOUS_SUFFIX)
         lines[number - 1] = "\n".join(rule.line() for rule in rules)
         if earlier is not None:
             del lines[earlier - 1]

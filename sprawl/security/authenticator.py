@@ -21,7 +21,14 @@ from sprawl.security.policy import AccessPolicy
 from sprawl.security.principal import ClaimValues, Principal, with_acls, with_denials
 from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
-from sprawl.security.rules import NO_SUBSCRIPTIONS, Rule, hash_token, rules_digest, token_id
+from sprawl.security.rules import (
+    NO_SUBSCRIPTIONS,
+    PREVIOUS_SUFFIX,
+    Rule,
+    hash_token,
+    rules_digest,
+    token_id,
+)
 from sprawl.security.scram import Verifier
 from sprawl.security.tickets import Identity, Ticket, sign_ticket, verify_ticket
 from sprawl.security.topic_quotas import TopicQuotaIndex
@@ -47,7 +54,8 @@ class RuleAuthenticator:
     ``ticket_keys`` returns the keys that verify tickets, starting with the one that signs them.
     ``digest`` is equal on nodes with the same rules, JWT issuer and audience. ``scram_users`` has
     the verifiers of each user that can log in with SCRAM. The cluster's users can log in only
-    while ``has_current_users`` is set. ``principal_mapping`` is None without client certificates.
+    while ``has_current_users`` is set. Until ``has_loaded_users`` is, neither can any credential to
+    which a Deny among them could apply. ``principal_mapping`` is None without client certificates.
     """
 
     def __init__(
@@ -67,7 +75,7 @@ class RuleAuthenticator:
         self.digest = ""
         self._cluster_index: Final = UserIndex()
         self.users: Final[Mapping[str, UserRecord]] = self._cluster_index.records
-        self.has_current_users = True
+        self.has_current_users = self.has_loaded_users = True
         self.topic_quotas: Final = TopicQuotaIndex()
         self.policy: Final = AccessPolicy()
         self.forwarding: Final = PrincipalForwarding(self.policy)
@@ -97,6 +105,11 @@ class RuleAuthenticator:
         self.topic_quotas.use_file(map(record_of_rule, rules))
         issuer = () if self._jwts is None else (self._jwts.issuer, self._jwts.audience)
         self.digest = rules_digest(rules, *issuer)
+        self.notify_change()
+
+    def use_strict_access(self, *, is_strict: bool) -> None:
+        """Turn strict access on or off. A node learns its cluster's default when it joins."""
+        self.policy.is_strict = is_strict
         self.notify_change()
 
     def put_user(self, name: str, record: UserRecord | None) -> None:
@@ -317,13 +330,15 @@ class RuleAuthenticator:
 
     def _is_known(self, user: str) -> bool:
         """Return True if this node can tell a principal's rights."""
-        return self.has_current_users or user in self.file_users or user.startswith(JWT_PREFIX)
+        if self.has_current_users:
+            return True
+        if (record := self.file_users.get(user)) is not None:
+            return self.has_loaded_users or not record.rights.can_be_denied
+        return self.has_loaded_users and user.startswith(JWT_PREFIX)
 
     def _active_user(self, name: str) -> UserRecord | None:
-        record = self.file_users.get(name)
-        if record is None and self.has_current_users:
-            record = self.users.get(name)
-        if record is None or self._has_passed(record.expires_at_s):
+        record = self.file_users.get(name) or self.users.get(name)
+        if record is None or not self._is_known(name) or self._has_passed(record.expires_at_s):
             return None
         return record if record.has_credential or self._is_mapped(name) else None
 
@@ -345,14 +360,21 @@ class RuleAuthenticator:
             expires_at_s = min(secret.expires_at_s, record.expires_at_s or math.inf)
             principal = replace(principal, expires_at_s=expires_at_s)
         if record.name in self.file_users:
+            principal = replace(principal, name=self._name_after_rotation(record))
             return with_denials(principal, self.shared_acls)
         if (defaults := self.users.get(ALL_USERS)) is not None:
             principal = replace(principal, quotas=record.quotas.with_defaults(defaults.quotas))
         index = self._cluster_index
         return with_acls(principal, index.acl_set(record.name), index.acl_set(ALL_USERS))
 
+    def _name_after_rotation(self, record: UserRecord) -> str:
+        """Return ``NAME`` for the line ``NAME.previous`` that a rotation left in the auth file."""
+        current = self.file_users.get(record.name.removesuffix(PREVIOUS_SUFFIX), record)
+        is_rotated = record.sha256 and record.expires_at_s and current.rights == record.rights
+        return current.name if is_rotated else record.name
+
     def _resolve_jwt(self, identity: Identity) -> Principal | None:
-        if self._has_passed(identity.expires_at_s):
+        if self._has_passed(identity.expires_at_s) or not self._is_known(JWT_PREFIX):
             return None
         if self._jwts is None or not self._jwts.has_key(identity.fingerprint):
             return None

@@ -66,7 +66,7 @@ def users_unavailable() -> Unavailable:
     """Build the retryable error of a node that cannot tell whether a user exists."""
     detail = (
         "this node cannot get the cluster's users from the coordinator; "
-        "retry, or use a credential from the auth file"
+        "retry, or use an admin credential from the auth file"
     )
     return Unavailable(detail, retry_after_s=1)
 

@@ -31,7 +31,7 @@ class AccessPolicy(Struct, dict=True, eq=False):
     """
 
     is_strict = False
-    """The setting ``-strictAccess``."""
+    """The setting ``-strictAccess``, or its default in this cluster."""
     subscriptions = cast("Subscriptions | None", None)
 
     def find_subscription(self, name: str) -> KnownSubscription | None:

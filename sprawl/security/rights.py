@@ -192,6 +192,22 @@ def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -
     return _allows_subscription(principal, principal.read, name, topics, Operation.READ)
 
 
+def is_worker(principal: Principal, topic: str, subscriptions: Iterable[str]) -> bool:
+    """Return True if the caller is more than a reader of ``topic``, which these subscriptions read.
+
+    Any reader can create a subscription, so only a grant of its name counts.
+    """
+    return (
+        may_publish(principal, topic)
+        or any(
+            is_granted_name(principal, name)
+            or check_subscription_acls(principal, name, Operation.READ)
+            for name in subscriptions
+        )
+        or may_manage(principal, topic)
+    )
+
+
 def ignoring_sources(principal: Principal) -> Principal:
     """Return a principal whose rights on a dead-letter topic depend only on that topic's name."""
     return replace(principal, policy=NO_POLICY)

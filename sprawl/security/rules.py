@@ -23,6 +23,9 @@ from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, bare_time
 from sprawl.units import parse_bytes, parse_integer
 
 KINDS: Final = ("token", "certificate", "jwt")
+PREVIOUS_SUFFIX: Final = ".previous"
+"""Ends the name of the line that keeps a rotated token valid for the overlap."""
+
 NO_SUBSCRIPTIONS: Final = ("!",)
 """A subscription list that matches no valid name. An empty list would allow all of them."""
 QUOTA_MAX: Final = 2**53 - 1

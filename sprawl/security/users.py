@@ -34,6 +34,12 @@ class Rights(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     manage: tuple[str, ...] = ()
     subscriptions: tuple[str, ...] = ()
 
+    @property
+    def can_be_denied(self) -> bool:
+        """Whether an ACL can take away a right on a topic."""
+        patterns = self.publish, self.read, self.fetch, self.describe, self.manage
+        return not self.admin and any(patterns)
+
 
 class PreviousSecret(Struct, frozen=True):
     """The token or password that a rotation replaced. It is accepted until ``expires_at_s``."""

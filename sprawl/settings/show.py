@@ -18,6 +18,7 @@ UNSET_DIFFERS: Final = frozenset(
         "health_port",
         "memory_max_size",
         "s3_region",
+        "strict_access",
         "topics_max",
     }
 )

@@ -442,7 +442,7 @@ class Settings:
     strict_access: bool = _option(
         False,
         "boolean",
-        "limit subscriptions and groups to their owners, and apply the other strict access rules",
+        "apply the strict access rules (if unset: on with -authFile, in clusters created by 0.6.0 or later)",
         "SPRAWL_STRICT_ACCESS",
     )
     user_cache_ttl_s: float = _option(

@@ -8,7 +8,6 @@ from sprawl.broker.topics.names import subscribed_names
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.errors import Unavailable
 from sprawl.security import rights
-from sprawl.security.acls import Operation
 from sprawl.security.authenticator import RuleAuthenticator
 
 
@@ -28,9 +27,4 @@ def releases_messages(
     if principal is rights.ANONYMOUS:
         # The creator was revoked. A credential that was granted the name takes its place.
         return rules.is_granted_to_others(principal, name)
-    return bool(
-        rights.is_granted_name(principal, name)
-        or rights.check_subscription_acls(principal, name, Operation.READ)
-        or rights.may_publish(principal, topic)
-        or rights.may_manage(principal, topic)
-    )
+    return rights.is_worker(principal, topic, (name,))

@@ -90,7 +90,7 @@ async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
 
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
     it.status = 204
-    is_final = it.broker.view.settings.strict_access and rights.is_admin(it.principal)
+    is_final = it.principal is not None and it.principal.policy.is_strict and it.principal.admin
     return await it.broker.topics.delete(op.topic, op.topic_id, needs_admin_to_restore=is_final)
 
 

@@ -46,7 +46,7 @@ class UserCache:
         self._version = UsersVersion()
         self._applied: Final = asyncio.Event()
         self._lease_timer: asyncio.TimerHandle | None = None
-        authenticator.has_current_users = False
+        authenticator.has_current_users = authenticator.has_loaded_users = False
 
     async def run(self) -> None:
         """Follow the coordinator until cancelled."""
@@ -138,7 +138,7 @@ class UserCache:
             self._lease_timer.cancel()
         self._lease_timer = loop.call_at(end_s, self._expire_lease)
         if not self._authenticator.has_current_users:
-            self._authenticator.has_current_users = True
+            self._authenticator.has_current_users = self._authenticator.has_loaded_users = True
             self._authenticator.notify_change()
 
     def _expire_lease(self) -> None:

@@ -46,6 +46,8 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """Slot, topic id, partition and hidden offsets of each partition that has any."""
     recovery_point_ns: int | msgspec.UnsetType = msgspec.UNSET
     """Every message from before this time is uploaded. Needs feature level 12."""
+    created_level: int | msgspec.UnsetType = msgspec.UNSET
+    """The feature level at which the cluster was created. Absent for level 11 and earlier."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

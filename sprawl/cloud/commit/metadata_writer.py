@@ -53,6 +53,7 @@ class MetadataWriter:
         epoch: Callable[[], int | None],
         upload: Callable[[BucketMetadata, int], Awaitable[None]],
         broker_ids: Callable[[], dict[str, int]],
+        created_level: Callable[[], int],
     ) -> None:
         self._engine = log.engine
         self._log_store = log.store
@@ -61,6 +62,7 @@ class MetadataWriter:
         self._coordinator_epoch = epoch
         self._upload = upload
         self._broker_ids = broker_ids
+        self._created_level = created_level
         self._lock = asyncio.Lock()
         self._flush_lock = asyncio.Lock()
         self._flushes_count = 0
@@ -211,6 +213,7 @@ class MetadataWriter:
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
             self._uploaded_digest = None
+            level = self._created_level()
             metadata = BucketMetadata(
                 *contents,
                 self._now_ns(),
@@ -220,6 +223,7 @@ class MetadataWriter:
                 broker_ids=broker_ids,
                 mirror_gaps=state.mirror_gaps,
                 recovery_point_ns=recovery_point_ns or msgspec.UNSET,
+                created_level=level if level >= Feature.STRICT_DEFAULTS else msgspec.UNSET,
             )
             await self._upload(metadata, epoch)
             self._uploaded_digest, self._has_uploaded = digest, True

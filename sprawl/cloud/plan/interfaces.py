@@ -193,6 +193,8 @@ class Membership:
     """Returns whether every member supports a feature."""
     feature_level: Callable[[], int] = lambda: UNMARKED_LEVEL
     """Returns the feature level of this node's data directory."""
+    created_level: Callable[[], int] = lambda: UNMARKED_LEVEL
+    """Returns the feature level at which the cluster was created."""
     can_flush_metadata: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
     broker_ids: Callable[[], dict[str, int]] = dict

@@ -134,3 +134,10 @@ class BootHistory(Protocol):
 
     def record_feature_level(self, level: int) -> None:
         """Persist a feature level before it is announced. Raises StartError."""
+
+    @property
+    def created_level(self) -> int:
+        """The feature level at which this node's cluster was created."""
+
+    def record_created_level(self, level: int) -> None:
+        """Persist ``created_level``, and raise the feature level to it. Raises StartError."""

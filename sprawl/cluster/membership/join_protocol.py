@@ -35,6 +35,7 @@ class JoinRequest(Struct, frozen=True, array_like=True):
         is_seed_probe: The sender has a cluster and is probing one of its seeds. The response
             lists only the responder.
         is_confirmed_seed: That seed once belonged to the sender's cluster, so it is not a typo.
+        lacks_authentication: The sender has no auth file, so it would serve any client.
     """
 
     version: _Version
@@ -45,6 +46,7 @@ class JoinRequest(Struct, frozen=True, array_like=True):
     replaces: Count = 0
     is_seed_probe: bool = False
     is_confirmed_seed: bool = False
+    lacks_authentication: bool = False
 
 
 class JoinResponse(Struct, frozen=True, array_like=True):
@@ -59,6 +61,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
         is_forming: The cluster still waits for the nodes of ``-bootstrapExpect``.
         node_time_ns: The responder's node time, if it has admitted the sender. 0 from version
             0.5.0 and earlier.
+        created_level: The feature level at which the cluster was created. 0 from those versions.
     """
 
     version: _Version
@@ -70,6 +73,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     may_resync: bool = False
     is_forming: bool = False
     node_time_ns: Annotated[int, Meta(ge=0, lt=2**62)] = 0
+    created_level: Count = 0
 
     def boot_count_of(self, node_id: str) -> int | None:
         """Return a node's registered boot counter, or None if it is not a member."""

@@ -1,6 +1,7 @@
 """The identity and lifecycle state of the local node."""
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -34,6 +35,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     process_group: str = ""
     spreads_leaders: bool = True
     broker_ids: dict[str, int] = {}
+    has_authentication: bool = False
+    has_strict_access: Callable[[], bool] = bool
 
     @property
     def raft_directory(self) -> Path:

@@ -8,10 +8,12 @@ from msgspec import UNSET, structs
 from starlette.responses import Response
 
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.replies import ReceiveReply, Reply
 from sprawl.errors import InvalidRequest
+from sprawl.security import rights
 
 _REPLY_ID: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -29,10 +31,24 @@ def put(call: Call) -> Response:
         raise InvalidRequest(
             "a reply needs exactly one of json, base64, error and encrypted", code="invalid_member"
         )
+    _require_worker(call, topic)
     author = None if call.principal is None else call.principal.name
     # The original text is kept, because encoding it again could round a number.
     call.broker.replies.put(topic, reply_id, call.body.removeprefix(codecs.BOM_UTF8), author)
     return Response(status_code=204)
+
+
+def _require_worker(call: Call, topic: str) -> None:
+    """With strict access, keep a mere reader from forging the reply to a request that it has read."""
+    if (principal := call.principal) is None or not principal.policy.is_strict:
+        return
+    names = (one.name for one in subscribers_by_id(call.broker.delivery, topic).values())
+    if not rights.is_worker(principal, topic, names):
+        raise rights.forbidden(
+            principal,
+            f"reply to requests in {topic!r}: that needs a subscription right for the name of one of "
+            "its subscriptions, or the right to publish to or manage the topic",
+        )
 
 
 async def receive(call: Call) -> Response:

@@ -64,6 +64,8 @@ class Directory(Struct):
     was_clean: bool
     warnings: tuple[str, ...]
     _lock: int
+    on_created_level: Callable[[], None] = lambda: None
+    """Called when the node has joined or bootstrapped a cluster."""
 
     def record_start(self, *, last_log_boot: bool) -> None:
         """Record this boot and whether it uses the log."""
@@ -144,7 +146,20 @@ class Directory(Struct):
     def record_feature_level(self, level: int) -> None:
         """Store the feature level. Releases that lack it can no longer open the directory."""
         if level != self.identity.feature_level:
-            self._save(replace(self.identity, feature_level=level))
+            created_level = min(self.created_level, level)
+            self._save(replace(self.identity, feature_level=level, created_level=created_level))
+
+    @property
+    def created_level(self) -> int:
+        """The feature level at which the node's cluster was created, or 11 for any earlier one."""
+        return min(self.identity.created_level, self.feature_level)
+
+    def record_created_level(self, level: int) -> None:
+        """Store the level at which the cluster that the node joins or bootstraps was created."""
+        if level != self.created_level:
+            feature_level = max(level, self.feature_level)
+            self._save(replace(self.identity, feature_level=feature_level, created_level=level))
+        self.on_created_level()
 
     def record_clean_stop(self) -> None:
         """Record a graceful shutdown. This must be the last write."""
@@ -261,6 +276,7 @@ def new_directory(
     *,
     cluster_id: str,
     feature_level: int,
+    created_level: int,
 ) -> Directory:
     """Lock an empty or new directory to restore data into, without writing ``node.json``.
 
@@ -272,7 +288,12 @@ def new_directory(
             raise unusable_error(chosen, "it is not empty")
         chosen.mkdir(parents=True, exist_ok=True)
         fresh = next_identity(None, bind_port, node_id, version, make_id)
-        identity = replace(fresh, cluster_id=cluster_id, feature_level=feature_level)
+        identity = replace(
+            fresh,
+            cluster_id=cluster_id,
+            feature_level=feature_level,
+            created_level=min(created_level, feature_level),
+        )
         return Directory(chosen, identity, True, (), _lock(chosen))
     except OSError as error:
         raise unusable_error(chosen, error.strerror or str(error)) from error

@@ -60,6 +60,8 @@ class Identity:
     cluster. They apply if the node runs standalone or bootstraps a cluster.
 
     ``feature_level`` is the level that the node announces. Its data needs no higher one.
+    ``created_level`` is the level at which its cluster was created, which selects some defaults.
+    ``has_authentication`` is true if the last boot had an auth file. Only format 3 stores these two.
     """
 
     feature_level: int
@@ -73,6 +75,8 @@ class Identity:
     told_starts: tuple[int, ...] = ()
     resync: Resync | None = None
     broker_ids: dict[str, int] = field(default_factory=dict)
+    created_level: int = SUPPORTED_FEATURE_LEVEL
+    has_authentication: bool = False
 
 
 def read_identity(path: Path) -> Identity | None:
@@ -126,6 +130,9 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
     announced = fields.get("told_starts", [])
     if not isinstance(announced, list) or not all(type(start) is int for start in announced):
         raise unusable_error(file, "told_starts is not a list of integers")
+    created_level = fields.get("created_level", feature_level)
+    if type(created_level) is not int or not 0 < created_level <= feature_level:
+        raise unusable_error(file, "created_level is not between 1 and feature_level")
     return Identity(
         feature_level,
         node_id,
@@ -138,6 +145,8 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
         told_starts=tuple(announced),
         resync=_resync_of(file, fields.get("resync")),
         broker_ids=_broker_ids_of(file, node_id, fields.get("broker_ids")),
+        created_level=created_level,
+        has_authentication=bool(fields.get("has_authentication")),
     )
 
 
@@ -238,7 +247,7 @@ def _stored_fields(identity: Identity) -> dict[str, object]:
     fields = {name: value for name, value in asdict(identity).items() if value is not None}
     if identity.feature_level > AUTOMATIC_LEVEL_MAX:
         return {"format": FORMAT} | fields
-    del fields["feature_level"]
+    del fields["feature_level"], fields["created_level"], fields["has_authentication"]
     return {"format": _FORMAT_WITHOUT_LEVEL} | fields
 
 

@@ -97,7 +97,7 @@ def _wire_components(
     authentication = authenticator = None
     if settings.auth_file:
         authentication = Authentication(
-            settings, context.directory.path, view.clock, lambda: cluster.ticket_keys
+            settings, context.directory, view.clock, lambda: cluster.ticket_keys
         )
         authenticator = authentication.authenticator
     certificate = load_certificate(settings, view.clock)

@@ -73,6 +73,7 @@ def build_cloud_tier(
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             supports=lambda feature: view.cluster.supports(feature),  # noqa: PLW0108 - the view is replaced
             feature_level=lambda: directory.feature_level,
+            created_level=lambda: directory.created_level,
             broker_ids=lambda: view.cluster.broker_ids,
             can_flush_metadata=lambda: (
                 has_quorum() and view.cluster.supports(Feature.METADATA_FLUSH)

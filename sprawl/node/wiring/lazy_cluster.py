@@ -4,6 +4,7 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -87,7 +88,10 @@ class LazyCluster:
         self._storage = storage
         self._cloud = cloud
         self._settings = settings
-        self._shared_settings: Final = shared_settings(settings)
+        self._shared_settings: Final = {
+            is_strict: shared_settings(replace(settings, strict_access=is_strict))
+            for is_strict in (False, True)
+        }
         self._view = view
         self._tasks = context.tasks
         self._directory = directory
@@ -186,6 +190,8 @@ class LazyCluster:
                 host_label=settings.host_label or socket.gethostname(),
                 spreads_leaders=settings.spread_leaders,
                 broker_ids=view.initial_broker_ids,
+                has_authentication=self._authenticator is not None,
+                has_strict_access=self._has_strict_access,
             ),
             sockets,
             PeerTrust(
@@ -228,6 +234,9 @@ class LazyCluster:
             backups = self._storage.backups
             backups.relay = self._cluster.backup_rpc(backups.leader.handle)
         return self._cluster
+
+    def _has_strict_access(self) -> bool:
+        return self._authenticator is not None and self._authenticator.policy.is_strict
 
     def _publish_view(self, cluster: ClusterView) -> None:
         self._view.set_cluster(cluster)
@@ -384,7 +393,7 @@ class LazyCluster:
             limit_warnings=self.limit_warnings(),
             invalid_subscription=self.invalid_subscription(),
             failing_jobs=jobs.current_supervisor().failing_jobs(),
-            shared_settings=self._shared_settings,
+            shared_settings=self._shared_settings[self._has_strict_access()],
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=self._first_certificate_expiry_s(),
             version=self._view.version,

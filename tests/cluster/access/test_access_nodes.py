@@ -58,6 +58,8 @@ def test_a_node_without_a_secret_accepts_no_peers(nodes, own):
 def test_rules_hold_if_either_node_of_a_forwarded_request_has_them(nodes, own, authenticating):
     for name in ("leader", "proxy"):
         rules = {"SPRAWL_AUTH_FILE": str(own.path)} if name == authenticating else {}
+        # With strict access, the node without rules could not join.
+        rules["SPRAWL_STRICT_ACCESS"] = "false"
         own.nodes.append(nodes.start(name, *own.nodes, **SECRET, **rules))
     until(own.is_replicated)
     for role, status in ((None, 401), ("app", 403), ("admin", 201)):

@@ -6,8 +6,11 @@ from contextlib import closing
 import httpx
 import pytest
 
+from sprawl.features import AUTOMATIC_LEVEL_MAX as OLD
+from sprawl.features import SUPPORTED_FEATURE_LEVEL as NEW
 from sprawl.kafka.errors import ErrorCode
-from sprawl.security.auth_file import create_token
+from sprawl.node.data.identity import read_identity
+from sprawl.security.auth_file import create_token, rotate_token
 from sprawl.security.principal import Principal
 from tests.support.kafka import acls
 from tests.support.kafka.nodes import connect
@@ -32,7 +35,6 @@ def nodes(tmp_path):
 def test_strict_rules(nodes, tmp_path):
     admin, port = Admin(tmp_path), free_port()
     settings = admin.settings(
-        SPRAWL_STRICT_ACCESS="true",
         SPRAWL_KAFKA_LISTENERS=f"OPEN://127.0.0.1:{port}",
         SPRAWL_KAFKA_LISTENER_PROTOCOLS="OPEN:PLAINTEXT",
         SPRAWL_KAFKA_ANONYMOUS_LISTENERS="OPEN",
@@ -87,9 +89,138 @@ def test_a_jwt_needs_the_manage_right_for_a_schedule(nodes, tmp_path, is_strict)
     assert schedule("app", admin.create(node, "app", publish=["jobs"])) == 201
 
 
+@pytest.mark.parametrize("is_strict", [True, False])
+def test_only_a_worker_may_reply(nodes, tmp_path, is_strict):
+    admin = Admin(tmp_path)
+    node = nodes.start("n", **admin.settings(SPRAWL_STRICT_ACCESS=str(is_strict).lower()))
+    tokens = {
+        name: admin.create(node, name, read=["jobs"], **rights)
+        for name, rights in {
+            "worker": {"subscriptions": ["worker*"]},
+            "manager": {"manage": ["jobs"]},
+            "reader": {},
+            "elsewhere": {"subscriptions": ["billing"]},
+        }.items()
+    }
+    for name in ("worker", "reader"):
+        body = {"topics": ["jobs"]}
+        send(node, tokens[name], "PUT", f"/v1/subscriptions/{name}", body).raise_for_status()
+    path = f"/v1/topics/jobs/replies/{'a' * 64}"
+    statuses = [send(node, one, "PUT", path, {"json": 1}).status_code for one in tokens.values()]
+    assert statuses == ([204, 204, 403, 403] if is_strict else [204] * 4)
+
+
+def test_a_rotated_token_of_the_auth_file_keeps_its_subscriptions(nodes, tmp_path):
+    admin, path = Admin(tmp_path), "/v1/subscriptions/mail"
+    old = create_token(admin.file, Principal("app", read=("jobs",)))
+    node = nodes.start("n", **admin.settings())
+    assert send(node, old, "PUT", path, {"topics": ["jobs"]}).status_code == 201
+    new, _ = rotate_token(admin.file, "app", overlap_end_s=2**32)
+    until(lambda: login_status(node, new) == 200)
+    for token in (old, new):
+        assert send(node, token, "POST", f"{path}:pull", {"wait_s": 0}).status_code == 200
+        assert send(node, token, "POST", "/v1/tickets", {"topics": ["jobs"]}).is_success
+
+
+def test_a_restarted_node_serves_no_user_of_the_file_before_it_has_the_denials(nodes, tmp_path):
+    admin = Admin(tmp_path)
+    token = create_token(admin.file, Principal("app", read=("cards",)))
+    first = nodes.start("a", **admin.settings())
+    second = nodes.start("b", first, **admin.settings())
+    until(lambda: all(one["voter"] for one in admin.call(first, "GET", "/v1/cluster")["members"]))
+    for node in (first, second):
+        node.kill()
+    second.start("/status")
+    assert (login_status(second, token), login_status(second, admin.token)) == (503, 200)
+    first.start()
+    until(lambda: login_status(second, token) == 200)
+
+
 def test_strict_access_needs_an_auth_file(nodes):
     with pytest.raises(StartFailed, match="-strictAccess needs -authFile"):
         nodes.start("n", SPRAWL_STRICT_ACCESS="true")
+
+
+def _is_strict(node, admin):
+    return admin.call(node, "GET", "/v1/whoami")["strict_access"]
+
+
+def _start_upgraded(nodes, admin, **settings):
+    """Start a node whose cluster was created by an earlier release, and finalize its upgrade."""
+    node = nodes.make("old", **admin.settings(**settings))
+    node.program = "unfinalized"
+    node.start()
+    admin.call(node, "POST", "/v1/topics/t/messages", n=1)
+    assert not _is_strict(node, admin)
+    assert admin.call(node, "POST", "/v1/cluster:upgrade")["changed"]
+    return node
+
+
+@pytest.mark.parametrize("is_new", [True, False], ids=["new", "upgraded"])
+def test_the_default_stays_after_a_restart_a_join_and_a_restore(nodes, tmp_path, is_new):
+    admin, bucket = Admin(tmp_path), (tmp_path / "bucket").as_uri()
+    cloud = {"SPRAWL_STORAGE_TYPE": "s3", "SPRAWL_S3_ENDPOINT": bucket}
+    if is_new:
+        first = nodes.start("new", **admin.settings(**cloud))
+        admin.call(first, "POST", "/v1/topics/t/messages", n=1)
+    else:
+        first = _start_upgraded(nodes, admin, **cloud)
+    credentials = "-n", first.url, "--token", admin.token
+    assert not run_ctl("backup", "create", str(tmp_path / "backup"), *credentials).returncode
+    first.stop()
+    first.start()
+    assert _is_strict(first, admin) == is_new
+    assert ("-strictAccess is off" in run_ctl("doctor", *credentials).stdout) != is_new
+
+    second = nodes.start("second", first, **admin.settings(**cloud))
+    assert _is_strict(second, admin) == is_new
+    assert "settings_differ" not in admin.request(first, "GET", "/v1/cluster?load=true").text
+    second.kill()
+    assert read_identity(second.directory).created_level == (NEW if is_new else OLD)
+
+    sources = {"backup": [str(tmp_path / "backup")], "tier": ["--s3-endpoint", bucket]}
+    for command, source in sources.items():
+        target = tmp_path / f"from-{command}"
+        done = run_ctl(command, "restore", *source, "--rehearse", "--path", str(target))
+        assert not done.returncode, done.stderr
+        assert read_identity(target).created_level == (NEW if is_new else OLD)
+
+
+def test_a_cluster_that_is_bootstrapped_from_seeds_is_strict(nodes, tmp_path):
+    admin, port = Admin(tmp_path), free_port()
+    node = nodes.make(
+        "n",
+        **admin.settings(
+            SPRAWL_KAFKA_LISTENERS=f"OPEN://127.0.0.1:{port}",
+            SPRAWL_KAFKA_LISTENER_PROTOCOLS="OPEN:PLAINTEXT",
+            SPRAWL_KAFKA_ANONYMOUS_LISTENERS="OPEN",
+        ),
+    )
+    node.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{node.bind_port}"
+    node.start()
+    assert _is_strict(node, admin)
+    admin.call(node, "PUT", "/v1/topics/jobs")
+    with Wire(port) as anonymous:
+        denied = anonymous.produce("jobs", batch(b"x")).error_code
+    assert denied == ErrorCode.topic_authorization_failed
+
+
+def test_a_node_without_an_auth_file_can_neither_join_nor_restart(nodes, tmp_path):
+    admin = Admin(tmp_path)
+    node = nodes.start("a", **admin.settings())
+    joiner = nodes.make("b", node, SPRAWL_CLUSTER_SECRET=node.settings["SPRAWL_CLUSTER_SECRET"])
+    joiner.start("/status")
+    until(lambda: "a node without -authFile would serve its data" in joiner.log.read_text())
+    assert len(admin.call(node, "GET", "/v1/cluster")["members"]) == 1
+    joiner.kill()
+
+    node.stop()
+    del node.settings["SPRAWL_AUTH_FILE"]
+    with pytest.raises(StartFailed, match="last ran with -authFile"):
+        node.start()
+    node.settings["SPRAWL_STRICT_ACCESS"] = "false"
+    node.start()
+    assert httpx.get(f"{node.url}/v1/topics").status_code == 200
 
 
 def test_turning_authentication_on_protects_earlier_dead_letters(nodes, tmp_path):
@@ -104,7 +235,7 @@ def test_turning_authentication_on_protects_earlier_dead_letters(nodes, tmp_path
     node.stop()
 
     token = create_token(admin.file, Principal("team", read=("billing.>",)))
-    node.settings["SPRAWL_AUTH_FILE"] = str(admin.file)
+    node.settings.update(SPRAWL_AUTH_FILE=str(admin.file), SPRAWL_STRICT_ACCESS="false")
     node.start()
     until(lambda: send(node, token, "GET", "/v1/topics/billing.dead/messages").status_code == 403)
     assert send(node, token, "GET", "/v1/topics/billing.plain.dead/messages").status_code == 200

@@ -56,6 +56,8 @@ def test_new_directory_gets_a_persistent_identity(tmp_path: Path) -> None:
             "told_starts": [number],
             "format": 3,
             "feature_level": SUPPORTED_FEATURE_LEVEL,
+            "created_level": SUPPORTED_FEATURE_LEVEL,
+            "has_authentication": False,
             "node_id": "made-7946",
             "bind_port": 7946,
             "boot_counter": number,

@@ -47,6 +47,44 @@ def test_an_expired_copy_neither_accepts_nor_revokes_users(auth):
     assert auth.current_rights("ops").admin
 
 
+def test_no_right_that_a_deny_could_limit_applies_before_the_first_copy(auth):
+    lines = (
+        f"token {name} {options} sha256={hash_token(name + ' in file')}"
+        for name, options in (("ops", "admin"), ("metrics", "monitor"), ("app", "read=cards"))
+    )
+    auth.use_rules(parse_rules("\n".join([*lines, "jwt sub=* read=cards"])).values())
+    auth.has_current_users = auth.has_loaded_users = False
+    assert auth.authenticate_token("ops in file").admin
+    assert auth.authenticate_token("metrics in file").monitor
+    assert auth.authenticate_token("app in file") is None
+    for name in ("app", "jwt:ann"):
+        assert not auth.is_revoked(name)
+        with pytest.raises(Unavailable):
+            auth.current_rights(name)
+
+    # An expired copy still has the denials.
+    auth.has_loaded_users = True
+    assert auth.authenticate_token("app in file").read == ("cards",)
+    assert auth.current_rights("jwt:ann").read == ("cards",)
+
+
+@pytest.mark.parametrize(
+    ("options", "name"),
+    [
+        ("read=jobs expires=2100-01-01", "app"),
+        ("read=jobs", "app.previous"),
+        ("read=other expires=2100-01-01", "app.previous"),
+    ],
+)
+def test_only_the_line_of_a_rotation_stands_for_the_current_user(auth, options, name):
+    text = (
+        f"token app read=jobs sha256={hash_token('new')}\n"
+        f"token app.previous {options} sha256={hash_token('old')}"
+    )
+    auth.use_rules(parse_rules(text).values())
+    assert auth.authenticate_token("old").name == name
+
+
 def test_only_a_certificate_needs_no_secret(auth):
     for name in ("shop", "cert:shop"):
         auth.put_user(name, UserRecord(name, RIGHTS))

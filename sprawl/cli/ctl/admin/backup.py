@@ -182,7 +182,7 @@ def restore(
                 )
             bucket, _ = Source(from_=None, cluster_id="", **store).locate()
         cluster_id, clock = secrets.token_hex(16), SystemClock()
-        origin = manifest.origin
+        origin, level = manifest.origin, read_level(directory, manifest)
         broker_ids = origin.broker_ids or derived_broker_ids(origin.node_id, node_id)
         with restoring(
             str(target),
@@ -192,7 +192,8 @@ def restore(
             __version__,
             clock,
             broker_ids=broker_ids,
-            feature_level=read_level(directory, manifest),
+            feature_level=level,
+            created_level=origin.created_level or level,
             mode=RestoreMode(rehearse, pause_webhooks),
             warn=_warn,
         ) as restored:

@@ -150,7 +150,8 @@ def add_node(
     (folder / node.name).mkdir(mode=0o700)
     try:
         # The node is not its own seed, so it can never bootstrap a second cluster.
-        files = _node_files(node, authority, pair, nodes, layout, is_strict=first.strict_access)
+        is_strict = first.strict_access if first.is_given("strict_access") else None
+        files = _node_files(node, authority, pair, nodes, layout, is_strict=is_strict)
         for name, text in files.items():
             _create_file(folder / name, text)
         _replace_certificates(renewed)
@@ -282,7 +283,7 @@ def _node_files(
     seeds: Sequence[NodePlan],
     layout: Layout,
     *,
-    is_strict: bool,
+    is_strict: bool | None,
 ) -> dict[str, str]:
     return {
         f"{node.name}/ca.crt": authority.certificate_pem,
@@ -293,7 +294,7 @@ def _node_files(
 
 
 def _node_settings(
-    node: NodePlan, seeds: Sequence[NodePlan], layout: Layout, *, is_strict: bool
+    node: NodePlan, seeds: Sequence[NodePlan], layout: Layout, *, is_strict: bool | None
 ) -> str:
     own = layout.root if layout.is_flat else layout.root / node.name
     wildcard = "::" if ":" in node.host else "0.0.0.0"
@@ -311,7 +312,7 @@ def _node_settings(
         "tls_key": str(own / "tls.key"),
         "auth_file": str(layout.root / "auth.conf"),
         # Version 0.5.0 rejects the setting, and its cluster may still roll back.
-        **({"strict_access": True} if is_strict else {}),
+        **({} if is_strict is None else {"strict_access": is_strict}),
         "cluster_secret_file": str(layout.root / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }

@@ -134,7 +134,7 @@ class Discovery:
 
     def _take_newest_level(self) -> None:
         """Raise the level of an empty node that is about to create a cluster."""
-        self._node.boots.record_feature_level(SUPPORTED_FEATURE_LEVEL)
+        self._node.boots.record_created_level(SUPPORTED_FEATURE_LEVEL)
 
     def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
         node, now_ns = self._node, self._clock.monotonic_ns()
@@ -219,6 +219,7 @@ class Discovery:
             joins=True,
             is_volatile=self._log is not None and self._log.is_volatile,
             replaces=self._node.boots.replaces,
+            lacks_authentication=not self._node.has_authentication,
         )
         try:
             response = await send_request(
@@ -229,6 +230,10 @@ class Discovery:
         except SprawlError as error:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
+        boots = self._node.boots
+        boots.record_created_level(
+            min(max(response.created_level, AUTOMATIC_LEVEL_MAX), boots.feature_level)
+        )
         ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
         await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)
         await asyncio.to_thread(self.formation.record, is_pending=response.is_forming)

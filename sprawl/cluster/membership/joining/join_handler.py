@@ -104,6 +104,7 @@ class JoinHandler:
                 may_resync=may_resync,
                 is_forming=self._discovery.formation.is_pending,
                 node_time_ns=node_time_ns,
+                created_level=self._node.boots.created_level,
             )
         )
 
@@ -177,6 +178,12 @@ class JoinHandler:
 
     async def _admit(self, request: JoinRequest) -> bytes:
         raft, member = self._raft, request.member
+        if request.lacks_authentication and self._node.has_strict_access():
+            raise StartError(
+                "the cluster has strict access, and a node without -authFile would serve its data "
+                "to anyone; give this node the cluster's auth file",
+                code="cannot_join",
+            )
         if self._peers.is_alive_elsewhere(member):
             raise StartError(_id_in_use_message(member.node_id), code="cannot_join")
         known = raft.state.members.get(self._node.node_id)
