@@ -107,6 +107,8 @@ def test_a_jwt_works_across_a_restart_while_the_issuer_is_down(nodes, http, file
 def test_a_ticket_works_on_every_node_until_its_token_is_revoked(nodes, http, file, admin, count):
     token = create_token(file, Principal("web", read=("orders", "refunds")))
     settings = {"SPRAWL_AUTH_FILE": str(file), "SPRAWL_LOG_LEVEL": "debug"} | SECRET
+    # The token could use both subscriptions, so only the ticket's scope keeps it from one.
+    settings["SPRAWL_STRICT_ACCESS"] = "false"
     for name, storage in (("one", {}), ("two", {}), ("proxy", DISKLESS))[:count]:
         last = nodes.start(name, *nodes.all[:1], **settings, **storage)
     send(http, last, admin, "POST", MESSAGES, 1).raise_for_status()

@@ -243,7 +243,9 @@ async def test_requests_and_priorities_on_four_nodes_with_access_rules(tmp_path)
     secret.chmod(0o600)
     admin = create_token(auth_file, Principal(name="admin", admin=True))
     web = create_token(auth_file, Principal(name="web", publish=("rpc.*",)))
-    backend = create_token(auth_file, Principal(name="backend", read=("rpc.*",)))
+    backend = create_token(
+        auth_file, Principal(name="backend", read=("rpc.*",), subscriptions=("echo",))
+    )
     with Cluster(tmp_path, 4, authFile=auth_file, clusterSecretFile=secret) as cluster:
         async with Client(cluster.urls[3], token=backend) as reader:
             async with running(reader.worker("echo", lambda m: m.topic, topics=["rpc.*"])):

@@ -66,6 +66,7 @@ def add_listeners(cluster):
             "kafkaListeners": f"CHECKS://{checks},APPS://{apps}",
             "kafkaListenerProtocols": "CHECKS:PLAINTEXT,APPS:SASL_PLAINTEXT",
             "kafkaAnonymousListeners": "CHECKS",
+            "strictAccess": "false",
         }
     return map(",".join, zip(*addresses, strict=True))
 

@@ -101,7 +101,8 @@ def secured(request, tmp_path_factory):
     with ExitStack() as stack:
         nodes = stack.enter_context(closing(Nodes(folder, no_failover=request.param > 1)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
-        settings = {"SPRAWL_AUTH_FILE": str(made.path)}
+        # The roles share subscriptions. ``users/test_strict_access.py`` has the stricter rules.
+        settings = {"SPRAWL_AUTH_FILE": str(made.path), "SPRAWL_STRICT_ACCESS": "false"}
         if request.param > 1:
             settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
         for number in range(request.param):

@@ -405,7 +405,7 @@ def cluster(tmp_path_factory):
         stack.enter_context(patch.dict(PROGRAMS, {"operation-route": operation_route.PROGRAM}))
         made = stack.enter_context(closing(Nodes(folder, no_failover=True)))
         for name in ("n1", "n2", "n3"):
-            settings = admin.settings(SPRAWL_PUSH_ALLOW="127.0.0.1")
+            settings = admin.settings(SPRAWL_PUSH_ALLOW="127.0.0.1", SPRAWL_STRICT_ACCESS="false")
             node = made.make(name, *made.all[:1], **settings)
             node.program = "operation-route"
             node.start()

@@ -135,7 +135,8 @@ def test_the_id_of_another_deleted_topic_gives_no_access(secured):
 @pytest.mark.parametrize(("name", "expected"), [("exact", 403), ("ada-restored", 200)])
 def test_restoring_under_a_new_name_needs_the_right_for_it(secured, name, expected):
     secured.publish(name, ["x"])
-    secured.recreate(name)
+    assert status(secured, "manager", "DELETE", f"/v1/topics/{name}") == 204
+    secured.publish(name, ["y"])
     assert status(secured, "manager", "POST", f"/v1/topics/{name}:undelete?rename=true") == expected
 
 

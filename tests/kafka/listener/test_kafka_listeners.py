@@ -42,6 +42,7 @@ def secured(request, tmp_path_factory):
         "kafkaListenerProtocols": ",".join(map(":".join, PROTOCOLS.items())),
         "kafkaAdvertisedListeners": "TOKEN://localhost",
         "kafkaAnonymousListeners": "OPEN",
+        "strictAccess": "false",
     }
     ports = {name: [free_port() for _ in range(request.param)] for name in LISTENERS}
 
