@@ -2743,6 +2743,7 @@ class Subscription:
         headers: Sequence[tuple[str, str]],
         is_fair: bool = False,
         in_flight_per_key_max: int = 0,
+        key_interval_ns: int = 0,
         revision: int = 0,
         redrive_topic: str | None = None,
     ) -> Subscription:
@@ -2754,6 +2755,7 @@ class Subscription:
         - ``consumers_settle``: whether to persist leases for the next leader.
         - ``dead_letter``: the dead-letter topic, which wildcards never match.
         - ``attempts_max``: 0 means unlimited.
+        - ``key_interval_ns``: the inverse of ``max_rate_per_key``; 0 means unlimited.
         - ``drops_oldest``: at ``in_flight_max``, a new record displaces the oldest open one.
         """
 
@@ -2839,6 +2841,18 @@ class Subscription:
         claims_epoch: int,
     ) -> None:
         """Set whether this node may deliver suspects, and the key reports of the other nodes."""
+
+    def take_key_usage(self) -> bytes:
+        """On a shard, take the tokens of ``max_rate_per_key`` that were used since the last call."""
+
+    def add_key_usage(self, usage: bytes, now_ns: int) -> None:
+        """On the owner, charge the result of a shard's ``take_key_usage``."""
+
+    def key_rate_updates(self, version: int) -> tuple[bytes, int]:
+        """On the owner, return the token buckets that changed after ``version``, and the next one."""
+
+    def apply_key_rate_updates(self, updates: bytes, now_ns: int) -> None:
+        """On a shard, apply the result of the owner's ``key_rate_updates``."""
 
     @property
     def has_suspects(self) -> bool:
@@ -3022,7 +3036,7 @@ class Subscription:
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
         ``leased``, ``delayed``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
         ``cancelled``, ``retry_limit`` (unread, behind too many retries), ``invalid_progress``, or
-        with fair delivery ``turn`` or ``key_limit``.
+        with fair delivery ``turn``, ``key_limit`` or ``key_rate``.
 
         The list has the earlier offsets that may block it, whose keys are unknown after a restore.
         """

@@ -85,6 +85,8 @@ SUBSCRIPTION_PARKED_DEAD_MAX: Final = 1_000
 SUBSCRIPTION_RETRIES_MAX: Final = 16_000_000
 # Keys per subscription and partition that take turns in fair delivery. Later keys wait in offset order.
 SUBSCRIPTION_FAIR_KEYS_MAX: Final = 65_536
+# Keys of a subscription that have a delivery within their `max_rate_per_key` interval. Further keys wait.
+SUBSCRIPTION_RATE_KEYS_MAX: Final = 500_000
 # Bytes of the progress record of one subscription and partition.
 PROGRESS_BYTES_MAX: Final = 1000 * KIB
 # Delayed messages that a subscription tracks per partition. Later messages wait at the limit.
@@ -228,6 +230,7 @@ SHARED: Final = (
     "SUBSCRIPTION_PARKED_DEAD_MAX",
     "SUBSCRIPTION_RETRIES_MAX",
     "SUBSCRIPTION_FAIR_KEYS_MAX",
+    "SUBSCRIPTION_RATE_KEYS_MAX",
     "SUBSCRIPTION_CACHE_BYTES_MAX",
     "SUBSCRIPTION_INDEX_BYTES_MAX",
     "PROGRESS_BYTES_MAX",

@@ -291,6 +291,8 @@ class DeliverySummary(NamedTuple):
     """The message that blocks the most others, and their number."""
     consumers: list[tuple[int, int, list[RecordState]]]
     """Each consumer's id, number of leases and oldest leases."""
+    throttled_keys: int
+    has_too_many_keys: bool
 
 
 class OversizedRequest(NamedTuple):

@@ -257,6 +257,8 @@ named_tuples! {
         last_due: Vec<(u64, (i64, bool))>,
         blocker: Option<(RecordState, u64)>,
         consumers: Vec<(u32, u64, Vec<RecordState>)>,
+        throttled_keys: u64,
+        has_too_many_keys: bool,
     }
 
     OversizedRequest {

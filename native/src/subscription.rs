@@ -177,7 +177,7 @@ fn outcome(done: Result<(), AckError>) -> &'static str {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, revision = 0, redrive_topic = None))]
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, key_interval_ns = 0, revision = 0, redrive_topic = None))]
     #[allow(clippy::too_many_arguments, clippy::fn_params_excessive_bools)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
@@ -195,6 +195,7 @@ impl Subscription {
         headers: Vec<(String, String)>,
         is_fair: bool,
         in_flight_per_key_max: usize,
+        key_interval_ns: i64,
         revision: u32,
         redrive_topic: Option<String>,
     ) -> Self {
@@ -206,6 +207,7 @@ impl Subscription {
             drops_oldest,
             is_fair,
             in_flight_per_key_max,
+            key_interval_ns,
             ..Policy::default()
         };
         let headers = headers.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes()));
@@ -345,12 +347,29 @@ impl Subscription {
             |(topic_id, partitions, until_ns, keys)| KeyReport { topic_id, partitions, until_ns, keys };
         let subscription = &mut self.lock().subscription;
         subscription.allow_suspects(allows_suspects);
+        subscription.key_rates().set_remote_owner(!is_owner);
         subscription.set_key_reports(
             &inner.edge.log,
             reports.into_iter().map(report).collect(),
             is_owner,
             claims_epoch,
         );
+    }
+
+    fn take_key_usage(&self) -> Vec<u8> {
+        self.lock().subscription.key_rates().take_usage()
+    }
+
+    fn add_key_usage(&self, usage: &[u8], now_ns: i64) {
+        self.lock().subscription.key_rates().add_usage(usage, now_ns);
+    }
+
+    fn key_rate_updates(&self, version: u64) -> (Vec<u8>, u64) {
+        self.lock().subscription.key_rates().updates_since(version)
+    }
+
+    fn apply_key_rate_updates(&self, updates: &[u8], now_ns: i64) {
+        self.lock().subscription.key_rates().apply_updates(updates, now_ns);
     }
 
     #[getter]

@@ -49,6 +49,8 @@ class SubscriptionOptions(TypedDict, total=False):
         fair: Let keys take turns, so that one key's backlog does not delay the others.
         max_in_flight_per_key: Maximum number of leased messages per key. 0 is unlimited. Requires
             ``fair`` and ``order="none"``.
+        max_rate_per_key: Messages per second and key across all consumers. 0 is unlimited.
+            Requires ``fair``.
     """
 
     from_: str
@@ -67,6 +69,7 @@ class SubscriptionOptions(TypedDict, total=False):
     max_rate: float
     fair: bool
     max_in_flight_per_key: int
+    max_rate_per_key: float
 
 
 class SubscriptionConfig(JsonRecord, frozen=True, rename={"from_": "from"}):
@@ -89,6 +92,7 @@ class SubscriptionConfig(JsonRecord, frozen=True, rename={"from_": "from"}):
     max_rate: float = 0
     fair: bool = False
     max_in_flight_per_key: int = 0
+    max_rate_per_key: float = 0
 
 
 class SubscriptionPartition(JsonRecord, frozen=True):
@@ -312,7 +316,7 @@ class Subscriptions:
         self, name: str, members: dict[str, Any], replace: bool, dry_run: bool = False
     ) -> SubscriptionDetails:
         # Earlier versions of the node reject these fields, so their defaults are omitted.
-        for field in ("max_rate", "fair", "max_in_flight_per_key"):
+        for field in ("max_rate", "fair", "max_in_flight_per_key", "max_rate_per_key"):
             if members.get(field) == 0:
                 del members[field]
         headers = (("Content-Type", "application/json"),)

@@ -64,5 +64,8 @@ SUBSCRIPTION_SETTINGS: Final = (
             link="reference/subscriptions.md#fair-delivery"),
     Setting("max_in_flight_per_key", integer(0, limits.SUBSCRIPTION_IN_FLIGHT_MAX), 0,
             "Leased messages per key, with fair and order none", is_zero_unlimited=True),
+    Setting("max_rate_per_key", number(0, limits.SUBSCRIPTION_RATE_MAX), 0,
+            "Deliveries per second and key over all consumers, with fair", is_zero_unlimited=True,
+            link="reference/subscriptions.md#rate-limit-per-key"),
 )
 # fmt: on

@@ -145,11 +145,6 @@ def _backlog_bounds(
     """Return the backlog that one partition may report. An estimate needs a documented cause."""
     active = [one for one in deliveries if one.is_active]
     least, most = len(active), len(active) + sum(map(subscription.may_repeat, deliveries))
-    if (lost := subscription.lost).awaits_scan:
-        # A known issue: a key's stored backlog counts its removed messages until a pull reads it.
-        removed = [one.message for one in deliveries if one.state == "removed"]
-        keyed = sum(one.removed_by == "retention" and one.key is not None for one in removed)
-        most += min(keyed, max(0, lost.most - stats["lost"]))
     if "backlog" in stats["estimated"]:
         least -= sum(map(subscription.may_be_uncounted, active))
         # With fair delivery, only a pull finds that a message in a key's queue has expired.
@@ -179,8 +174,7 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
                     "counts",
                 )
         parts = {field: stats[field] for field in ("in_flight", "waiting", "held", "delayed")}
-        # Until a pull reads it, a key's stored backlog still counts its removed messages as held.
-        if is_exact and not lost.awaits_scan and sum(parts.values()) > stats["backlog"]:
+        if is_exact and sum(parts.values()) > stats["backlog"]:
             yield Violation(
                 f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}",
                 "counts",

@@ -512,7 +512,6 @@ class Context:
         self.wait_until(what, is_drained, subscription.config["lease_s"] + 60, "G1")
         if self.model.live_topics == self.model.topics and self.model.epoch == epoch:
             subscription.was_reloaded = False
-            subscription.lost.complete_scan()
             for one in subscription.deliveries.values():
                 one.follows_removed = False
 

@@ -237,28 +237,22 @@ class DeadLetter:
 class LostCount:
     """Bounds of a subscription's ``lost``.
 
-    ``deferred`` messages expired, and need not be counted while ``backlog`` is an estimate.
-    ``unscanned`` ones were removed from a key's stored backlog, and count once a pull has read it.
+    ``deferred`` messages expired or were in a key's stored backlog. They need not be counted while
+    ``backlog`` is an estimate.
     """
 
     least: int = 0
     deferred: int = 0
-    unscanned: int = 0
     most: int = 0
-    awaits_scan: bool = False
 
-    def add_unscanned(self, *, is_certain: bool) -> None:
+    def add_from_backlog(self, *, is_certain: bool) -> None:
+        """Count a message that retention has removed from a key's stored backlog."""
         self.most += 1
-        self.unscanned += is_certain
-        self.awaits_scan = True
-
-    def complete_scan(self) -> None:
-        self.least += self.unscanned
-        self.unscanned, self.awaits_scan = 0, False
+        self.deferred += is_certain
 
     def excuse_uncounted(self) -> None:
         """Stop expecting the removed messages that are not counted yet."""
-        self.deferred = self.unscanned = 0
+        self.deferred = 0
 
     def add(self, cause: Cause | None, *, is_certain: bool = True) -> None:
         if cause == "purge":
@@ -273,9 +267,8 @@ class LostCount:
     def observe(self, count: int, *, is_final: bool) -> None:
         """Narrow the bounds to an accepted ``count``, which can no longer grow if ``is_final``."""
         self.deferred = max(0, self.deferred - (count - self.least))
-        self.unscanned = max(0, self.unscanned - (count - self.least))
         self.least = count
-        if is_final and not self.awaits_scan:
+        if is_final:
             self.most = count
 
 
@@ -409,7 +402,7 @@ class Subscription:
             one.removed_by != "purge" for one in message.topic.messages
         )
         if may_be_in_backlog and message.removed_by == "retention" and not message.is_released:
-            self.lost.add_unscanned(is_certain=is_counted)
+            self.lost.add_from_backlog(is_certain=is_counted)
         else:
             is_certain = not (message.is_released or self.may_be_uncounted(delivery))
             self.lost.add(message.removed_by, is_certain=is_certain)

@@ -1,4 +1,4 @@
-"""Subscription options that version 0.3.0 would drop wait until every member is upgraded."""
+"""Subscription options that an earlier version would drop wait until every member is upgraded."""
 
 from functools import partial
 
@@ -48,3 +48,13 @@ def test_options_are_rejected_until_the_last_member_is_upgraded(nodes):
     assert config["fair"]["fair"] is True
     assert config["max_in_flight_per_key"]["max_in_flight_per_key"] == 2
     assert config["push.concurrency"]["push"]["concurrency"] == 64
+
+
+def test_a_rate_per_key_is_rejected_until_the_upgrade_is_finalized(nodes):
+    node = nodes.make("n0")
+    node.program = "unfinalized"
+    node.start()
+    assert _put(node, "jobs", fair=True, max_rate_per_key=0).status_code == 201
+    problem = _put(node, "jobs", fair=True, max_rate_per_key=2).json()
+    assert problem["code"] == "not_available"
+    assert problem["detail"].startswith("max_rate_per_key requires version 0.6.0")

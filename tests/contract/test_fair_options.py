@@ -1,7 +1,8 @@
-"""Validation, editing and persistence of ``fair`` and ``max_in_flight_per_key``."""
+"""Validation, editing and persistence of ``fair`` and the limits per key."""
 
 import json
 
+import httpx
 import pytest
 
 from sprawl.client.sync import Client
@@ -10,10 +11,12 @@ from sprawl.errors import InvalidRequest
 from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 from tests.support.api.queues import Queue
 from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
 
 _LIMITED = {"fair": True, "order": "none", "max_in_flight_per_key": 3}
-_DEFAULTS = {"fair": False, "max_in_flight_per_key": 0}
+_DEFAULTS = {"fair": False, "max_in_flight_per_key": 0, "max_rate_per_key": 0}
 _LIMIT = "/max_in_flight_per_key"
+_RATE = "/max_rate_per_key"
 
 
 @pytest.mark.parametrize(
@@ -28,6 +31,9 @@ _LIMIT = "/max_in_flight_per_key"
         ({"fair": False}, _LIMIT, "set fair to true, or"),
         ({"order": "key"}, _LIMIT, "set order to none, or"),
         ({"fair": False, "order": "key"}, _LIMIT, "set fair to true and order to none, or"),
+        ({"max_rate_per_key": -1}, _RATE, "between 0 and"),
+        ({"max_rate_per_key": 1e-9}, _RATE, "at least 0.00001"),
+        (_DEFAULTS | {"max_rate_per_key": 2}, _RATE, "set fair to true, or"),
     ],
 )
 def test_invalid_options_are_rejected_and_change_nothing(http, changes, location, hint):
@@ -46,6 +52,7 @@ def test_invalid_options_are_rejected_and_change_nothing(http, changes, location
     [
         ("fair-ordered", {"fair": True, "order": "key"}),
         ("fair-disconnect", {"fair": True, "on_full": "disconnect"}),
+        ("fair-rate", {"fair": True, "order": "key", "max_rate_per_key": 0.5}),
         ("fair-highest", _LIMITED | {"max_in_flight_per_key": SUBSCRIPTION_IN_FLIGHT_MAX}),
     ],
 )
@@ -96,6 +103,44 @@ def test_sprawlctl_sets_keeps_and_clears_the_options(node):
     rejected = ctl(node, "subscription", "edit", "fair-cli", "--no-fair")
     assert rejected.returncode and "set max_in_flight_per_key to 0" in rejected.stderr
     assert run("edit", "--no-fair", limit, "0") == (False, 0)
+
+
+@pytest.mark.medium
+def test_a_throttled_message_is_explained_and_an_edit_releases_it(node, http):
+    queue = Queue(node, "fair-throttled", fair=True, order="none")
+    result = ctl(node, "subscription", "edit", queue.name, "--max-rate-per-key", "0.001")
+    assert result.returncode == 0, result.stderr
+    queue.publish("job", keys="aab")
+    assert [one["key"] for one in queue.take(2)] == ["a", "b"]
+    assert queue.pull(wait_s=0.1) == []
+    (waiting,) = http.get(f"{queue.path}/messages?state=waiting").json()["messages"]
+    found = http.get(f"{queue.path}/messages/{waiting['id']}").json()
+    assert (found["reason"], found["attempts"]) == ("its key is at max_rate_per_key", 0)
+    assert found["until"]
+    with Client(node.url) as client:
+        assert client.subscriptions().edit(queue.name, lease_s=9).config.max_rate_per_key == 0.001
+        client.subscriptions().edit(queue.name, max_rate_per_key=0)
+    assert [one["id"] for one in queue.take(1)] == [waiting["id"]]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_limit_shows_in_the_counts_of_a_stored_backlog_without_a_pull(start, restarts):
+    node = start()
+    queue = Queue(node, "truncated", fair=True)
+    for number in range(5):
+        queue.publish(str(number), keys="ab")
+    queue.respond("ack", queue.take(2))
+    queue.edit(max_attempts=3)
+    path = f"{node.url}/v1/topics/{queue.name}"
+    httpx.put(f"{path}?mode=update", json={"retention": {"count": 4}}).raise_for_status()
+    until(lambda: httpx.get(path).json()["messages"] == 4)
+    if restarts:
+        assert node.stop() == 0
+        node.start()
+    stats = httpx.get(node.url + queue.path).json()
+    assert (stats["lost"], stats["backlog"], stats["held"]) == (4, 4, 2)
+    assert "backlog" not in stats["estimated"]
 
 
 @pytest.mark.medium

@@ -34,6 +34,7 @@ _SUBSCRIPTION = {
     "order": "none",
     "fair": True,
     "maxInFlightPerKey": 2,
+    "maxRatePerKey": 0.5,
     "onFull": "block",
     "holdRetention": True,
     "filter": {"headers": {"name": "a", "tenantId": "b"}},

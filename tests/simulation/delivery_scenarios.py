@@ -2,6 +2,7 @@
 
 import json
 import time
+from collections import Counter, defaultdict
 from contextlib import closing, suppress
 from functools import partial
 from http.client import HTTPConnection
@@ -147,13 +148,75 @@ def retention_hold_follows_acks(nodes: SimulatedNodes, _: Path) -> None:
         until(lambda node=node: stored_on(node) == expected, what, timeout_s=15, interval_s=1)
 
 
+def _consume_for(queue: _Queue, duration_s: float) -> dict[str, list[tuple[float, str]]]:
+    """Return the time and the payload of each key's deliveries. Jobs named "retry" fail once."""
+    deliveries, until_s = defaultdict(list), time.monotonic() + duration_s
+    while time.monotonic() < until_s:
+        for one in queue.pull(1, wait_s=1):
+            deliveries[one["key"]].append((time.monotonic(), one["payload"]))
+            verb = "nack" if one["payload"] == "retry" and one["attempt"] == 1 else "ack"
+            queue.call("POST", f"{_SUBSCRIPTION}:{verb}", {"ack_ids": [one["ack_id"]]})
+    return deliveries
+
+
+def _busiest_window(deliveries: list[tuple[float, str]]) -> int:
+    times = [at_s for at_s, _ in deliveries]
+    return max(sum(start_s <= at_s < start_s + 10 for at_s in times) for start_s in times)
+
+
+def key_has_one_rate(nodes: SimulatedNodes, _: Path, order: str = "none") -> None:
+    """A key's new, delayed, retried and redriven jobs share its rate, also in added partitions."""
+    queue = _Queue(nodes, 3, order="none")
+    queue.ack(queue.pull(4 * len(_PARTITIONS)))
+    keys = [f"tenant-{number}" for number in range(4)]
+
+    def publish(payload: str, count: int, **headers: str) -> None:
+        for key in keys * count:
+            path = f"{_TOPIC}/messages"
+            queue.call("POST", path, content=payload, headers={"Sprawl-Key": key, **headers})
+
+    publish("redriven", 6)
+    ack_ids = [one["ack_id"] for one in queue.pull(6 * len(keys))]
+    queue.call("POST", f"{_SUBSCRIPTION}:term", {"ack_ids": ack_ids})
+    until(lambda: queue.call("GET", _SUBSCRIPTION)["dead_letters"] == len(ack_ids))
+    queue.call("PATCH", _SUBSCRIPTION, {"fair": True, "max_rate_per_key": 2, "order": order})
+    publish("retry", 5)
+    publish("delayed", 6, **{"Sprawl-Delay": "2"})
+    publish("old", 12)
+    queue.call("PUT", f"{_TOPIC}?mode=update", {"partitions": 11})
+    publish("new", 12)
+    queue.call("POST", f"{_SUBSCRIPTION}:redrive", {})
+    deliveries = _consume_for(queue, 30)
+    expected = {"redriven": 6, "retry": 10, "delayed": 6, "old": 12, "new": 12}
+    for key in keys:
+        found = deliveries[key]
+        assert Counter(payload for _, payload in found) == expected, f"{key} gets {found}"
+        assert 18 <= _busiest_window(found) <= 22, f"{key} gets {found}"
+        first = [payload for _, payload in found[:24]]
+        assert "redriven" in first, f"the backlog of {key} starves its copies: {first}"
+
+
+def failover_adds_one_burst(nodes: SimulatedNodes, _: Path) -> None:
+    """A key in the partitions of three nodes keeps its rate when each of them is killed."""
+    queue = _Queue(nodes, 3, order="none", fair=True, max_rate_per_key=0.5, lease_s=5)
+    deliveries = _consume_for(queue, 3)["k"]
+    for node in queue.deployment.nodes:
+        queue.deployment.stop(node, is_graceful=False)
+        deliveries += _consume_for(queue, 10)["k"]
+        queue.deployment.start_stopped()
+    deliveries += _consume_for(queue, 30)["k"]
+    assert {payload for _, payload in deliveries} == set(chain(*map(_round, range(4))))
+    assert _busiest_window(deliveries) <= 5 + 2, f"the key gets {deliveries}"
+
+
 DELIVERY_SCENARIOS: Final = {
     "restart_keeps_progress": partial(restarts_keep_progress, node_count=1),
+    "ordered_key_has_one_rate": partial(key_has_one_rate, order="key"),
 } | {
     scenario.__name__: scenario
     for scenario in (
         *(restarts_keep_progress, lease_expiry_wakes_a_pull, stream_credit_spans_leaders),
         *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
-        key_order_keeps_leases,
+        *(key_order_keeps_leases, key_has_one_rate, failover_adds_one_burst),
     )
 }

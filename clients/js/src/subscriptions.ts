@@ -18,6 +18,8 @@ export interface SubscriptionSettings {
   fair?: boolean;
   /** The most leased messages per key; 0 is unlimited. Requires `fair` and `order: "none"`. */
   max_in_flight_per_key?: number;
+  /** The most deliveries per second and key, over all workers; 0 is unlimited. Requires `fair`. */
+  max_rate_per_key?: number;
   filter?: { headers?: Record<string, string> };
   on_full?: "block" | "drop_oldest" | "disconnect";
   idle_expiry_s?: number;
@@ -40,7 +42,7 @@ export interface SubscriptionSetup {
 }
 
 /** The settings that a response omits when they have these values. */
-const OMITTED_DEFAULTS = { max_rate: 0, fair: false, max_in_flight_per_key: 0 };
+const OMITTED_DEFAULTS = { max_rate: 0, fair: false, max_in_flight_per_key: 0, max_rate_per_key: 0 };
 
 export function subscriptionPath(name: string): string {
   return `/v1/subscriptions/${segment(name, "subscription name")}`;

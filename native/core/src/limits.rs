@@ -156,6 +156,8 @@ pub const SUBSCRIPTION_PARKED_DEAD_MAX: usize = 1_000;
 pub const SUBSCRIPTION_RETRIES_MAX: usize = 16_000_000;
 /// Keys that take turns, per subscription and partition.
 pub const SUBSCRIPTION_FAIR_KEYS_MAX: usize = 65_536;
+/// Keys whose `max_rate_per_key` allowance is in use, per subscription and node.
+pub const SUBSCRIPTION_RATE_KEYS_MAX: usize = 500_000;
 /// Bytes of one `$sys.subscriptions` value. Only progress exceeds `TOPIC_STATE_BYTES_MAX`.
 pub const PROGRESS_BYTES_MAX: usize = 1000 * 1024;
 /// Delayed records that a subscription tracks per partition.

@@ -120,6 +120,8 @@ impl Subscription {
                 .blocker
                 .map(|it| (record_state(it.position, it.state, subscription), it.blocked_count)),
             consumers: consumers.into_iter().take(consumers_max).map(describe).collect(),
+            throttled_keys: summary.throttled_keys,
+            has_too_many_keys: summary.has_too_many_keys,
         }
     }
 }

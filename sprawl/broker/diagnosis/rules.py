@@ -394,7 +394,8 @@ def _open_transaction(seen: Observation) -> Diagnosis | None:
 
 
 def _throughput_limit(seen: Observation) -> Diagnosis | None:
-    config, waiting = seen.config, seen.stats.states.waiting
+    config, states = seen.config, seen.stats.states
+    waiting, key_rate = states.waiting, f"max_rate_per_key of {config.max_rate_per_key:g}/s"
     if not waiting or seen.overdue_s < DIAGNOSIS_STALL_S:
         return None
     if seen.is_throttled:
@@ -403,6 +404,13 @@ def _throughput_limit(seen: Observation) -> Diagnosis | None:
     elif any(one.in_flight >= config.max_in_flight for one in seen.stats.partitions):
         code, action = "in_flight_limit", "Acknowledge sooner, or raise max_in_flight."
         cause = f"A partition is at its max_in_flight of {config.max_in_flight:,}"
+    elif states.throttled_keys and states.has_too_many_keys:
+        code, action = "rate_limited", "Raise max_rate_per_key, or use more partitions or queues."
+        cause = f"New keys are delayed, because too many others are at their {key_rate}"
+    elif states.throttled_keys and seen.has_idle_consumer:
+        code, action = "rate_limited", "Raise max_rate_per_key if the keys may go faster."
+        keys = "1 key is" if states.throttled_keys == 1 else f"{states.throttled_keys:,} keys are"
+        cause = f"{keys} at the {key_rate}"
     elif not seen.has_idle_consumer:
         code, action = "workers_busy", "If the backlog keeps growing, add workers or concurrency."
         cause = "All workers are busy"

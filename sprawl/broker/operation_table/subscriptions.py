@@ -94,6 +94,8 @@ def _require_supported_options(cluster: ClusterView, config: SubscriptionConfig)
     if config.max_in_flight > SUBSCRIPTION_IN_FLIGHT_MAX:
         what = f"a max_in_flight above {SUBSCRIPTION_IN_FLIGHT_MAX}"
         require_feature(cluster, Feature.JOB_STATE, what)
+    if config.max_rate_per_key:
+        require_feature(cluster, Feature.JOB_STATE, "max_rate_per_key")
     concurrency = PUSH_CONCURRENCY_DEFAULT if config.push is None else config.push.concurrency
     is_set = {
         "fair": config.fair,

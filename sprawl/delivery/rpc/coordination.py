@@ -1,9 +1,9 @@
 """Apply the delivery rules that span partitions when different nodes lead them.
 
-Three rules do: key order after a topic grows, exclusive keys for redriven and delayed messages,
-and delivering suspects one at a time (all in docs/design/delivery.md). The subscription's owner
-sends a ``Directive`` with each pull from a partition leader and gets ``Withheld`` back. Missing or
-outdated reports only delay messages.
+Four rules do: key order after a topic grows, exclusive keys for redriven and delayed messages,
+delivering suspects one at a time, and ``max_rate_per_key`` (all in docs/design/delivery.md). The
+subscription's owner sends a ``Directive`` with each pull from a partition leader and gets
+``Withheld`` back. Missing or outdated reports only delay messages, or give a key one extra burst.
 """
 
 from collections.abc import Callable, Iterator
@@ -27,11 +27,15 @@ _KEY_REQUESTS: Final = 2**64 - 2
 _LEADER_CHANGE_NS: Final = 30 * SECOND_NS
 
 
-def follow_directive(native: Subscription, directive: Directive, *, is_owner: bool) -> None:
+def follow_directive(
+    native: Subscription, directive: Directive, now_ns: Callable[[], int], *, is_owner: bool
+) -> None:
     """Apply the subscription owner's cross-partition delivery constraints to local partitions."""
     native.coordinate(
         directive.allows_suspects, directive.reports, is_owner, directive.claims_epoch
     )
+    if directive.key_rates:
+        native.apply_key_rate_updates(directive.key_rates, now_ns())
 
 
 def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int) -> Withheld | None:
@@ -40,10 +44,11 @@ def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int)
     The report includes the unacknowledged keys of ``wanted_topics``, which other leaders need to
     preserve key order.
     """
+    usage = native.take_key_usage()
     if not (wanted_topics or native.has_suspects or native.fenced_topics):
-        return None
+        return Withheld(key_usage=usage) if usage else None
     reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns) + native.key_claims()
-    return Withheld(native.has_suspects, native.fenced_topics, reports)
+    return Withheld(native.has_suspects, native.fenced_topics, reports, usage)
 
 
 def _key_requests(withheld: Withheld) -> list[KeyReport]:
@@ -63,6 +68,8 @@ class Coordination:
         self._now_ns: Final = now_ns
         self._withheld_by_node: dict[str | None, Withheld] = {}
         self._node_delivering_suspects: str | None = None
+        # The version of the keys' token buckets that was last sent to each node.
+        self._key_rate_versions: Final[dict[str | None, int]] = {}
         self._seeks_in_progress = 0
         # The directive for when nothing is withheld. Its epoch differs from an earlier owner's.
         self._default_directive = Directive(allows_suspects=False, claims_epoch=now_ns())
@@ -82,13 +89,21 @@ class Coordination:
     def update_local(self) -> None:
         """Apply the cross-partition delivery constraints to this node's own partitions."""
         if self._native.has_remote:
-            follow_directive(self._native, self.build_directive(self._node_id), is_owner=True)
+            directive = self._order_directive(self._node_id)
+            follow_directive(self._native, directive, self._now_ns, is_owner=True)
         else:
             self._withheld_by_node.clear()
             self._native.coordinate(True, (), True, self._default_directive.claims_epoch)
 
     def build_directive(self, node_id: str | None) -> Directive:
         """Build the cross-partition delivery constraints for the next pull from a node."""
+        directive, versions = self._order_directive(node_id), self._key_rate_versions
+        if node_id == self._node_id:
+            return directive
+        updates, versions[node_id] = self._native.key_rate_updates(versions.get(node_id, 0))
+        return replace(directive, key_rates=updates) if updates else directive
+
+    def _order_directive(self, node_id: str | None) -> Directive:
         if not self.is_active:
             if self._was_active:
                 self._was_active, self._inactive_since_ns = False, self._now_ns()
@@ -125,6 +140,10 @@ class Coordination:
         ``generation`` is the value of that attribute when the pull was sent. If it has changed
         since, the reported keys are discarded.
         """
+        if withheld is not None and withheld.key_usage:
+            self._native.add_key_usage(withheld.key_usage, self._now_ns())
+            if not (withheld.has_suspects or withheld.fenced_topics or withheld.reports):
+                withheld = None
         had_reports = bool(self._withheld_by_node)
         if withheld is None or node_id == self._node_id:
             self._withheld_by_node.pop(node_id, None)
@@ -146,6 +165,7 @@ class Coordination:
     def invalidate(self) -> None:
         """Discard the leaders' reports of unacked keys: a seek or failover may have undone acks."""
         self.generation += 1
+        self._key_rate_versions.clear()  # A new leader needs all token buckets.
         self._withheld_by_node = {
             node: replace(one, reports=_key_requests(one))
             for node, one in self._withheld_by_node.items()

@@ -63,12 +63,14 @@ class Directive(Struct, frozen=True, array_like=True):
     ``allows_suspects`` lets this leader deliver messages that may crash their consumer.
     ``wanted_topics`` requests its unacked keys, and ``reports`` has those of the other leaders.
     ``claims_epoch`` changes when the owner may have lost requests for claims on keys.
+    ``key_rates`` has the changed token buckets of ``max_rate_per_key``; see ``key_rates.rs``.
     """
 
     allows_suspects: bool = True
     wanted_topics: list[_U64] = []
     reports: list[KeyReport] = []
     claims_epoch: _U64 = 0
+    key_rates: bytes = b""
 
 
 class Withheld(Struct, frozen=True, array_like=True):
@@ -76,11 +78,13 @@ class Withheld(Struct, frozen=True, array_like=True):
 
     ``has_suspects`` means that some may crash their consumer. ``fenced_topics`` have messages that
     wait for their key in other partitions. ``reports`` has the requested unacked keys.
+    ``key_usage`` has the tokens of ``max_rate_per_key`` that the leader has used.
     """
 
     has_suspects: bool = False
     fenced_topics: list[_U64] = []
     reports: list[KeyReport] = []
+    key_usage: bytes = b""
 
 
 class Address(Struct, frozen=True, array_like=True):

@@ -63,6 +63,8 @@ class StateSummary:
     - ``last_due``: by topic id, for a bounded number of topics with delayed messages.
     - ``blocker``: the message that blocks the most others. A retry takes precedence.
     - ``consumers``: leases by consumer id, oldest first. Restored leases have id 0.
+    - ``throttled_keys``: the keys that wait for ``max_rate_per_key``, counted in each partition.
+    - ``has_too_many_keys``: whether new keys wait because a table of keys is full.
     """
 
     waiting: int = 0
@@ -76,6 +78,8 @@ class StateSummary:
     last_due: dict[int, LastDue] = field(default_factory=dict)
     blocker: Blocker | None = None
     consumers: dict[int, ConsumerLeases] = field(default_factory=dict)
+    throttled_keys: int = 0
+    has_too_many_keys: bool = False
 
     @classmethod
     def from_native(cls, summary: DeliverySummary) -> Self:
@@ -83,6 +87,8 @@ class StateSummary:
         return cls(
             **{name: getattr(summary, name) for name in COUNT_FIELDS},
             is_exact=summary.is_exact,
+            throttled_keys=summary.throttled_keys,
+            has_too_many_keys=summary.has_too_many_keys,
             next_due_ns=summary.next_due_ns,
             last_due={topic_id: LastDue(*last) for topic_id, last in summary.last_due},
             blocker=None if summary.blocker is None else _blocker(*summary.blocker),
@@ -97,6 +103,8 @@ class StateSummary:
         for name in COUNT_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.is_exact &= other.is_exact
+        self.throttled_keys += other.throttled_keys
+        self.has_too_many_keys |= other.has_too_many_keys
         self.next_due_ns = min(filter(None, (self.next_due_ns, other.next_due_ns)), default=None)
         for topic_id, last in other.last_due.items():
             if topic_id in self.last_due or len(self.last_due) < PARTITION_STATS_LISTED_MAX:

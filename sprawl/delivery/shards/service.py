@@ -214,7 +214,7 @@ class LocalShards:
         match request:
             case Pull():
                 directive = address.directive or Directive()
-                follow_directive(native, directive, is_owner=is_own)
+                follow_directive(native, directive, self._now_ns, is_owner=is_own)
                 await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Acknowledge():

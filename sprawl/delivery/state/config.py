@@ -4,6 +4,7 @@ Equal configurations describe the same subscription. ``read_config`` accepts the
 ``document``.
 """
 
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -65,6 +66,7 @@ class SubscriptionConfig:
     max_rate: float = 0
     fair: bool = False
     max_in_flight_per_key: int = 0
+    max_rate_per_key: float = 0
 
     @property
     def consumers_settle(self) -> bool:
@@ -75,6 +77,11 @@ class SubscriptionConfig:
     def retry_ns(self) -> list[int]:
         """The retry schedule in nanoseconds."""
         return [int(step * SECOND_NS) for step in self.retry]
+
+    @property
+    def key_interval_ns(self) -> int:
+        """The average time between the deliveries of one key, or 0 without a limit."""
+        return math.ceil(SECOND_NS / self.max_rate_per_key) if self.max_rate_per_key else 0
 
     def has_same_webhook(self, other: "SubscriptionConfig") -> bool:
         """Return True if both configurations push to the same URL."""
@@ -87,6 +94,7 @@ class SubscriptionConfig:
             "max_rate": self.max_rate,
             "fair": self.fair,
             "max_in_flight_per_key": self.max_in_flight_per_key,
+            "max_rate_per_key": self.max_rate_per_key,
         }
         return {
             "topics": list(self.topics),
@@ -148,12 +156,13 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
         given["retry"] = tuple(cast("list[float]", given["retry"]))
     if "push" in given:
         given["push"] = _read_push(given)
-    if 0 < (rate := cast("float", given.get("max_rate", 0))) < _RATE_MIN:
-        raise InvalidRequest(
-            f"max_rate must be 0 (unlimited) or at least {_RATE_MIN:f}, got {rate:g}",
-            code="invalid_member",
-            location="/max_rate",
-        )
+    for field in ("max_rate", "max_rate_per_key"):
+        if 0 < (rate := cast("float", given.get(field, 0))) < _RATE_MIN:
+            raise InvalidRequest(
+                f"{field} must be 0 (unlimited) or at least {_RATE_MIN:f}, got {rate:g}",
+                code="invalid_member",
+                location=f"/{field}",
+            )
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
     config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
     _check_fair_delivery(config)
@@ -177,6 +186,13 @@ def _check_fair_delivery(config: SubscriptionConfig) -> None:
             f"set {changes}, or set max_in_flight_per_key to 0",
             code="invalid_member",
             location="/max_in_flight_per_key",
+        )
+    if config.max_rate_per_key and not config.fair:
+        raise InvalidRequest(
+            f"max_rate_per_key of {config.max_rate_per_key:g} requires fair delivery; "
+            "set fair to true, or set max_rate_per_key to 0",
+            code="invalid_member",
+            location="/max_rate_per_key",
         )
 
 

@@ -189,6 +189,7 @@ class _ConfigRanges(Struct):
     max_in_flight_per_key: Annotated[int, Meta(ge=0, lt=1 << 16)]
     max_attempts: Annotated[int, Meta(ge=0, lt=1 << 16)]
     max_rate: Annotated[float, Meta(ge=0)]
+    max_rate_per_key: Annotated[float, Meta(ge=0)]
 
 
 def slot_of_subscription(name: str) -> int:

@@ -44,6 +44,7 @@ def new_native_subscription(
         headers=config.headers,
         is_fair=config.fair,
         in_flight_per_key_max=config.max_in_flight_per_key,
+        key_interval_ns=config.key_interval_ns,
         revision=revision,
         redrive_topic=redrive_topic,
     )

@@ -177,3 +177,13 @@ def test_numbers_and_short_words_are_not_similar(name, other):
 def test_time_of_a_loss_needs_the_right_to_see_retention(may_see, ending):
     health = {"imminent_loss": Loss(ago(-300), "age", 0.9)}
     assert diagnose(observe(health=health, may_see_retention=may_see)).detail.endswith(ending)
+
+
+def test_throttled_keys_are_the_limit_only_while_a_worker_is_idle_or_new_keys_wait():
+    idle, busy = observe(has_idle_consumer=True), observe()
+    idle.stats.states.throttled_keys = busy.stats.states.throttled_keys = 3
+    assert diagnose(idle).detail.startswith("3 keys are at the max_rate_per_key")
+    assert diagnose(busy).code == "workers_busy"
+    busy.stats.states.has_too_many_keys = True
+    assert diagnose(busy).code == "rate_limited"
+    assert diagnose(busy).detail.startswith("New keys are delayed")

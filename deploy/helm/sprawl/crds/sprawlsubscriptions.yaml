@@ -67,6 +67,7 @@ spec:
                 maxRate: {"type": "number", "minimum": 0, "maximum": 1000000, "description": "Deliveries per second over all consumers; 0 is unlimited."}
                 fair: {"type": "boolean", "description": "Let keys take turns, so that one key's backlog does not delay the others."}
                 maxInFlightPerKey: {"type": "integer", "minimum": 0, "maximum": 2000, "description": "Leased messages per key, with fair and order none; 0 is unlimited."}
+                maxRatePerKey: {"type": "number", "minimum": 0, "maximum": 1000000, "description": "Deliveries per second and key over all consumers, with fair; 0 is unlimited."}
             status:
               type: object
               properties:

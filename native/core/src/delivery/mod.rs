@@ -11,6 +11,7 @@ pub mod dead_letters;
 mod delay_schedule;
 mod due_index;
 mod filter_history;
+pub mod key_rates;
 mod lease_record;
 pub mod progress;
 mod ready_queue;

@@ -45,6 +45,7 @@ pub use requests_and_stats::{
 pub use summary::{Blocker, ConsumerLeases, Summary};
 
 use super::filter_history::filter_id;
+use super::key_rates::KeyRates;
 use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;
 use super::shard_scope::Scope;
@@ -117,6 +118,7 @@ pub struct Subscription {
     has_freed: bool,
     fences: partition_growth::Fences,
     claims: key_claims::KeyClaims,
+    key_rates: KeyRates,
     isolation: crash_isolation::Isolation,
 }
 
@@ -131,6 +133,7 @@ impl Subscription {
             dead_letter,
             redrive_topic: None,
             in_flight_max: policy.in_flight_max,
+            key_rates: KeyRates::new(policy.key_interval_ns),
             policy,
             filter_id: filter_id(&filter),
             filter,
@@ -162,6 +165,11 @@ impl Subscription {
             claims: key_claims::KeyClaims::default(),
             isolation: crash_isolation::Isolation::default(),
         }
+    }
+
+    /// Returns the token buckets of the keys, which the owner and its shards exchange.
+    pub fn key_rates(&mut self) -> &mut KeyRates {
+        &mut self.key_rates
     }
 
     /// Returns the id, in-flight message count and in-flight bytes of each consumer.

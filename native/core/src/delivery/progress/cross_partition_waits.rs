@@ -70,7 +70,7 @@ impl Progress {
         let held = self
             .keys
             .queues
-            .turns()
+            .pending()
             .filter_map(|key| Some((self.keys.queues.get(key)?.held.front()?.append_ns, key)));
         open.chain(parked.map(|parked| (parked.since_ns, parked.key)))
             .chain(held)

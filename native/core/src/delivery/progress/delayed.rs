@@ -134,6 +134,7 @@ impl Progress {
         self.adopt_parked(policy);
         let mut has_work = self.release_parked(policy, now_ns) | self.load_starved_keys();
         has_work |= self.release_delayed(policy, now_ns);
+        let throttled_until_ns = self.keys.end_throttles(now_ns);
         while !policy.is_fair && self.take_turn(policy).is_some() {
             has_work = true;
         }
@@ -141,7 +142,7 @@ impl Progress {
         let delayed = self.schedule.iter().flat_map(|schedule| [schedule.due_ns(), schedule.reload_ns()]);
         let delayed = delayed.filter(|ns| *ns != i64::MAX).map(|ns| ns.saturating_sub(policy.clock_lag_ns));
         let deadlines = delayed.chain(self.parked.earliest().map(|due| due.ns));
-        self.release_ns = deadlines.filter(|ns| *ns > now_ns).min().unwrap_or(i64::MAX);
+        self.release_ns = deadlines.filter(|ns| *ns > now_ns).fold(throttled_until_ns, i64::min);
         has_work
     }
 

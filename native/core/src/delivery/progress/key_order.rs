@@ -31,7 +31,7 @@ impl KeyOrder {
     /// Returns the number of records blocked by key order.
     #[must_use]
     pub fn held_count(&self, policy: &Policy) -> u64 {
-        let turns = self.queues.turns().len() as u64;
+        let turns = self.queues.pending_count() as u64;
         if policy.by_key {
             self.queues.backlog_count().saturating_sub(turns) + self.queues.delayed_count()
         } else {
@@ -185,6 +185,7 @@ impl KeyOrder {
                 queue.held.drain(..queue.held.partition_point(|held| held.offset < start_offset));
                 queue.overflow = queue.overflow.filter(|rest| rest.last >= start_offset);
                 if let Some(rest) = &mut queue.overflow {
+                    rest.is_truncated |= rest.from < start_offset;
                     rest.from = rest.from.max(start_offset);
                 }
             });

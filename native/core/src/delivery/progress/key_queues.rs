@@ -28,6 +28,8 @@ pub(super) struct Overflow {
     pub is_restored: bool,
     /// Whether a purge has removed an unknown number of them.
     pub is_purged: bool,
+    /// Whether the log start offset has moved into the range, so that only a rescan can correct `count`.
+    pub is_truncated: bool,
 }
 
 /// A key's undelivered records: all records of the key in `first..=last`, about `count` of them.
@@ -53,6 +55,10 @@ pub(super) struct KeyQueue {
     pub active_count: usize,
     /// Position of the key's last turn among all turns; 0 if it has had none.
     pub last_turn: u64,
+    /// When the key's rate limit must be checked again; 0 if the key is not throttled.
+    pub throttled_until_ns: i64,
+    /// When the key was first throttled after its last turn; 0 if it was not.
+    pub throttled_since_ns: i64,
     /// Whether the key has a blocker.
     pub is_blocked: bool,
     /// Whether the backlog is in the progress pages. Otherwise a replay finds it.
@@ -68,6 +74,9 @@ struct Indexed {
     backlog: Option<Backlog>,
     is_stored: bool,
     turn: Option<TurnOrder>,
+    throttled_until_ns: i64,
+    /// Whether only the throttle keeps the key from taking turns.
+    has_throttled_turn: bool,
     /// The start of the overflow, if it is being loaded, or if the key is blocked without it.
     loading: Option<u64>,
     starved: Option<u64>,
@@ -77,6 +86,7 @@ struct Indexed {
     blocked: u64,
     delayed: u64,
     is_purged: bool,
+    is_truncated: bool,
 }
 
 impl KeyQueue {
@@ -117,17 +127,21 @@ impl KeyQueue {
         // Keys that have had no turn come first, in offset order.
         let age = |offset: u64| if self.last_turn == 0 { offset } else { 1 << 63 | self.last_turn };
         let is_starved = self.held.is_empty() && !self.is_blocked;
-        let backlog = self.backlog();
+        let (backlog, next_offset) = (self.backlog(), self.next_offset());
+        let is_throttled = self.throttled_until_ns != 0 && self.is_needed();
         Indexed {
             backlog,
             is_stored: self.is_stored,
-            turn: self.next_offset().map(|offset| (self.active_count, age(offset), key)),
+            turn: next_offset.filter(|_| !is_throttled).map(|offset| (self.active_count, age(offset), key)),
+            throttled_until_ns: if is_throttled { self.throttled_until_ns } else { 0 },
+            has_throttled_turn: is_throttled && next_offset.is_some(),
             loading: self.overflow.filter(|rest| rest.is_loading).map(|rest| rest.from),
             starved: self.overflow.filter(|rest| is_starved && !rest.is_loading).map(|rest| rest.from),
             trimmable: self.held.len().saturating_sub(1),
             blocked: backlog.filter(|_| self.is_blocked).map_or(0, |backlog| backlog.count),
             delayed: self.delayed.len() as u64,
             is_purged: self.overflow.is_some_and(|rest| rest.is_purged),
+            is_truncated: self.overflow.is_some_and(|rest| rest.is_truncated),
         }
     }
 }
@@ -139,6 +153,11 @@ pub(super) struct KeyQueues {
     /// The first offset and the key of each backlog.
     by_first: BTreeSet<(u64, u64)>,
     turns: BTreeSet<TurnOrder>,
+    /// The end of the throttle and the key of the throttled queues, which take no turns.
+    throttled: BTreeSet<(i64, u64)>,
+    throttled_turns_count: usize,
+    /// The keys whose overflow is truncated.
+    truncated: BTreeSet<u64>,
     /// The overflow start and the key of the queues that are being loaded, and of those that must be.
     loading: BTreeSet<(u64, u64)>,
     starved: BTreeSet<(u64, u64)>,
@@ -217,6 +236,14 @@ impl KeyQueues {
         replace(&mut self.loading, with_key(before.loading), with_key(after.loading));
         replace(&mut self.starved, with_key(before.starved), with_key(after.starved));
         replace(&mut self.stored, stored(before).map(|_| key), stored(after).map(|_| key));
+        if before.throttled_until_ns != 0 || after.throttled_until_ns != 0 {
+            let throttled =
+                |state: &Indexed| Some((state.throttled_until_ns, key)).filter(|(ns, _)| *ns != 0);
+            replace(&mut self.throttled, throttled(before), throttled(after));
+            self.throttled_turns_count += usize::from(after.has_throttled_turn);
+            self.throttled_turns_count -= usize::from(before.has_throttled_turn);
+        }
+        replace(&mut self.truncated, before.is_truncated.then_some(key), after.is_truncated.then_some(key));
         self.backlog_count = self.backlog_count - count(before) + count(after);
         self.blocked_count = self.blocked_count - before.blocked + after.blocked;
         self.delayed_count = self.delayed_count - before.delayed + after.delayed;
@@ -238,6 +265,17 @@ impl KeyQueues {
         for key in self.evicted_below(end).collect::<Vec<_>>() {
             self.update(key, |queue| queue.overflow.iter_mut().for_each(|rest| rest.is_purged = true));
         }
+    }
+
+    /// Notes that the overflows that start at the log start offset may have been truncated.
+    pub fn mark_truncated_at(&mut self, start_offset: u64) {
+        for key in self.evicted_below(start_offset + 1).collect::<Vec<_>>() {
+            self.update(key, |queue| queue.overflow.iter_mut().for_each(|rest| rest.is_truncated = true));
+        }
+    }
+
+    pub fn truncated(&self) -> &BTreeSet<u64> {
+        &self.truncated
     }
 
     /// Counts the evicted records that are all below `end`, of the keys whose count includes purged ones.
@@ -283,6 +321,20 @@ impl KeyQueues {
     /// Returns the keys that have a record to deliver, in the order of their turns.
     pub fn turns(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
         self.turns.iter().map(|(.., key)| *key)
+    }
+
+    /// Like [`KeyQueues::turns`], followed by the throttled keys.
+    pub fn pending(&self) -> impl Iterator<Item = u64> + '_ {
+        self.turns().chain(self.throttled.iter().map(|(_, key)| *key))
+    }
+
+    /// Returns the number of keys that have a record to deliver, whether or not they are throttled.
+    pub fn pending_count(&self) -> usize {
+        self.turns.len() + self.throttled_turns_count
+    }
+
+    pub fn throttled(&self) -> &BTreeSet<(i64, u64)> {
+        &self.throttled
     }
 
     pub fn loading(&self) -> &BTreeSet<(u64, u64)> {

@@ -358,6 +358,7 @@ impl Progress {
                     is_loading: false,
                     is_restored: true,
                     is_purged: self.resumed.held.is_purged,
+                    is_truncated: false,
                 });
             }),
         }

@@ -23,6 +23,8 @@ pub struct Policy {
     pub is_fair: bool,
     /// With fair delivery, the maximum number of leases per key and partition; 0 means unlimited.
     pub in_flight_per_key_max: usize,
+    /// With fair delivery, the average time between the deliveries of one key; 0 means unlimited.
+    pub key_interval_ns: i64,
     /// Whether every node that may restore the progress can read pages.
     pub allows_pages: bool,
     /// Whether every such node can read filter results.
@@ -50,6 +52,7 @@ impl Default for Policy {
             parks_dead: false,
             is_fair: false,
             in_flight_per_key_max: 0,
+            key_interval_ns: 0,
             allows_pages: true,
             allows_filter_results: true,
             allows_held_ranges: true,

@@ -47,6 +47,18 @@ impl Progress {
         self.keys.queues.evicted_below(end).next().is_some() || self.resumed.held.first().max(self.next) < end
     }
 
+    /// Notes the log start offset after a restore. The stored counts do not show which backlogs it has truncated.
+    pub(crate) fn note_start_offset(&mut self, start_offset: u64) {
+        if start_offset > 0 {
+            self.keys.queues.mark_truncated_at(start_offset);
+        }
+    }
+
+    /// Returns `true` if some backlog still counts records below the log start offset.
+    pub(crate) fn has_truncated_backlogs(&self) -> bool {
+        !self.keys.queues.truncated().is_empty()
+    }
+
     /// Takes the number of held records that a rescan or a replay did not find.
     pub(crate) fn take_missing(&mut self) -> u64 {
         std::mem::take(&mut self.keys.rescan.missing_count)

@@ -52,6 +52,7 @@ impl Rescan {
                     is_loading: false,
                     is_restored: queue.overflow.is_some_and(|rest| rest.is_restored),
                     is_purged: queue.overflow.is_some_and(|rest| rest.is_purged),
+                    is_truncated: queue.overflow.is_some_and(|rest| rest.is_truncated),
                 });
                 queue.held.truncate(len);
                 queue.held.shrink_to_fit();
@@ -124,6 +125,23 @@ impl Progress {
             self.load_key(key);
         }
         has_starved
+    }
+
+    /// Starts to load the truncated overflows, which corrects their counts. It omits those that would be
+    /// evicted again before the rescan ends.
+    pub(crate) fn load_truncated_keys(&mut self, policy: &Policy) {
+        if self.is_replaying() {
+            return;
+        }
+        let queues = &self.keys.queues;
+        let mut room = policy.held_max.saturating_sub(queues.trimmable_count() + 1) as u64;
+        let fits = |key: &u64| {
+            let count = queues.get(*key).and_then(|queue| queue.overflow).map_or(0, |rest| rest.count);
+            room.checked_sub(count).inspect(|left| room = *left).is_some()
+        };
+        for key in queues.truncated().iter().copied().filter(fits).collect::<Vec<_>>() {
+            self.load_key(key);
+        }
     }
 
     /// Returns the offset from which the caller must rescan the log up to `next`, using

@@ -22,9 +22,10 @@ impl Progress {
     ) -> Vec<u64> {
         let blockers =
             self.open.iter().filter(|(offset, open)| self.keys.blockers.get(&open.key) == Some(offset));
-        let keys = blockers.map(|(_, open)| open.key).chain(self.keys.queues.turns().take(TURNS_MAX));
+        let keys = blockers.map(|(_, open)| open.key).chain(self.keys.queues.pending().take(TURNS_MAX));
         let queues: Vec<_> = keys.filter_map(|key| self.keys.queues.get(key)).collect();
-        let depth = (capacity / queues.len().max(self.keys.queues.turns().len()).max(1)).clamp(1, DEPTH_MAX);
+        let depth =
+            (capacity / queues.len().max(self.keys.queues.pending_count()).max(1)).clamp(1, DEPTH_MAX);
         let queued = queues.iter().flat_map(|queue| {
             let offsets = queue.due.iter().copied().chain(queue.held.iter().map(|held| held.offset));
             let mut probes = offsets.clone().step_by(depth.div_ceil(2)).take(2);

@@ -25,7 +25,11 @@ impl Subscription {
     ) -> Option<(RecordState, Vec<u64>)> {
         let progress = &self.sources[*self.by_partition_id.get(&partition_id)? as usize].progress;
         let hash = key.map_or(0, |key| xxh3_64(key).max(1));
-        let state = progress.state_of(&self.policy, offset, hash, due_ns, now_ns);
+        let mut state = progress.state_of(&self.policy, offset, hash, due_ns, now_ns);
+        let token_ns = self.key_rates.next_token_ns(hash, now_ns);
+        if let Some(until_ns) = token_ns.filter(|_| matches!(state.name, "unread" | "turn" | "ready")) {
+            (state.name, state.until_ns) = ("key_rate", until_ns);
+        }
         let may_follow = key.is_some() && due_ns.is_none() && state.is_inferred;
         Some((state, progress.unreplayed(&self.policy, offset, hash).take_while(|_| may_follow).collect()))
     }

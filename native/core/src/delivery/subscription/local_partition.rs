@@ -213,6 +213,7 @@ impl Source {
             self.removed_count(log) == 0 && partition.is_hidden_count_exact(progress.unread_from());
         progress.is_counted()
             && !progress.is_invalid()
+            && !progress.has_truncated_backlogs()
             && progress.since_ns == 0
             && !progress.may_count_removed_delays(partition.retained_start)
             && (is_dense || progress.left_count(partition.last_stable_offset()) == 0)

@@ -42,6 +42,7 @@ impl Subscription {
             progress.forget_acks_below(progress.unread_from());
         }
         progress.configure(&self.policy, !self.filter.is_empty());
+        progress.note_start_offset(partition.start_offset());
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
         source.has_leases = progress.inherited_counts().1 > 0;

@@ -179,6 +179,7 @@ impl Subscription {
             fence_from_ns,
             claim_before_ns,
             claims: &self.claims,
+            key_rates: &mut self.key_rates,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,
             source,

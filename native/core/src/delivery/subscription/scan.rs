@@ -17,6 +17,7 @@ use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::dead_letters::original_idempotency_key;
 use crate::delivery::due_index::Due;
+use crate::delivery::key_rates::KeyRates;
 use crate::delivery::progress::{Offer, Policy, Progress, Settlement};
 use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::encode::{self, Form, Origin};
@@ -78,6 +79,7 @@ pub(super) struct Scan<'a> {
     /// Delayed records that were appended before this time must claim their keys.
     pub claim_before_ns: i64,
     pub claims: &'a KeyClaims,
+    pub key_rates: &'a mut KeyRates,
     /// Deliveries that the subscription has made so far.
     pub sequence: u64,
     /// Whether the scan only updates the counts, and stops where it would lease a record.
@@ -334,7 +336,7 @@ impl Scan<'_> {
         let mut from = 0;
         while let Some(offset) = self.source.progress.first_ready(from) {
             from = offset + 1;
-            if self.policy.is_fair && !self.is_dry_run && !self.source.progress.has_turn(offset) {
+            if self.policy.is_fair && !self.is_dry_run && self.waits_for_key(offset) {
                 continue;
             }
             if !self.source.progress.may_lease(self.policy) {
@@ -578,6 +580,9 @@ impl Scan<'_> {
         if self.policy.by_key && record.key.is_some() && self.waits_for_claim(batch, record, offset) {
             self.source.progress.open.fence_for_claim(offset);
             return false;
+        }
+        if self.key_rates.is_enabled() && record.key.is_some() {
+            self.key_rates.charge(key_hash(record), self.now_ns);
         }
         self.note_expiry(batch, record, offset);
         let source = &mut *self.source;

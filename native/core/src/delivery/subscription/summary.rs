@@ -51,6 +51,10 @@ pub struct Summary {
     pub consumers: BTreeMap<u32, ConsumerLeases>,
     /// By topic id, the latest known due time, and whether a restored record may be due later.
     pub last_due: BTreeMap<u64, (i64, bool)>,
+    /// The keys that wait for their rate limit. A key counts once in each partition.
+    pub throttled_keys: u64,
+    /// Whether new keys must wait, because too many others have a backlog or have used their rate limit.
+    pub has_too_many_keys: bool,
     scanned_bytes: usize,
 }
 
@@ -61,7 +65,8 @@ impl Subscription {
     #[must_use]
     pub fn summarize(&self, log: &Log, partitions: Range<usize>, leases_max: usize, now_ns: i64) -> Summary {
         let scanned_bytes = if partitions.start < PARTITIONS_MAX as usize { 0 } else { READ_SCAN_BYTES_MAX };
-        let mut summary = Summary { scanned_bytes, ..Summary::default() };
+        let has_too_many_keys = self.key_rates.is_full(now_ns);
+        let mut summary = Summary { has_too_many_keys, scanned_bytes, ..Summary::default() };
         let sources = self.sources.iter().take(partitions.end).skip(partitions.start);
         for source in sources.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id)) {
             summary.is_estimate |= !source.is_counted(log);
@@ -69,6 +74,8 @@ impl Subscription {
                 summary.counts.blocked += source.backlog(log);
                 continue;
             }
+            summary.throttled_keys += source.progress.keys.throttled_count() as u64;
+            summary.has_too_many_keys |= source.progress.keys.has_too_many_keys();
             self.count_partition(log, source, now_ns, &mut summary);
             let has_unloaded = std::mem::take(&mut summary.counts.has_unloaded);
             if let due_ns @ 1.. = std::mem::take(&mut summary.counts.last_due_ns) {

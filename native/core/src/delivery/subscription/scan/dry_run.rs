@@ -3,13 +3,16 @@
 use super::Scan;
 
 impl Scan<'_> {
-    /// Replays restored progress, and settles the removed records that precede the first deliverable
-    /// one. Returns `false` if the scan budget ran out, and sets `want` if a page is needed.
+    /// Replays restored progress, recounts truncated backlogs, and settles the removed records that precede
+    /// the first deliverable one. Returns `false` if the scan budget ran out, and sets `want` if a page is needed.
     pub fn dry_run(&mut self) -> bool {
         let partition = self.log.partition(self.source.handle);
         let removed = self.source.removed_count(self.log);
         let progress = &mut self.source.progress;
-        let is_unknown = removed > 0 || !progress.is_counted() || progress.since_ns != 0;
+        let is_unknown = removed > 0
+            || !progress.is_counted()
+            || progress.since_ns != 0
+            || progress.has_truncated_backlogs();
         let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
         let is_wanted =
             is_unknown && !is_checked || progress.may_count_removed_delays(partition.retained_start);
@@ -23,6 +26,12 @@ impl Scan<'_> {
             self.source.checked.unread = Some((removed, progress.next(), progress.seeks()))
                 .filter(|_| progress.next() < partition.last_stable_offset());
             if progress.may_count_removed_delays(partition.retained_start) && !self.reload() {
+                return false;
+            }
+        }
+        if self.source.progress.has_truncated_backlogs() {
+            self.source.progress.load_truncated_keys(self.policy);
+            if !self.rescan() {
                 return false;
             }
         }

@@ -56,6 +56,21 @@ impl Scan<'_> {
         true
     }
 
+    /// Returns the offset of the record whose turn is next, among the keys that are within their rate limit.
+    fn next_turn(&mut self) -> Option<u64> {
+        if self.key_rates.is_enabled() {
+            self.source.progress.throttle_turns(self.policy, self.key_rates, self.now_ns);
+        }
+        self.source.progress.next_turn(self.policy)
+    }
+
+    /// Returns `true` if a ready record must wait for the turn or the rate limit of its key.
+    pub(super) fn waits_for_key(&mut self, offset: u64) -> bool {
+        let progress = &mut self.source.progress;
+        !progress.has_turn(offset)
+            || self.key_rates.is_enabled() && progress.throttle_ready(self.key_rates, offset, self.now_ns)
+    }
+
     /// Like [`Scan::deliver_available`], with fair delivery.
     pub(super) fn deliver_fairly(&mut self) -> bool {
         let is_scanned = self.look_ahead();
@@ -64,7 +79,7 @@ impl Scan<'_> {
         if !self.source.progress.is_replaying() && !self.deliver_ready() {
             return false;
         }
-        while let Some(offset) = self.source.progress.next_turn(self.policy) {
+        while let Some(offset) = self.next_turn() {
             if self.is_full() || self.is_over_budget() {
                 return false;
             }
