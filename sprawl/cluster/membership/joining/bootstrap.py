@@ -80,6 +80,8 @@ class Bootstrap:
     expected_count: int = 1
     _seed_states: dict[str, _Seed] = field(init=False)
     _probers: set[str] = field(init=False, default_factory=set)
+    # The ids of the last complete sibling group, and of every partial one since.
+    _reported_siblings: frozenset[str] = field(init=False, default=frozenset())
     _majority_ns: int | None = field(init=False, default=None)
     _seed_deadline_ns: int = field(init=False)
     _caller_deadline_ns: int = field(init=False)
@@ -135,11 +137,12 @@ class Bootstrap:
 
     @property
     def sibling_group(self) -> frozenset[str]:
-        """The ids of this node and of the others under its host name; empty until all respond."""
-        siblings = self._siblings()
-        ids = [one.members[0].node_id for one in siblings if one is not None and one.members]
-        is_complete = ids and len(ids) == len(siblings) and not self.must_join
-        return frozenset((self.me, *ids) if is_complete else ())
+        """The ids of this node and of the others under its host name; empty until enough respond.
+
+        While some address is silent, the group keeps every node that it has had, because that node
+        may be about to bootstrap on the strength of an earlier report.
+        """
+        return self._reported_siblings if self._has_sibling_quorum() else frozenset()
 
     @property
     def waiting_node_ids(self) -> set[str]:
@@ -195,6 +198,9 @@ class Bootstrap:
             self._caller_deadline_ns = self.now_ns + _CALLER_WAIT_NS
         state.is_self, state.response, state.siblings = True, None, siblings
         self._schedule_query(seed)
+        if self._has_sibling_quorum():
+            earlier = self._reported_siblings if None in self._siblings() else frozenset()
+            self._reported_siblings = earlier | {self.me, *self._sibling_ids()}
 
     def add_caller(self, address: str, *, is_awaited: bool = False) -> None:
         """Treat a cluster member that contacted this node as a seed for as long as it responds.
@@ -233,6 +239,23 @@ class Bootstrap:
     def _siblings(self) -> list[JoinResponse | None]:
         own = (seed for seed in self._seed_states.values() if seed.is_self)
         return [sibling for seed in own for sibling in seed.siblings or ()]
+
+    def _sibling_ids(self) -> list[str]:
+        return [one.members[0].node_id for one in self._siblings() if one and one.members]
+
+    def _has_sibling_quorum(self) -> bool:
+        """Return True if all siblings respond, or a majority that has the expected size.
+
+        Only an explicit expected count says that a silent address need not be waited for.
+        """
+        ids, addresses_count = self._sibling_ids(), len(self._siblings())
+        if self.must_join or not ids:
+            return False
+        nodes_count = len({self.me, *ids})
+        is_majority = 2 * nodes_count > 1 + addresses_count
+        return len(ids) == addresses_count or (
+            is_majority and 1 < self.expected_count <= nodes_count
+        )
 
     def _schedule_query(self, name: str) -> None:
         seed = self._seed_states[name]
@@ -275,10 +298,15 @@ class Bootstrap:
 
     def _is_first_sibling(self) -> bool:
         """Return True if this node has the lowest id under its host name, in every sibling's view."""
-        return min(self.sibling_group, default=None) == self.me and all(
-            one is not None and not one.has_records and min(one.voters, default=None) == self.me
-            for one in self._siblings()
-        )
+        responses = [one for one in self._siblings() if one is not None]
+        views = [self.sibling_group, *(one.voters for one in responses)]
+        if None in self._siblings():
+            # Two majorities share a node, whose view then names the first node of the other one.
+            responding = {self.me, *self._sibling_ids()}
+            if not all(map(responding.issuperset, views)):
+                return False
+        is_first = all(min(view, default=None) == self.me for view in views)
+        return is_first and not any(one.has_records for one in responses)
 
     def _may_bootstrap(self, others: list[_Seed]) -> bool:
         """Return True if this node is first in a shared seed list and enough seeds wait for it.

@@ -361,3 +361,39 @@ def test_nodes_under_a_shared_name_wait_for_the_expected_count() -> None:
     # A node that uses the name as its seed counts, even if the name does not list it.
     search.probed_by("y")
     assert decision(search) == Serve()
+
+
+AGREEING = [sibling("x", "me", "x", "y"), sibling("y", "me", "x", "y")]
+
+
+@pytest.mark.parametrize(
+    ("expected_count", "siblings", "outcome"),
+    [
+        pytest.param(3, [*AGREEING, None], Serve(), id="expected majority"),
+        pytest.param(1, [*AGREEING, None], None, id="no expected count"),
+        pytest.param(4, [*AGREEING, None], None, id="too few"),
+        pytest.param(3, [*AGREEING, None, None, None], None, id="no majority"),
+        pytest.param(3, [AGREEING[0], sibling("y"), None], None, id="one is not ready"),
+        pytest.param(
+            3, [AGREEING[0], sibling("y", "me", "x", "y", "z"), None], None, id="one sees another"
+        ),
+    ],
+)
+def test_a_silent_address_of_a_shared_name_does_not_block_the_expected_nodes(
+    expected_count, siblings, outcome
+) -> None:
+    search = Bootstrap("me", ("all:1",), has_records=False, now_ns=0, expected_count=expected_count)
+    search.mark_self("all:1", siblings)
+    pass_time(search, 60)
+    assert decision(search) == outcome
+
+
+def test_a_sibling_that_falls_silent_is_awaited_until_the_name_drops_it() -> None:
+    """It may have bootstrapped, because this node has reported it as the first."""
+    search = Bootstrap("me", ("all:1",), has_records=False, now_ns=0, expected_count=3)
+    search.mark_self("all:1", [*AGREEING, sibling("a")])
+    search.mark_self("all:1", [*AGREEING, None])
+    pass_time(search, 60)
+    assert (search.sibling_group, decision(search)) == ({"a", "me", "x", "y"}, None)
+    search.mark_self("all:1", AGREEING)
+    assert decision(search) == Serve()
