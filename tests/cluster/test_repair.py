@@ -234,11 +234,11 @@ def test_slots_wait_until_an_operator_accepts_the_loss(nodes, is_readable):
         until(lambda: "log_corrupt" not in problems(stale), timeout_s=REPAIR_S)
         # The stale replica is the preferred leader, and only its peers know of the lost range.
         until(lambda: partition_row(stale, "t")["leader"] == stale.name, timeout_s=REPAIR_S)
-        assert next_offset(stale) >= len(SENT)
     else:
         assert payloads == SENT[:STALE_END]
         until_recovered(cluster)
         assert all(any(node.directory.glob("log.damaged.*")) for node in cluster[:2])
+    assert next_offset(stale) >= len(SENT), "a lost offset was reused"
 
 
 def test_removing_the_last_intact_replica_does_not_elect_a_stale_one(nodes):
@@ -293,3 +293,22 @@ def test_doctor_names_the_loss_on_a_single_node(nodes):
     assert httpx.post(f"{node.url}/v1/cluster:accept-data-loss", timeout=60).json()["slots"] == 0
     assert httpx.post(f"{node.url}/v1/topics/t:purge", timeout=60).is_success
     until(lambda: "data_lost" not in problems(node))
+
+
+def test_doctor_reports_a_commit_that_a_single_node_discarded_as_torn(nodes):
+    node, last = nodes.start("one"), "last" * 2_000
+    for payload in ("first", last):
+        store(node, "t", payload)
+    node.kill()
+    # Destroy the end of the last journal record, and the end mark that proves its sync.
+    (journal,) = node.directory.rglob("journal")
+    with journal.open("r+b") as file:
+        file.seek(file.read().index(last.encode()))
+        file.write(b"\xff" * 3 * len(last))
+    node.start()
+    assert read_all(node, "t")[0] == ["first"]
+    assert "commit_discarded" in sprawlctl("doctor", "-n", node.url).stdout
+
+    node.kill()
+    node.start()
+    assert "commit_discarded" not in problems(node)

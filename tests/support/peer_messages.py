@@ -17,6 +17,7 @@ from sprawl.cluster.control.commands import (
     Member,
     OverrideLeaders,
     PutKey,
+    RecordLoss,
     SetFeatureLevel,
     SetInSync,
     SigningKey,
@@ -57,6 +58,7 @@ COMMANDS: tuple[Command, ...] = (
     ChangePlacement((("node-a", 3),), ("node-b",)),
     Decommission("node-a"),
     OverrideLeaders(((7, "node-a"),)),
+    RecordLoss((7, 8), 9),
 )
 FRAMES: tuple[Frame, ...] = (
     VoteRequest(5, 6, 4),

@@ -73,7 +73,8 @@ def preview_data_loss(slots_count: int) -> Effects:
     """Return the effects of accepting data loss while this many slots have no leader."""
     text = (
         f"{slots_count} slots have no leader: those that wait for corrupt logs continue without "
-        "the messages that only these logs had and may reuse their offsets"
+        "the messages and transaction markers that only these logs had, so records of an aborted "
+        "transaction can become readable"
     )
     return Effects([Effect("delete", "cluster", text)] if slots_count else [])
 

@@ -196,6 +196,13 @@ class OverrideLeaders(Struct, frozen=True, array_like=True, tag=16):
     leaders: Annotated[tuple[tuple[SlotNumber, NodeId], ...], Meta(max_length=SLOTS_COUNT)]
 
 
+class RecordLoss(Struct, frozen=True, array_like=True, tag=17):
+    """Makes the next leaders of ``slots`` skip every offset that may have been used by ``at_ns``."""
+
+    slots: Annotated[tuple[SlotNumber, ...], Meta(max_length=SLOTS_COUNT)]
+    at_ns: Count
+
+
 Command = (
     CreateCluster
     | Join
@@ -213,6 +220,7 @@ Command = (
     | Decommission
     | ForceRemove
     | OverrideLeaders
+    | RecordLoss
 )
 
 

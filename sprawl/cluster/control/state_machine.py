@@ -31,6 +31,7 @@ from sprawl.cluster.control.commands import (
     Member,
     OverrideLeaders,
     PutKey,
+    RecordLoss,
     SetFeatureLevel,
     SetInSync,
     SigningKey,
@@ -102,7 +103,7 @@ class State(Struct, array_like=True):
     leader_overrides: dict[int, str] = {}
     """The preferred leader of each slot that was moved to spread a topic."""
     lost_slots: tuple[int, ...] = ()
-    """The slots in which a forced removal may have lost messages, the last time at ``lost_at_ns``."""
+    """The slots in which an operator has accepted a loss, the last time at ``lost_at_ns``."""
     lost_at_ns: int = 0
 
 
@@ -250,6 +251,8 @@ class Machine:
                 return self._force_remove(node_ids, at_ns)
             case OverrideLeaders(leaders):
                 return self._override_leaders(dict(leaders))
+            case RecordLoss(lost_slots, at_ns):
+                return self._record_loss(lost_slots, at_ns)
 
     def _bootstrap(self, command: CreateCluster) -> Outcome:
         state = self.state
@@ -462,11 +465,18 @@ class Machine:
         state.feature_level = max(state.feature_level, Feature.FORCED_REMOVAL)
         state.force_removed = (*state.force_removed, *sorted(lost))[-MEMBERS_COUNT_MAX:]
         self._drop_members(lost, slots)
-        if at_ns and all(one.supports(Feature.OFFSET_SKIPS) for one in state.members.values()):
-            unsafe = (slot for slot in changed if len(slots[slot][2]) <= 1)
-            state.lost_slots = tuple(sorted({*state.lost_slots, *unsafe}))
-            state.lost_at_ns = max(state.lost_at_ns, at_ns)
+        if at_ns:
+            self._record_loss([slot for slot in changed if len(slots[slot][2]) <= 1], at_ns)
         return Outcome("ok", count=len(changed))
+
+    def _record_loss(self, slots: Sequence[int], at_ns: int) -> Outcome:
+        state = self.state
+        for name, member in state.members.items():
+            if not member.supports(Feature.OFFSET_SKIPS):
+                return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
+        state.lost_slots = tuple(sorted({*state.lost_slots, *slots}))
+        state.lost_at_ns = max(state.lost_at_ns, at_ns)
+        return Outcome("ok", count=len(slots))
 
     def _drop_members(self, gone: Collection[str], slots: list[Entry]) -> None:
         """Forget members, and install a slot table that does not name them."""

@@ -6,7 +6,7 @@ operator accepts the loss. See docs/design/replication.md.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Final
 
 from msgspec import msgpack
@@ -42,6 +42,8 @@ class LogRepair:
         self.restart: Callable[[str], None] = lambda _: None
         """Restarts the node, for the given reason."""
         self.on_loss_accepted: Callable[[], None] = lambda: None
+        self.record_loss: Callable[[Collection[int]], Awaitable[None]] | None = None
+        """Makes the next leaders of the slots skip the lost offsets. Raises SprawlError."""
         self._accepts_loss = False
         self._has_warned = False
         self._retry_tick = 0
@@ -119,6 +121,9 @@ class LogRepair:
         if self._replicator.context.assignments.vacancies:
             self.on_loss_accepted()
         if slots := snapshots.leaderless_slots():
+            assert self.record_loss is not None, "the replication driver sets it"
+            # This must precede the elections, or a new leader could reuse the lost offsets.
+            await self.record_loss(slots)
             _log.warning("An operator accepted the loss of messages in %d slots", len(slots))
             if self._replicator.context.is_repairing:
                 # The rest of the log may still be usable, and then it takes part in the elections.

@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Final
 
 from sprawl import jobs
-from sprawl.clock import until_next_tick
+from sprawl.clock import SystemClock, until_next_tick
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.control.commands import Command, SetFeatureLevel
+from sprawl.cluster.control.commands import Command, RecordLoss, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.links.links import Spawn
@@ -100,6 +100,7 @@ class Replication:
         self._snapshots: Final = SnapshotDriver(self._replicator, log.snapshots, links)
         self.log_repair: Final = self._snapshots.log_repair
         self.log_repair.on_loss_accepted = self._expect_offset_reuse
+        self.log_repair.record_loss = self._record_loss
         self._inviting: asyncio.Task[None] | None = None
         self._invited_s = 0.0
         self._state = ClusterState(node_id)
@@ -227,6 +228,12 @@ class Replication:
 
     def _expect_offset_reuse(self) -> None:
         self._storage.replicas.expect_offset_reuse(self._now_ns())
+
+    async def _record_loss(self, slots: Collection[int]) -> None:
+        if all(one.supports(Feature.OFFSET_SKIPS) for one in self._state.members.values()):
+            # Node time can still be in the past on a node that has not recovered its log.
+            at_ns = max(self._now_ns(), SystemClock().now_ns())
+            await self._propose_command(RecordLoss(tuple(sorted(slots)), at_ns))
 
     def _suspend_retention(self) -> None:
         """Suspend retention, because subscriptions unknown to this node may need old messages."""
