@@ -1,5 +1,6 @@
 """Commands explain the input that a new user is likely to get wrong."""
 
+import os
 import subprocess
 import sys
 
@@ -21,7 +22,10 @@ def node(tmp_path_factory):
 
 def run(module, *arguments, **options):
     command = [sys.executable, "-m", module, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    # A node warns about the test suite's own variables, which it does not know.
+    env = {name: it for name, it in os.environ.items() if not name.startswith("SPRAWL_")}
+    env |= options.pop("env", {})
+    return subprocess.run(command, capture_output=True, text=True, check=False, env=env, **options)
 
 
 def pub(node, *arguments, **options):
@@ -57,6 +61,22 @@ def test_print_config_warns_of_doubtful_values():
     assert "give only its name, 'archive'" in result.stderr
     assert "-s3Bucket has no effect: the cloud tier is off" in result.stderr
     assert run("sprawl.cli.node", "-printConfig", "-diskMaxSize=50GB").stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "warns"),
+    [
+        ("store.invalid:9000", True),
+        ("http://store.invalid:9000", False),
+        ("store.invalid:443", False),
+        ("localhost:9000", False),
+    ],
+)
+def test_print_config_warns_if_an_endpoint_lacks_tls_by_default(endpoint, warns):
+    values = {"ENDPOINT": endpoint, "ACCESS_KEY": "key", "SECRET_KEY": "secret"}
+    env = {f"SPRAWL_S3_{name}": value for name, value in values.items()}
+    result = run("sprawl.cli.node", "-printConfig", "-cloudEnabled=true", env=env)
+    assert result.returncode == 0 and ("uploaded without TLS" in result.stderr) is warns
 
 
 def test_a_browser_is_directed_to_the_console_from_either_port(node):
