@@ -33,6 +33,7 @@ class Encryption:
         recipients: Public keys that can decrypt published messages. Required for publishing.
         private_keys: Current and previous private keys. Required for consuming.
         allow_plaintext: Also accept unencrypted messages when consuming.
+        allow_tombstones: Also accept tombstones, which have no payload to encrypt.
 
     Raises:
         ImportError: The ``encryption`` extra is not installed.
@@ -45,9 +46,11 @@ class Encryption:
         recipients: KeySource | Iterable[KeySource] = (),
         private_keys: KeySource | Iterable[KeySource] = (),
         allow_plaintext: bool = False,
+        allow_tombstones: bool = False,
     ) -> None:
-        if not isinstance(allow_plaintext, bool):  # The string "false" must not enable it.
-            raise TypeError(f"allow_plaintext must be bool, not {type(allow_plaintext).__name__}")
+        for name, value in (("plaintext", allow_plaintext), ("tombstones", allow_tombstones)):
+            if not isinstance(value, bool):  # The string "false" must not enable it.
+                raise TypeError(f"allow_{name} must be bool, not {type(value).__name__}")
         _require_cryptography()
         from sprawl.client.envelope import Decryptor, Encryptor
         from sprawl.client.keys import load_private_keys, load_public_keys
@@ -61,6 +64,7 @@ class Encryption:
         if not self._public_keys and not self._private_keys:
             raise _invalid("Encryption needs recipients, private_keys or both")
         self._allow_plaintext = allow_plaintext
+        self._allow_tombstones = allow_tombstones
         self._encryptor = Encryptor(self._public_keys)
         self._decryptor = Decryptor(self._private_keys)
 
@@ -73,6 +77,7 @@ class Encryption:
             recipients=[to_pem(key) for key in self._public_keys],
             private_keys=[to_pem(key) for key in self._private_keys],
             allow_plaintext=self._allow_plaintext,
+            allow_tombstones=self._allow_tombstones,
         )
         return create, ()
 
@@ -147,6 +152,10 @@ class Encryption:
                 cause = error.detail
         elif self._allow_plaintext:
             return data
+        elif message is not None and message.is_tombstone:
+            if self._allow_tombstones:
+                return b""
+            cause = "it is a tombstone; to accept it, set allow_tombstones (--allow-plaintext)"
         else:
             cause = "it is not encrypted; to accept it, set allow_plaintext (--allow-plaintext)"
         if message is None:

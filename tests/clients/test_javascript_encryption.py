@@ -153,6 +153,29 @@ def test_a_reader_reports_each_failure_in_position(javascript, python, plain, to
     assert lenient == ["00ff", b"plain".hex(), *strict[2:]]
 
 
+def test_allowing_tombstones_allows_no_other_plaintext(javascript, plain, topic):
+    plain.publish(topic, key="a", tombstone=True)
+    plain.publish(topic, "", key="b")
+    strict, lenient = javascript("""
+        async function readAll(client) {
+          const seen = [];
+          for (const offset of [0, 1]) {
+            try {
+              for await (const one of client.read(topic, { from: `offset:${offset}`, limit: 1 })) {
+                seen.push(one.isTombstone);
+              }
+            } catch (error) {
+              seen.push(/allow\\w+/.exec(error.message)[0]);
+            }
+          }
+          return seen;
+        }
+        return [await readAll(client), await readAll(open({ privateKeys, allowTombstones: true }))];
+    """)
+    assert strict == ["allowTombstones", "allowPlaintext"]
+    assert lenient == [True, "allowPlaintext"]
+
+
 def test_a_worker_nacks_failures_without_quoting_payloads(javascript, python, plain, topic):
     plain.publish(topic, "plain")
     python.publish_batch(topic, ["secret", "last"])

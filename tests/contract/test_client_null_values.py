@@ -10,6 +10,7 @@ from sprawl.client import Client, Outgoing, sync
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.client.pure import record_batch
+from sprawl.errors import DecryptionFailed
 from tests.support.api.compaction import send
 from tests.support.kafka.batches import encode_with_aiokafka
 
@@ -24,7 +25,7 @@ async def test_every_batching_interface_sends_tombstones(node, is_encrypted):
     key, encryption = X25519PrivateKey.generate(), None
     if is_encrypted:
         keys = {"recipients": to_pem(key.public_key()), "private_keys": to_pem(key)}
-        encryption = Encryption(**keys, allow_plaintext=True)
+        encryption = Encryption(**keys, allow_tombstones=True)
     with sync.Client(node.url, encryption=encryption) as client, client.producer() as producer:
         producer.publish(topic, key="a", tombstone=True)
     async with Client(node.url, encryption=encryption) as client:
@@ -54,3 +55,17 @@ def test_both_decoders_find_null_headers(codec):
     nulls = {}
     assert codec.decode_batches(BATCH, nulls) == codec.decode_batches(BATCH)
     assert nulls == {1: (0, 2)}
+
+
+def test_allowing_tombstones_allows_no_other_plaintext(node):
+    key = to_pem(X25519PrivateKey.generate())
+    with sync.Client(node.url) as client:
+        client.publish("allowed-tombstones", key="a", tombstone=True)
+        client.publish("allowed-tombstones", b"", key="b")
+        tombstone, empty = client.read("allowed-tombstones", limit=2)
+    with pytest.raises(DecryptionFailed, match="set allow_tombstones"):
+        Encryption(private_keys=key).decrypt_message(tombstone)
+    lenient = Encryption(private_keys=key, allow_tombstones=True)
+    assert lenient.decrypt_message(tombstone).is_tombstone
+    with pytest.raises(DecryptionFailed, match="set allow_plaintext"):
+        lenient.decrypt_message(empty)

@@ -40,7 +40,7 @@ export async function encryptSchedule(encryption: Encryption, body: unknown): Pr
 /** Returns a copy of a message with its original payload. */
 export async function decryptWire<T extends WireMessage>(encryption: Encryption, wire: T): Promise<T> {
   const key = wire.key ?? fromBase64(wire.key_base64 ?? "");
-  const data = await encryption.decryptMessage(new Message(wire, "").data, key, wire.id);
+  const data = await encryption.decryptMessage(new Message(wire, "").data, key, wire.id, wire.tombstone);
   return { ...wire, payload: undefined, base64: toBase64(data) };
 }
 

@@ -16,6 +16,8 @@ export interface EncryptionOptions {
   privateKeys?: KeySource | readonly KeySource[];
   /** Also accept unencrypted messages when consuming. */
   allowPlaintext?: boolean;
+  /** Also accept tombstones, which have no payload to encrypt. */
+  allowTombstones?: boolean;
 }
 
 const encoder = new TextEncoder();
@@ -28,12 +30,15 @@ export class Encryption {
   readonly #decryptor: Decryptor;
   readonly #hasPrivateKeys: boolean;
   readonly #allowPlaintext: boolean;
+  readonly #allowTombstones: boolean;
 
-  constructor({ recipients = [], privateKeys = [], allowPlaintext = false, ...others }: EncryptionOptions) {
+  constructor(options: EncryptionOptions) {
+    const { recipients = [], privateKeys = [], allowPlaintext = false, allowTombstones = false, ...others } = options;
     const [unknown] = Object.keys(others);
     if (unknown !== undefined) throw new TypeError(`unknown encryption option "${unknown}"`);
     // The string "false" must not enable it.
     if (typeof allowPlaintext !== "boolean") throw new TypeError("allowPlaintext must be a boolean");
+    if (typeof allowTombstones !== "boolean") throw new TypeError("allowTombstones must be a boolean");
     if (!globalThis.crypto?.subtle) {
       throw invalid("encryption needs Web Crypto, which browsers offer only on https:// pages and localhost");
     }
@@ -43,6 +48,7 @@ export class Encryption {
     this.#decryptor = new Decryptor(ownKeys);
     this.#hasPrivateKeys = ownKeys.length > 0;
     this.#allowPlaintext = allowPlaintext;
+    this.#allowTombstones = allowTombstones;
   }
 
   /** Encrypts the payload of a message with the partitioning key `key`. A client does this itself. */
@@ -61,7 +67,12 @@ export class Encryption {
   }
 
   /** @internal */
-  async decryptMessage(data: Uint8Array, key: string | Uint8Array | undefined, id?: string): Promise<Uint8Array> {
+  async decryptMessage(
+    data: Uint8Array,
+    key: string | Uint8Array | undefined,
+    id?: string,
+    isTombstone = false,
+  ): Promise<Uint8Array> {
     const [stored, messageKey] = [toBytes(data, "payload"), toBytes(key ?? "", "key")];
     const fail = (cause: string): never => {
       const detail = `cannot decrypt ${id ? `message ${id}` : "the message"}: ${cause}`;
@@ -70,7 +81,9 @@ export class Encryption {
     if (isEnvelope(stored)) {
       return this.#decryptor.decrypt(stored, messageKey).catch((error: Error) => fail(error.message));
     }
-    return this.#allowPlaintext ? stored : fail("it is not encrypted; to accept it, set allowPlaintext");
+    if (this.#allowPlaintext) return stored;
+    if (!isTombstone) return fail("it is not encrypted; to accept it, set allowPlaintext");
+    return this.#allowTombstones ? new Uint8Array() : fail("it is a tombstone; to accept it, set allowTombstones");
   }
 
   /** @internal */
