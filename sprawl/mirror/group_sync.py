@@ -36,6 +36,8 @@ class GroupSync:
     selection: Selection
     problems: Problems
     clamped: dict[Partition, int] = field(default_factory=dict)
+    # The topics in which a group's offset is beyond the source's last known end, and was lowered.
+    _outdated: set[str] = field(default_factory=set)
     _comparisons: dict[str, Comparison] = field(default_factory=dict)
     _names: set[str] = field(default_factory=set)
     # The topics for which each group was not copied, because it has members in the target.
@@ -102,7 +104,7 @@ class GroupSync:
                 self.problems.update(subject, None)
             else:
                 wanted.append((group.name, offsets))
-        clamped: dict[Partition, int] = {}
+        clamped, outdated = dict[Partition, int](), set[str]()
 
         async def send(item: tuple[str, dict[Partition, Commit]]) -> None:
             name, offsets = item
@@ -115,12 +117,13 @@ class GroupSync:
                 return
             self.problems.update(f"group {name}", None)
             for partition, offset in limits.items():
-                # An offset beyond the last known end is newer than the records' comparison too.
                 if offset < topics[partition.topic].source_ends.get(partition.number, 0):
                     clamped[partition] = min(offset, clamped.get(partition, offset))
+                else:
+                    outdated.add(partition.topic)
 
         await map_concurrently(send, wanted)
-        self.clamped = clamped
+        self.clamped, self._outdated = clamped, outdated
         return errors
 
     async def _put(self, name: str, offsets: dict[Partition, Commit]) -> dict[Partition, int]:
@@ -167,5 +170,7 @@ class GroupSync:
         for name, topic in topics.items():
             if name in errors:
                 self._comparisons[topic.target_id].fail(errors[name])
-            else:
-                self._comparisons[topic.target_id].succeed(started_s, notes.get(name))
+                continue
+            # A lowered offset is only as recent as the end offset that it was lowered to.
+            equal_s = min(started_s, topic.listed_s) if name in self._outdated else started_s
+            self._comparisons[topic.target_id].succeed(equal_s, notes.get(name))

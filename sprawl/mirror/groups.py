@@ -158,7 +158,7 @@ class GroupReader:
             results = {}
             try:
                 # Further requests to an unreachable broker would each wait for a timeout.
-                results = {} if failure else await self._request_offsets(part)
+                results = {} if failure else await self._read_latest_offsets(part)
             except SprawlError as error:
                 failure = error
             for group in part:
@@ -167,10 +167,19 @@ class GroupReader:
                 else:
                     group.error = failure or Unavailable("the response omits the group")
 
-    async def _request_offsets(self, groups: Sequence[Group]) -> dict[str, Any]:
+    async def _read_latest_offsets(self, groups: Sequence[Group]) -> dict[str, Any]:
+        # After a failover, Kafka returns earlier offsets until its high watermark has recovered.
+        # Only a request for stable offsets waits for that.
+        results = await self._request_offsets(groups, is_stable=True)
+        unstable = [one for one in groups if _is_unstable(results.get(one.name))]
+        if unstable and not self.is_stable:
+            results |= await self._request_offsets(unstable, is_stable=False)
+        return results
+
+    async def _request_offsets(self, groups: Sequence[Group], *, is_stable: bool) -> dict[str, Any]:
         client, address = self.cluster.client, groups[0].coordinator
         wanted = [{"group_id": one.name, "topics": None} for one in groups]
-        options = {"require_stable": self.is_stable}
+        options = {"require_stable": is_stable}
         if groups[0].kind == "share":
             response = await client.ask(
                 address, apis.DESCRIBE_SHARE_GROUP_OFFSETS, {"groups": wanted}
@@ -248,6 +257,14 @@ async def check_visibility(cluster: KafkaCluster) -> str | None:
     if response.cluster_authorized_operations & 1 << Operation.DESCRIBE:
         return None
     return "the source's user lacks Describe on the cluster, so it sees only the groups that it may describe"
+
+
+def _is_unstable(result: Any) -> bool:
+    return result is not None and any(
+        one.error_code == ErrorCode.unstable_offset_commit
+        for topic in result.topics
+        for one in topic.partitions
+    )
 
 
 def _to_group(listed: Any, coordinator: Address) -> Group:

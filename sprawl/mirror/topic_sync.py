@@ -22,11 +22,12 @@ _STARVATION_S: Final = 600
 
 
 class MirroredTopic(NamedTuple):
-    """A topic that is being copied, with the last known end offsets of the source."""
+    """A topic that is being copied, with the source's end offsets and the time of their listing."""
 
     target_id: str
     identity: Identity
     source_ends: dict[int, int]
+    listed_s: float
 
 
 @dataclass
@@ -105,6 +106,7 @@ class TopicSync:
                 one.target_id,
                 one.identity,
                 {at: it.source.end for at, it in one.partitions.items() if it.source},
+                min((it.contact_s or 0 for it in one.partitions.values()), default=0),
             )
             for name, one in self.topics.items()
             if one.target_id and one.identity

@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from uuid import UUID
 
 from sprawl.kafka.codec import Decoder, encode_response
+from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.acls import Acl
 from sprawl.mirror.admin_client import apis
 from sprawl.mirror.kafka_cluster import KafkaCluster
@@ -18,6 +19,7 @@ class FakeBroker:
     def __init__(self, cluster):
         self.cluster, self.port = cluster, 0
         self.groups, self.unlisted, self.overrides = {}, set(), {}
+        self.in_transaction = set()
         self.versions_max = {
             one.key: one.version_max for one in sorted(_APIS, key=lambda it: it.version_max)
         }
@@ -79,6 +81,8 @@ class FakeBroker:
         def describe(name):
             offset = self.groups.get(name, (None, -1))[1]
             partition = {"committed_offset": offset, "start_offset": offset, "metadata": "é"}
+            if name in self.in_transaction and getattr(request, "require_stable", False):
+                partition = {"committed_offset": -1, "error_code": ErrorCode.unstable_offset_commit}
             return {
                 "group_id": name,
                 "topics": [{"name": "t", "topic_name": "t", "partitions": [partition]}],

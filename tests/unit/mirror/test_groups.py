@@ -1,6 +1,7 @@
 """Groups of every type are found, and a failure is never taken for their absence."""
 
 import asyncio
+import time
 from unittest.mock import AsyncMock
 
 import pytest
@@ -46,7 +47,7 @@ async def start_sync(source):
     sync = GroupSync(
         source=source.client, target=target, selection=Selection(), problems=Problems(print)
     )
-    return sync, {"t": MirroredTopic("id", topic.identity, {0: 9})}, stored
+    return sync, {"t": MirroredTopic("id", topic.identity, {0: 9}, time.monotonic())}, stored
 
 
 @pytest.mark.parametrize("version", [2, 8])
@@ -175,3 +176,21 @@ async def test_every_pass_compares_every_group_with_the_target(source):
     stored.clear()
     await sync.sync(topics)
     assert len(expected) > 150 and stored == expected
+
+
+async def test_an_offset_in_a_transaction_fails_only_a_stable_read(source):
+    source.brokers[0].in_transaction.add("a")
+    assert (await read(source)).groups[0].offsets[PARTITION].offset == 1
+    stable = await GroupReader(source.client, Selection(), {"t"}, is_stable=True).read()
+    assert [one.name for one in stable.groups if one.error] == ["a"]
+
+
+async def test_an_offset_beyond_an_outdated_end_offset_is_not_current(source):
+    sync, topics, _ = await start_sync(source)
+    sync.target.put_group_offsets = AsyncMock(
+        return_value={PARTITION: {"result": "clamped", "offset": 9}}
+    )
+    await sync.sync(topics)
+    assert assess([sync.comparison_of("id")], 600).current_for_s > 0
+    await sync.sync({"t": topics["t"]._replace(listed_s=time.monotonic() - 601)})
+    assert assess([sync.comparison_of("id")], 600).current_for_s == 0
