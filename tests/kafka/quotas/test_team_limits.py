@@ -55,6 +55,14 @@ def test_a_read_over_the_quota_blocks_only_that_users_reads(sprawl, method, path
         assert other.status("GET", EARLIEST, node) == 200
 
 
+def test_an_earlier_users_read_on_a_shared_connection_is_not_charged(sprawl):
+    team, unlimited = Team(sprawl, read_bytes_per_s=1), Team(sprawl)
+    fill(unlimited, 1)
+    assert unlimited.status("GET", EARLIEST) == 200
+    fill(team, 1)
+    assert team.status("GET", EARLIEST) == 200
+
+
 def test_raising_the_read_quota_shortens_the_wait(sprawl):
     team = Team(sprawl, read_bytes_per_s=1)
     fill(team, 1)

@@ -70,7 +70,9 @@ pub(super) struct Session {
 impl Session {
     /// Records the credential that the driver is about to authenticate.
     pub(super) fn begin(&mut self, credential: Credential, number: u64) {
-        *self = Self { credential, presented: number, read_grant: self.read_grant.take(), ..Self::default() };
+        // The driver ends only a read that has a quota. Another would be charged to the next user.
+        let read_grant = self.read_grant.take().filter(|grant| grant.read_bytes_per_s > 0);
+        *self = Self { credential, presented: number, read_grant, ..Self::default() };
     }
 
     /// Returns true if the verdict applies to request `number` with this credential.
