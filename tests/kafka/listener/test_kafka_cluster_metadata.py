@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from sprawl.kafka.errors import ErrorCode
-from tests.support.kafka.nodes import KafkaNodes, connect, http, kafka_port
+from tests.support.kafka.nodes import KafkaNodes, connect, http, kafka_node, kafka_port
 from tests.support.kafka.transactions import Transactor
 from tests.support.kafka.wire import LIST_OFFSETS, METADATA, batch, values
 from tests.support.nodes.sharded import SETTLE_S, start_sharded, until_settled
@@ -22,9 +22,11 @@ UNKNOWN = ErrorCode.unknown_topic_or_partition
 
 
 @pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.long)])
-def cluster(request, tmp_path_factory, node):
+def cluster(request, tmp_path_factory):
     if request.param == 1:
-        yield [node]
+        # The package's node may have undeleted topics, whose epochs are omitted.
+        with kafka_node(tmp_path_factory.mktemp("kafka")) as node:
+            yield [node]
         return
     with closing(KafkaNodes(tmp_path_factory.mktemp("kafka"), no_failover=True)) as nodes:
         yield start_sharded(nodes, 4)

@@ -168,6 +168,7 @@ def test_a_mirror_expires_by_record_time_after_its_promotion(nodes):
         until_indexed(node)  # Retention runs as often as indexing.
         assert wire.offset(TOPIC, -2).offset == 100
         http(node, "POST", f"/v1/topics/{TOPIC}:promote")
+        put(node, TOPIC, promoted_at_s=0)  # This ends the grace period.
         until(lambda: wire.offset(TOPIC, -2).offset == 104, "retention applies")
 
 

@@ -44,6 +44,9 @@ def produce(node, topic, *batches):
             until(lambda one=one: not wire.produce(topic, one).error_code, "the batch is stored")
 
 
+_COMMIT_MARKER = (b"\0\0\0\1", bytes(6), [])
+
+
 def decode(data, decoder=decode_batches):
     """Return the key, value and headers of the records in some batches, by offset."""
     nulls = {}
@@ -64,7 +67,8 @@ def fetch_all(node, topic, offset=0):
             fetched = wire.fetch(topic, offset).records
             found |= decode(fetched)
             offset = max(found) + 1
-    return [record for at, record in found.items() if at >= start]
+    # A restore skips offsets, and a fetch ends such a range with a marker, which clients hide.
+    return [it for at, it in found.items() if at >= start and it != _COMMIT_MARKER]
 
 
 def assert_readable(leader, reader, topic):
