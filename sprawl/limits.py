@@ -743,8 +743,8 @@ PUSH_RESPONSE_BYTES_MAX: Final = 64 * KIB
 PUSH_FAILURES_MAX: Final = 5
 PUSH_PAUSE_S_MIN: Final = 1.0
 PUSH_PAUSE_S_MAX: Final = 60.0
-# Cap on a webhook's `Retry-After`.
-PUSH_RETRY_AFTER_S_MAX: Final = 3_600.0
+# Cap on a webhook's `Retry-After`. It covers daily quotas, and ends a wait that is set by mistake.
+PUSH_RETRY_AFTER_S_MAX: Final = 86_400.0
 # Characters of the URL of an endpoint, of the name of its secret, of one header; and how many headers.
 PUSH_URL_LENGTH_MAX: Final = 2_048
 PUSH_SECRET_REF_LENGTH_MAX: Final = 128

@@ -54,6 +54,11 @@ class Circuit:
             self._open_until_ns = 0
             self.cause = ""
 
+    def end_pause(self, now_ns: int) -> None:
+        """Allow a probe now, even during a ``Retry-After``."""
+        self._retry_after_until_ns = 0
+        self._open_until_ns = min(self._open_until_ns, now_ns)
+
     def fail(self, cause: str, now_ns: int, retry_after_s: float | None = None) -> None:
         """Record a failure. ``retry_after_s`` opens the circuit for at least that long."""
         self.cause = cause

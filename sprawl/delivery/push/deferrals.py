@@ -20,7 +20,7 @@ OUTAGE_S_MAX: Final = 24 * 3_600
 
 _TRACKED_MESSAGES_MAX: Final = 10_000
 _EVICTABLE_AFTER_S: Final = 24 * 3_600
-# Longer than any pause of the circuit breaker.
+# Longer than any pause of the circuit breaker that the endpoint has not requested.
 _IDLE_S: Final = 2 * 3_600
 
 
@@ -29,6 +29,7 @@ class _History:
     """The deferrals of one message."""
 
     last_ns: int
+    retry_after_ns: int = 0
     counted: int = 0
     first_counted_ns: int = 0
     last_counted_ns: int = 0
@@ -56,7 +57,7 @@ class Deferrals:
         """Stop tracking a message that will not be sent again."""
         self._messages.pop(message_id, None)
 
-    def record_deferral(self, message_id: str, now_ns: int) -> None:
+    def record_deferral(self, message_id: str, now_ns: int, retry_after_s: float = 0) -> None:
         """Record a 429 or 503. It is ignored for a new message while the table is full."""
         if message_id not in self._messages and self._is_idle(now_ns):
             self.since_ns = None
@@ -66,7 +67,7 @@ class Deferrals:
                 history.first_counted_ns = now_ns
             history.counted += 1
             history.last_counted_ns = now_ns
-        history.last_ns = now_ns
+        history.last_ns, history.retry_after_ns = now_ns, int(retry_after_s * SECOND_NS)
         if self.since_ns is None:
             self.since_ns = now_ns
         elif now_ns - self.since_ns >= OUTAGE_S_MAX * SECOND_NS and not history.is_overdue:
@@ -92,4 +93,6 @@ class Deferrals:
     def _is_idle(self, now_ns: int) -> bool:
         """Return whether the last deferral is so old that it belongs to an earlier outage."""
         newest = next(reversed(self._messages.values()), None)
-        return newest is not None and now_ns - newest.last_ns >= _IDLE_S * SECOND_NS
+        if newest is None:
+            return False
+        return now_ns - newest.last_ns - newest.retry_after_ns >= _IDLE_S * SECOND_NS

@@ -134,6 +134,13 @@ class Endpoint:
         """Make the endpoint recheck whether it may send or should stop."""
         self._wakeup.set()
 
+    def end_backoff(self) -> None:
+        """Send the next request at once, and forget the stored ``Retry-After``."""
+        self.circuit.end_pause(self._now_ns())
+        if self._has_stored_backoff:
+            self._store_backoff()
+        self.wake()
+
     @property
     def is_throttled(self) -> bool:
         """Whether a limit on connections or bytes keeps the endpoint below its concurrency."""
@@ -317,7 +324,7 @@ class Endpoint:
         if result.verb == "ack":
             self._deferrals.record_success(message_id, self._now_ns())
         elif result.is_retry_later:
-            self._deferrals.record_deferral(message_id, self._now_ns())
+            self._deferrals.record_deferral(message_id, self._now_ns(), result.retry_after_s or 0)
             if self._deferrals.is_over_limit(message_id):
                 cause = f"{result.cause} to this message for over an hour"
                 return PushResult("nack", cause, result.retry_after_s)

@@ -85,6 +85,11 @@ class PushManager:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
+    def end_backoff(self, name: str) -> None:
+        """End the wait of a subscription's circuit breaker, if it is pushed."""
+        if (endpoint := self._endpoints.get(name)) is not None:
+            endpoint.end_backoff()
+
     def consecutive_failures(self, name: str) -> int:
         """Return the failures of a subscription's webhook since its last success."""
         endpoint = self._endpoints.get(name)

@@ -61,3 +61,10 @@ def test_full_table_evicts_only_stale_messages(monkeypatch: pytest.MonkeyPatch) 
     deferrals.record_deferral("expired", 0)
     assert not _defer(deferrals, range(100), accepts_others=True)
     assert _defer(deferrals, range(DAY_MINUTES, DAY_MINUTES + 100), accepts_others=True)
+
+
+def test_outage_continues_across_a_long_retry_after() -> None:
+    deferrals, names = Deferrals(), "abcde"
+    for number, name in enumerate(names):
+        deferrals.record_deferral(name, number * 6 * 60 * MINUTE_NS, retry_after_s=6 * 3_600)
+    assert list(filter(deferrals.is_over_limit, names)) == ["e"]

@@ -248,6 +248,22 @@ async def test_retry_after_is_honoured() -> None:
             await harness.until(lambda: not harness.backlog)
 
 
+async def test_retry_after_of_a_daily_quota_lasts_until_an_operator_ends_it() -> None:
+    with Receiver(lambda _: answer(429, Retry_After="80000")) as receiver:
+        async with _harness() as harness:
+            await harness.push(receiver.url())
+            harness.publish("jobs", {"payload": "1"})
+            await harness.until(lambda: harness.circuit_status("circuit") == "open")
+            wait_s = harness.circuit_status("next_try_s")
+            assert isinstance(wait_s, float) and 79_000 < wait_s <= 80_000
+            assert harness.all.table.get("work").push_backoff.retry_at_s
+            receiver.respond = lambda _: OK
+            harness.pushing.end_backoff("work")
+            assert not harness.all.table.get("work").push_backoff.retry_at_s
+            await harness.until(lambda: not harness.backlog)
+            assert harness.circuit_status("circuit") == "closed"
+
+
 async def test_lone_message_that_is_always_deferred_becomes_a_dead_letter(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
