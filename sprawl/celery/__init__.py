@@ -4,7 +4,8 @@ Kombu calls ``_transport`` and ``_channel``. ``_topology`` maps queues and excha
 subscriptions, and ``_publisher`` stores messages there. ``_receiver`` pulls messages on the client's
 event loop, and passes them to the application's thread through ``_inbox``. Their leases belong to
 ``_subscriptions``, which outlives connections. ``_outage`` decides which failures Celery sees.
-``_starts`` reports when a task starts, and ``_revocations`` makes ``revoke`` durable.
+``_starts`` reports when a task starts, ``_revocations`` makes ``revoke`` durable, and ``_forwarding``
+moves tasks between priorities.
 
 Kombu imports this module at startup, whichever broker it uses, so it must stay cheap to import.
 """

@@ -12,7 +12,8 @@ from kombu.exceptions import ChannelError
 from kombu.exceptions import ConnectionError as KombuConnectionError
 from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
 
-from sprawl.celery import _envelope, _worker
+from sprawl.celery import _envelope, _revocations, _starts, _worker
+from sprawl.celery._forwarding import Forwarder, published_ms
 from sprawl.celery._inbox import Inbox
 from sprawl.celery._publisher import Publisher
 from sprawl.celery._receiver import Consumer, Delivery, Receiver
@@ -49,6 +50,7 @@ class Channel(StdChannel):
         self._topology = connection.topology
         self._publisher = connection.publisher
         self._loop = connection.session.loop
+        self._client = connection.session.async_client
         self._revocations = connection.session.revocations
         # By process id: a forked child must not settle or release its parent's messages.
         self._receivers: dict[int, Receiver] = {}
@@ -199,13 +201,17 @@ class Channel(StdChannel):
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
     ) -> str:
+        worker = None
+
         def deliver(delivery: Delivery) -> bool:
+            nonlocal worker
             if (message := self._decode(delivery, no_ack)) is None:
                 return False
-            is_deferred = _worker.reports_start(self, message.headers.get("task"))
+            worker = worker or _worker.worker_of(self)
+            is_deferred = worker and _starts.is_reported(worker.app, message.headers.get("task"))
             if not (is_deferred or self._receiver.start_attempt(delivery.tag, in_pool=False)):
                 return False
-            if task_id := self._revoked_task_id(delivery, message):
+            if worker and (task_id := self._revoked_task_id(delivery, message, worker.hostname)):
                 with _worker.revoking(task_id):
                     callback(message)
             else:
@@ -218,7 +224,9 @@ class Channel(StdChannel):
         discover = None
         if not self._topology.is_temporary(queue):
             discover = partial(self._topology.durable.sync_sources, queue)
-        self._receiver.consumers[consumer_tag] = Consumer(queue, no_ack, deliver, discover)
+        self._receiver.consumers[consumer_tag] = Consumer(
+            queue, no_ack, deliver, discover, self._forwarder(queue)
+        )
         self._update_consumers(queue)
         return consumer_tag
 
@@ -236,8 +244,8 @@ class Channel(StdChannel):
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         self._require_open()
-        sources = self._topology.sources(queue)
-        while delivery := self._loop.call(self._receiver.get(sources)):
+        sources, forwarder = self._topology.sources(queue), self._forwarder(queue)
+        while delivery := self._loop.call(self._receiver.get(sources, forwarder)):
             if (message := self._decode(delivery, no_ack)) is not None:
                 return message
         return None
@@ -268,10 +276,11 @@ class Channel(StdChannel):
                 if consumer.queue == queue:
                     self._loop.call(receiver.start(consumer, self._topology.sources(queue)))
 
-    def _revoked_task_id(self, delivery: Delivery, message: Any) -> str | None:
+    def _forwarder(self, queue: str) -> Forwarder:
+        return Forwarder(self._client, self._topology.durable, queue)
+
+    def _revoked_task_id(self, delivery: Delivery, message: Any, worker_name: str) -> str | None:
         """Return the id of a task that this worker must discard, or None."""
-        if not _worker.is_task_channel(self):
-            return None
         # With task protocol 1, only the correlation id is outside the body.
         task_id = message.headers.get("id") or message.properties.get("correlation_id")
         if not isinstance(task_id, str):
@@ -279,8 +288,12 @@ class Channel(StdChannel):
         # A task that arrives early may have been promoted by a revocation just now.
         if not self._revocations.is_current or _envelope.due_time({"headers": message.headers}):
             self._loop.call(self._revocations.refresh())
-        published_ms, expiry_s = delivery.message.timestamp_ms, _worker.revocation_expiry_s()
-        return task_id if self._revocations.applies_to(task_id, published_ms, expiry_s) else None
+        if self._revocations.is_empty:
+            return None
+        first_ms, expiry_s = published_ms(delivery.message), _worker.revocation_expiry_s()
+        entries = _revocations.entries_of(task_id, message.headers, worker_name)
+        is_revoked = any(self._revocations.applies_to(one, first_ms, expiry_s) for one in entries)
+        return task_id if is_revoked else None
 
     def _decode(self, delivery: Delivery, no_ack: bool) -> Any:
         """Return the Kombu message, or settle the delivery and return None if there is none."""

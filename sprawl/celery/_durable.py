@@ -6,15 +6,17 @@ application can write tombstones to the list, so consumers ignore those, and als
 of existing steps when they connect.
 
 Operators manage a queue through step 0. Consumers apply its pause and settings to the other steps.
-Subscriptions cannot share a rate limit, so publishers use only step 0 of a rate-limited queue.
+Subscriptions cannot share a limit, so consumers move the messages of a limited queue through step 0
+(``_forwarding``). A limit per key needs each key's whole backlog there, so publishers then use only it.
 
 Workers of version 0.4.0 consume only step 0. Publishers therefore use other steps only if the queue
-has a marker among its bindings, which a later consumer adds.
+has a marker among its bindings, which a later consumer adds. Workers of version 0.5.0 do not move
+messages, so a second marker allows other steps under ``max_rate``.
 """
 
 import time
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl.celery._bindings import Binding, BindingTable, default_binding
 from sprawl.celery._names import qualify
@@ -29,9 +31,22 @@ OPTIONS: Final[SubscriptionOptions] = {"order": "none", "max_attempts": 0}
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}
 _DEAD_LETTER_RETENTION: Final = {"age_s": 14 * 86_400}
 _STEP_CACHE_S: Final = 2.0
-_RATE_MIN: Final = 0.00001  # The lowest max_rate that a node accepts.
 
 _log: Final = get_logger("sprawl.celery")
+
+
+class QueueLimits(NamedTuple):
+    """A queue's ``max_rate``, and whether it has a limit per key."""
+
+    rate: float = 0
+    is_per_key: bool = False
+
+    @property
+    def is_any(self) -> bool:
+        return bool(self.rate or self.is_per_key)
+
+
+_UNLIMITED: Final = QueueLimits()
 
 
 class DurableQueues:
@@ -46,6 +61,7 @@ class DurableQueues:
         self._sources: dict[tuple[str, int], Source] = {}
         self._step_topics: set[str] | None = None
         self._applied_options: dict[str, SubscriptionOptions] = {}
+        self._limits: dict[str, QueueLimits] = {}
         # By queue and step: whether listing it was allowed; the step to use, and until when.
         self._is_listed: dict[tuple[str, int], bool] = {}
         self._resolved_steps: dict[tuple[str, int], tuple[int, float]] = {}
@@ -55,9 +71,13 @@ class DurableQueues:
         kind = "delayed" if is_delayed else "queue"
         return qualify(self._namespace, f"priority.{step}.{kind}" if step else kind, queue)
 
+    def limits(self, queue: str) -> QueueLimits:
+        """Return a queue's limits as of the last ``sync_sources`` or ``resolve_step``."""
+        return self._limits.get(queue, _UNLIMITED)
+
     async def declare(self, queue: str) -> list[SubscriptionDetails]:
         """Create a queue unless it exists, and describe its subscriptions."""
-        first, *others = await self._find_sources(queue)
+        first, *others = await self.find_sources(queue)
         details = [await first.ensure(self._client)]
         for source in others:
             with suppress(NotAllowed):  # A consumer has yet to create it.
@@ -67,11 +87,12 @@ class DurableQueues:
 
     async def enable_priorities(self, queue: str) -> None:
         """Let publishers use all priority steps of a queue. Only a consumer may call this."""
-        if _marker(queue) not in await self._bindings.get():
+        if _forwarding_marker(queue) not in await self._bindings.get():
             with suppress(NotAllowed, StorageFull):
                 await self._steps.refresh()  # Checks the right to read it.
                 await self._steps.create_topic()
                 await self._bindings.add(_marker(queue))
+                await self._bindings.add(_forwarding_marker(queue))
 
     async def sync_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
         """Apply the state of step 0 to the other steps, and return all, highest priority first."""
@@ -83,13 +104,13 @@ class DurableQueues:
                 if error.code != "forbidden":
                     raise
                 self._step_topics = set()
-        first, *others = await self._find_sources(queue, refresh=refresh)
+        first, *others = await self.find_sources(queue, refresh=refresh)
         if others:
-            details = await first.ensure(self._client)
+            details = await self._describe(queue)
             for source in others:
                 source.is_paused = details.paused
             for source in others:
-                await self._apply_options(source, _step_options(details.config, len(others)))
+                await self._apply_options(source, _step_options(details.config))
         return [first, *others]
 
     def cached_step(self, queue: str, step: int) -> int | None:
@@ -99,14 +120,23 @@ class DurableQueues:
 
     async def resolve_step(self, queue: str, step: int) -> int:
         """Prepare a step for publishing and return it, or 0 if it cannot be used now."""
-        if _marker(queue) not in await self._bindings.get():
+        if _marker(queue) not in (bindings := await self._bindings.get()):
             return 0
         previous, _ = self._resolved_steps.get((queue, step), (0, 0.0))
-        config = (await self._source(queue, 0).ensure(self._client)).config
-        is_usable = not config.max_rate and (previous or await self._create_step(queue, step))
+        await self._describe(queue)
+        rate, is_per_key = self.limits(queue)
+        is_allowed = not is_per_key and (not rate or _forwarding_marker(queue) in bindings)
+        is_usable = is_allowed and (previous or await self._create_step(queue, step))
         resolved = step if is_usable else 0
         self._resolved_steps[queue, step] = resolved, time.monotonic() + _STEP_CACHE_S
         return resolved
+
+    async def _describe(self, queue: str) -> SubscriptionDetails:
+        details = await self._source(queue, 0).ensure(self._client)
+        config = details.config
+        is_per_key = bool(config.max_rate_per_key or config.max_in_flight_per_key)
+        self._limits[queue] = QueueLimits(config.max_rate, is_per_key)
+        return details
 
     async def _create_step(self, queue: str, step: int) -> bool:
         """Create a step, or ask consumers to. Return whether it exists and they will find it."""
@@ -138,7 +168,8 @@ class DurableQueues:
             _log.warning("Cannot apply the queue's settings to %s: %s", source.name, error)
         self._applied_options[source.name] = options
 
-    async def _find_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
+    async def find_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
+        """Return the known steps of a queue, highest priority first."""
         used: frozenset[Binding] = frozenset()
         if self._may_read_steps:
             try:
@@ -174,13 +205,18 @@ class DurableQueues:
         return self._sources.setdefault((queue, step), source)
 
 
-def _step_options(config: SubscriptionConfig, steps_count: int) -> SubscriptionOptions:
-    """Derive a step's settings. The rate applies to tasks that were queued before it was set."""
+def _step_options(config: SubscriptionConfig) -> SubscriptionOptions:
+    """Derive a step's settings. A worker of version 0.5.0 may have given it a rate."""
     return {
         "max_attempts": config.max_attempts,
         "lease_s": config.lease_s,
-        "max_rate": config.max_rate and max(config.max_rate / steps_count, _RATE_MIN),
+        "max_rate": 0,
+        "fair": config.fair,
     }
+
+
+def _forwarding_marker(queue: str) -> Binding:
+    return Binding("sprawl.priority", "direct", "forwarding", queue)
 
 
 def _marker(queue: str, step: int = 0) -> Binding:

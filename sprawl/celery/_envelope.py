@@ -1,19 +1,24 @@
 """Encode Kombu messages as JSON, in the layout of Kombu's Redis transport."""
 
 import base64
+import json
 import math
 import time
 from datetime import UTC, datetime
 from typing import Any, Final, Literal
+from uuid import UUID
 
 from kombu import Message
 from kombu.utils.json import dumps, loads
 
-from sprawl.limits import DELAY_S_MAX, TTL_S_MAX
+from sprawl.errors import InvalidRequest
+from sprawl.limits import DELAY_S_MAX, KEY_BYTES_MAX, TTL_S_MAX
 
 Envelope = dict[str, Any]
 """A message's ``body``, ``content-type``, ``content-encoding``, ``headers`` and ``properties``."""
 Kind = Literal["task", "event", "control", "other"]
+KEY_PROPERTY: Final = "MessageGroupId"
+"""The property that has a message's key, as in Kombu's SQS transport."""
 
 # The margin allows for clock skew. The worker waits for the rest of a longer delay.
 _DELAY_S_MAX: Final = DELAY_S_MAX - 86_400
@@ -76,6 +81,36 @@ def due_time(envelope: Envelope) -> datetime | None:
     if eta.tzinfo is None or eta.timestamp() <= now_s:
         return None
     return datetime.fromtimestamp(min(eta.timestamp(), now_s + _DELAY_S_MAX), UTC)
+
+
+def key_of(envelope: Envelope) -> bytes | None:
+    """Return a message's key. Raise ``InvalidRequest`` if its property cannot be one."""
+    value = envelope["properties"].get(KEY_PROPERTY)
+    if value is None:
+        return None
+    if isinstance(value, bool) or not isinstance(value, str | int | UUID):
+        raise InvalidRequest(
+            f"{KEY_PROPERTY} must be a string, an integer or a UUID, not {type(value).__name__}",
+            code="invalid_parameter",
+        )
+    # A member of a string enum has the key of its value, which is what a retry sees.
+    key = (value if isinstance(value, str) else format(value)).encode(errors="surrogatepass")
+    if len(key) > KEY_BYTES_MAX:
+        raise InvalidRequest(
+            f"{KEY_PROPERTY} has {len(key)} bytes; shorten it to {KEY_BYTES_MAX} or less",
+            code="invalid_parameter",
+        )
+    return key or None
+
+
+def stored_ttl_s(data: bytes) -> int | None:
+    """Return the TTL of a serialized message, or None if it has none or is malformed."""
+    if b'"expiration"' not in data:
+        return None
+    try:
+        return ttl_s(json.loads(data))
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        return None
 
 
 def ttl_s(envelope: Envelope) -> int | None:

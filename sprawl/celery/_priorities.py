@@ -5,7 +5,10 @@ from typing import Any, Final
 from sprawl.errors import InvalidRequest
 
 PRIORITIES: Final = range(10)
+STEP_HEADER: Final = "priority-step"
+"""Names the step of a message that had to be published to step 0."""
 _DEFAULT_STEPS: Final = (0, 3, 6, 9)
+_STEPS_BY_TEXT: Final[dict[str | None, int]] = {str(step): step for step in PRIORITIES}
 
 
 def parse_steps(value: object) -> tuple[int, ...]:
@@ -18,6 +21,11 @@ def parse_steps(value: object) -> tuple[int, ...]:
             code="invalid_parameter",
         )
     return tuple(step for step in value if step in PRIORITIES)
+
+
+def parse_step(header: str | None) -> int:
+    """Return the step that a ``STEP_HEADER`` names. A missing or invalid one counts as 0."""
+    return _STEPS_BY_TEXT.get(header, 0)
 
 
 def step_of(priority: Any, steps: tuple[int, ...]) -> int:

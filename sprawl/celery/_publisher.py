@@ -19,7 +19,7 @@ from kombu.exceptions import OperationalError
 
 from sprawl.celery import _envelope, _retries, _revocations, _worker
 from sprawl.celery._outbox import Outbox
-from sprawl.celery._priorities import step_of
+from sprawl.celery._priorities import STEP_HEADER, step_of
 from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
 from sprawl.client._logging import get_logger
@@ -43,12 +43,13 @@ class _Message:
     Attributes:
         task_key: For a task with a long delay, an idempotency key that derives from its id.
         conflicting_queues: The queues in which another message has ``task_key``.
-        revoked_ids: For a ``revoke`` command, its tasks.
+        revocation: For a ``revoke`` command, what to store.
     """
 
     exchange: str
     routing_key: str
     data: bytes
+    key: bytes | None
     idempotency_key: str
     due: datetime | None
     ttl_s: int | None
@@ -57,7 +58,7 @@ class _Message:
     uses_reserve: bool
     created_s: float
     task_key: str | None
-    revoked_ids: list[str]
+    revocation: _revocations.Revocation | None
     conflicting_queues: set[str] = field(default_factory=set)
 
 
@@ -78,6 +79,8 @@ class Publisher:
         if message := properties.pop(_RETRY_PROPERTY, None):
             time.sleep(_RETRY_PAUSE_S)  # Kombu pauses only if it cannot reconnect.
         else:
+            if task_id and task_id == properties.get("correlation_id"):
+                _keep_key(properties)
             message = self._prepare(envelope, exchange, routing_key, _uses_reserve(kind, task_id))
         if kind == "task":  # No other process can read the results of the rpc backend.
             self._topology.delete_at_exit(properties.get("reply_to"))
@@ -96,7 +99,7 @@ class Publisher:
             else:
                 self._send_until(message, time.monotonic() + self._session.outage_wait_s)
         except SprawlError as error:
-            if message.revoked_ids and isinstance(error, RateLimited):
+            if message.revocation and isinstance(error, RateLimited):
                 # Kombu would retry a control command without end, even at a partition quota.
                 raise OperationalError(f"cannot store the revocation: {error}") from error
             properties[_RETRY_PROPERTY] = message
@@ -119,6 +122,7 @@ class Publisher:
         return _Message(
             exchange=exchange,
             routing_key=routing_key,
+            key=_envelope.key_of(envelope),
             data=_envelope.encode(envelope, exchange, routing_key),
             # Nodes recognize this length as a generated key, and do not keep it as a job id.
             idempotency_key=secrets.token_hex(14),
@@ -129,7 +133,7 @@ class Publisher:
             uses_reserve=uses_reserve,
             created_s=time.monotonic(),
             task_key=task_key,
-            revoked_ids=_revocations.revoked_ids(envelope) if is_control else [],
+            revocation=_revocations.parse_command(envelope) if is_control else None,
         )
 
     def _send_from_task(self, message: _Message, *, is_retry: bool) -> None:
@@ -177,25 +181,25 @@ class Publisher:
         """Publish from the calling thread, which is faster, if routing needs no request."""
         queues = self._topology.cached_route(message.exchange, message.routing_key)
         steps = {queue: self._cached_step(queue, message) for queue in queues or ()}
-        if not steps or None in steps.values() or message.task_key or message.revoked_ids:
+        if not steps or None in steps.values() or message.task_key or message.revocation:
             self._session.loop.call(self._send_async(message))
             return
         for queue, step in steps.items():
             self._session.client.publish(**self._arguments(message, queue, step or 0))
 
     async def _send_async(self, message: _Message) -> None:
-        if not message.revoked_ids:
+        if message.revocation is None:
             await self._send_to_queues(message)
             return
         revocations = self._session.revocations
         try:
-            is_stored = await revocations.store(message.revoked_ids)
+            is_stored = await revocations.store(message.revocation.entries)
         except SprawlError:
             await self._send_to_queues(message)  # The running workers must still hear of it.
             raise
         await self._send_to_queues(message)
         if is_stored:
-            await revocations.promote(message.revoked_ids)
+            await revocations.promote(message.revocation.promoted_ids)
 
     async def _send_to_queues(self, message: _Message) -> None:
         topology, route = self._topology, (message.exchange, message.routing_key)
@@ -210,7 +214,7 @@ class Publisher:
         client, arguments = self._session.async_client, self._arguments(message, queue, step)
         if queue and message.task_key and queue not in message.conflicting_queues:
             # The header makes an identical task a conflict rather than a duplicate.
-            headers = {"publish-id": message.idempotency_key}
+            headers = arguments.get("headers", {}) | {"publish-id": message.idempotency_key}
             try:
                 await client.publish(
                     **(arguments | {"idempotency_key": message.task_key, "headers": headers})
@@ -230,7 +234,7 @@ class Publisher:
 
     def _arguments(self, message: _Message, queue: str, step: int) -> dict[str, Any]:
         """Return the arguments of ``Client.publish``. An empty ``queue`` is all temporary ones."""
-        arguments = {
+        arguments: dict[str, Any] = {
             "data": message.data,
             "content_type": "application/json",
             "ttl_s": message.ttl_s,
@@ -238,10 +242,20 @@ class Publisher:
             "use_reserve": message.uses_reserve,
         }
         if queue:
-            topic = self._topology.durable.topic(queue, step, is_delayed=message.due is not None)
-            return arguments | {"topic": topic, "at": message.due}
+            # All messages of a key share a partition, because its turns and leases are counted there.
+            is_delayed = message.due is not None and message.key is None
+            topic = self._topology.durable.topic(queue, step, is_delayed=is_delayed)
+            if step != message.priority_step:
+                arguments["headers"] = {STEP_HEADER: str(message.priority_step)}
+            return arguments | {"topic": topic, "key": message.key, "at": message.due}
         topic = self._topology.exchange_topic(message.exchange)
         return arguments | {"topic": topic, "headers": routing_headers(message.routing_key)}
+
+
+def _keep_key(properties: dict[str, Any]) -> None:
+    """Give a retry the key of the running task. Celery does not copy custom properties."""
+    if (key := _worker.current_task_property(_envelope.KEY_PROPERTY)) is not None:
+        properties.setdefault(_envelope.KEY_PROPERTY, key)
 
 
 def _is_retry_state(kind: _envelope.Kind, properties: dict[str, Any], task_id: str) -> bool:

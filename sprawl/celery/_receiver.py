@@ -11,7 +11,7 @@ after the thread id and abandons its consumer, which would take the results of a
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -19,6 +19,7 @@ from weakref import WeakSet
 
 from kombu.exceptions import ConnectionError as KombuConnectionError
 
+from sprawl.celery._forwarding import Forwarder
 from sprawl.celery._inbox import Inbox
 from sprawl.celery._session import Session
 from sprawl.celery._source import Source
@@ -59,6 +60,7 @@ class Consumer:
     no_ack: bool
     deliver: Callable[[Delivery], bool]
     discover: Callable[[], Awaitable[list[Source]]] | None
+    forwarder: Forwarder
     is_cancelled: bool = False
     number: int = field(default_factory=itertools.count().__next__)
 
@@ -207,7 +209,7 @@ class Receiver:
             self._session.outages.listeners.add(self)
             self._discovery_task = asyncio.create_task(self._discover_sources())
 
-    async def get(self, sources: list[Source]) -> Delivery | None:
+    async def get(self, sources: list[Source], forwarder: Forwarder) -> Delivery | None:
         """Lease one message without waiting for one to arrive."""
         outages = self._session.outages
         for source in sources:
@@ -226,7 +228,11 @@ class Receiver:
                     raise KombuConnectionError(f"cannot pull from {source.name}: no node serves it")
             finally:
                 pull.cancel()
-            if messages := pull.result():
+            if (messages := pull.result()) and forwarder.is_diverted(source):
+                messages = await forwarder.forward(source, subscription, messages)
+                if not messages:
+                    return await self.get(sources[:1], forwarder)
+            if messages:
                 delivery = Delivery(next(self._tags), messages[0], source, subscription)
                 return self._unacked.setdefault(delivery.tag, delivery)
         return None
@@ -352,12 +358,20 @@ class Receiver:
         reserves nothing, or an empty queue would starve the others. It releases any excess instead.
         """
         source, inbox, has_backlog = puller.source, self._inbox, puller.has_backlog
+        if puller.consumer.forwarder.is_diverted(source):
+            await self._divert(puller, count)
+            return False
         with self._reserve(puller, count if has_backlog else 0):
             subscription = await self._open(source)
             if source.is_reply_queue:
                 subscription.set_reader(self._release_buffered)
             wait_s = 0 if has_backlog else _PULL_WAIT_S
             messages = await subscription.fetch(count, wait_s, prefetch=not source.is_temporary)
+            pulled_count = len(messages)
+            if puller.consumer.discover and (
+                source.priority or any(one.raw_headers for one in messages)
+            ):
+                messages = await self._forward(puller, subscription, messages)
         is_superseded = (
             source.is_reply_queue
             and subscription.reader != self._release_buffered
@@ -366,7 +380,7 @@ class Receiver:
         capacity = 0 if puller.consumer.is_cancelled or is_superseded else self._capacity(puller)
         # A short response does not prove that a source is empty, which lower priorities wait for.
         backlog_count = 1 if puller.rank < self._last_rank else min(count, capacity + 1)
-        puller.has_backlog = len(messages) >= backlog_count
+        puller.has_backlog = pulled_count >= backlog_count
         deliveries = [Delivery(next(self._tags), one, source, subscription) for one in messages]
         for delivery in deliveries[capacity:]:
             self._send(delivery, RELEASE)
@@ -375,6 +389,35 @@ class Receiver:
             self._unacked[delivery.tag] = delivery
         inbox.put([partial(self.dispatch, delivery) for delivery in accepted])
         return bool(accepted)
+
+    async def _divert(self, puller: _Puller, count: int) -> None:
+        """Move messages of a limited queue to its step 0. This holds up no other source."""
+        source, forwarder = puller.source, puller.consumer.forwarder
+        puller.has_backlog = False
+        self._capacity_changed.set()
+        count, pause_s = await forwarder.allowance(source, count)
+        if not count:
+            await asyncio.sleep(pause_s)
+            return
+        subscription = await self._open(source)
+        messages = await subscription.fetch(count, _PULL_WAIT_S, prefetch=True)
+        # Messages are left only if the limit has just been removed.
+        for message in await forwarder.forward(source, subscription, messages):
+            subscription.settle(message, RELEASE)
+
+    async def _forward(
+        self, puller: _Puller, subscription: SharedSubscription, messages: list[LeasedMessage]
+    ) -> list[LeasedMessage]:
+        """Move the messages that belong in other steps, start pulling those, and return the rest."""
+        consumer = puller.consumer
+        puller.has_backlog = bool(messages)
+        remaining = await consumer.forwarder.forward(puller.source, subscription, messages)
+        if len(remaining) < len(messages):
+            with suppress(SprawlError):  # The periodic discovery reports it.
+                sources = await consumer.forwarder.sources()
+                if self._new_sources(consumer, sources):
+                    await self.start(consumer, sources)
+        return remaining
 
     @contextmanager
     def _reserve(self, puller: _Puller, count: int) -> Iterator[None]:

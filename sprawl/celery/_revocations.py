@@ -5,14 +5,19 @@ in the broker would not be enough: only a worker can record the ``REVOKED`` resu
 and a retry or the next task of a chain may not have been published yet.
 
 A task with a long delay is also promoted, so that a worker discards it now instead of when it is due.
+
+A revocation is stored as *entries*: task ids, or JSON arrays of a worker's name, a stamped header and
+its value. The name is null for all workers, and the header is null if the value is a task id.
 """
 
 import asyncio
+import json
 import math
 import time
 from collections import OrderedDict
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from kombu.exceptions import ContentDisallowed, DecodeError
@@ -39,21 +44,59 @@ _PROMOTION_CONCURRENCY: Final = 8
 _log: Final = get_logger("sprawl.celery")
 
 
-def revoked_ids(envelope: Envelope) -> list[str]:
-    """Return the ids of the tasks that a control message revokes on all workers."""
+class Revocation(NamedTuple):
+    """The entries of a command, and the ids of the tasks that it revokes on all workers."""
+
+    entries: list[str]
+    promoted_ids: list[str]
+
+
+def parse_command(envelope: Envelope) -> Revocation | None:
+    """Return what a control message revokes, or None if there is nothing to store."""
     if "ticket" in envelope["headers"]:  # A reply.
-        return []
+        return None
     try:
         command = loads(
             envelope["body"], envelope["content-type"], envelope["content-encoding"], force=True
         )
     except (ContentDisallowed, DecodeError):
-        return []
+        return None
+    targets: list[tuple[str | None, object]]
     match command:
         case {"method": "revoke" | "terminate", "arguments": {"task_id": ids}} if ids:
-            if not (command.get("destination") or command.get("pattern")):
-                return [str(one) for one in (ids if isinstance(ids, list | tuple | set) else [ids])]
-    return []
+            targets = [(None, str(one)) for one in _as_list(ids)]
+        case {"method": "revoke_by_stamped_headers", "arguments": {"headers": stamps}} if stamps:
+            if not isinstance(stamps, Mapping):  # The command line sends `NAME=VALUE` strings.
+                stamps = dict(
+                    str(one).split("=")[:2] for one in _as_list(stamps) if "=" in str(one)
+                )
+            targets = [(name, one) for name, values in stamps.items() for one in _as_list(values)]
+        case _:
+            return None
+    if not targets or (command.get("pattern") and not command.get("destination")):
+        return None
+    workers = _as_list(command.get("destination") or None)
+    entries = [_entry(worker, *target) for worker in workers for target in targets]
+    ids = [str(value) for header, value in targets if header is None and workers == [None]]
+    return Revocation(entries, ids)
+
+
+def _as_list(value: Any) -> list[Any]:
+    return list(value) if isinstance(value, list | tuple | set) else [value]
+
+
+def _entry(worker: str | None, header: str | None, value: object) -> str:
+    if worker is None and header is None:
+        return str(value)
+    return json.dumps([worker, header, value], default=str, sort_keys=True)
+
+
+def entries_of(task_id: str, headers: Mapping[str, Any], worker: str) -> list[str]:
+    """Return the entries that would revoke a task on a worker."""
+    targets: list[tuple[str | None, object]] = [(None, task_id)]
+    if isinstance(stamps := headers.get("stamps"), Mapping):
+        targets += [(name, one) for name, values in stamps.items() for one in _as_list(values)]
+    return [_entry(name, *target) for name in (None, worker) for target in targets]
 
 
 def task_key(namespace: str, task_id: str) -> str:
@@ -62,7 +105,7 @@ def task_key(namespace: str, task_id: str) -> str:
 
 
 class Revocations:
-    """The topic of a namespace's revocations. Each record is a JSON array of task ids."""
+    """The topic of a namespace's revocations. Each record is a JSON array of entries."""
 
     def __init__(self, client: Client, namespace: str) -> None:
         self._client = client
@@ -78,20 +121,25 @@ class Revocations:
         """Whether the cache is at most a second old. Any thread may read this."""
         return time.monotonic() - self._refreshed_s < _CACHE_S
 
-    def applies_to(self, task_id: str, published_ms: int, expiry_s: float) -> bool:
+    @property
+    def is_empty(self) -> bool:
+        """Whether no revocation is cached. Any thread may read this."""
+        return not self._revoked_at_ms
+
+    def applies_to(self, entry: str, published_ms: int, expiry_s: float) -> bool:
         """Return whether a task was published before its revocation, or within ``expiry_s`` of it.
 
         As on other brokers, an application can reuse the id after that. Any thread may call this.
         """
-        return published_ms <= self._revoked_at_ms.get(task_id, -math.inf) + expiry_s * 1000
+        return published_ms <= self._revoked_at_ms.get(entry, -math.inf) + expiry_s * 1000
 
-    async def store(self, task_ids: list[str]) -> bool:
+    async def store(self, entries: list[str]) -> bool:
         """Store revocations durably. Return False if the credentials do not allow it."""
         try:
             with suppress(NotAllowed):  # Publishing may still be allowed.
                 await ensure_topic(self._client, self._topic, _RETENTION)
-            for start in range(0, len(task_ids), _RECORD_IDS_MAX):
-                record = task_ids[start : start + _RECORD_IDS_MAX]
+            for start in range(0, len(entries), _RECORD_IDS_MAX):
+                record = entries[start : start + _RECORD_IDS_MAX]
                 await self._client.publish(self._topic, json=record, use_reserve=True)
         except NotAllowed as error:
             if error.code != "forbidden":
@@ -141,13 +189,13 @@ class Revocations:
         reader = self._client.read(self._topic, from_=self._position, follow=False, on_gap="skip")
         async for record in reader:
             try:
-                task_ids = msgspec.json.decode(record.data, type=prepared(list[str]))
+                entries = msgspec.json.decode(record.data, type=prepared(list[str]))
             except msgspec.DecodeError:
                 _log.warning("Ignoring message %s of %s: not task ids", record.id, self._topic)
                 continue
-            for task_id in task_ids:
-                self._revoked_at_ms[task_id] = record.timestamp_ms
-                self._revoked_at_ms.move_to_end(task_id)
+            for entry in entries:
+                self._revoked_at_ms[entry] = record.timestamp_ms
+                self._revoked_at_ms.move_to_end(entry)
             while len(self._revoked_at_ms) > _IDS_MAX:
                 self._revoked_at_ms.popitem(last=False)
         self._position = f"cursor:{reader.cursor}"

@@ -91,21 +91,21 @@ def current_task_id() -> str | None:
     return None if task is None or task.request.is_eager else str(task.request.id)
 
 
+def current_task_property(name: str) -> object:
+    """Return a message property of the task that ``current_task_id`` names, or None."""
+    request = sys.modules["celery._state"].get_current_worker_task().request
+    return (getattr(request, "properties", None) or {}).get(name)
+
+
 def is_handling_retry() -> bool:
     """Return True while the calling thread handles the exception that ``Task.retry`` raises."""
     exceptions = sys.modules.get("celery.exceptions")
     return exceptions is not None and isinstance(sys.exc_info()[1], exceptions.Retry)
 
 
-def is_task_channel(channel: object) -> bool:
-    """Return whether a channel delivers the tasks of a worker."""
-    return any(_task_channel(worker) is channel for worker in tuple(_workers))
-
-
-def reports_start(channel: object, task_name: object) -> bool:
-    """Return whether a worker will call ``start_task`` for a message that a channel delivers."""
-    workers = (worker for worker in tuple(_workers) if _task_channel(worker) is channel)
-    return any(_starts.is_reported(worker.app, task_name) for worker in workers)
+def worker_of(channel: object) -> Any:
+    """Return the worker whose tasks a channel delivers, or None."""
+    return next((one for one in tuple(_workers) if _task_channel(one) is channel), None)
 
 
 def revocation_expiry_s() -> float:
@@ -134,7 +134,7 @@ def surviving_tasks(channel: object) -> dict[int, Callable[[], bool]]:
     Returns:
         For each delivery tag, a function that returns whether Celery will still settle the task.
     """
-    worker = next((one for one in tuple(_workers) if _task_channel(one) is channel), None)
+    worker = worker_of(channel)
     if worker is None or is_stopping():
         return {}
     from celery.worker.state import active_requests, reserved_requests

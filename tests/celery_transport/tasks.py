@@ -4,11 +4,13 @@ import os
 import signal
 import time
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 from celery import Celery
 from celery.exceptions import Reject
 
 app = Celery("tasks", set_as_current=False)
+_OPENER = build_opener(ProxyHandler({}))
 
 
 @app.task(name="add")
@@ -63,6 +65,16 @@ def hold_and_retry(self, label):
 def retry_later(self, label, countdown):
     record(label)
     raise self.retry(countdown=countdown)
+
+
+@app.task(name="call_api", bind=True, autoretry_for=(LookupError,), default_retry_delay=0.3)
+def call_api(self, url, failure):
+    """Request ``url``. The first attempt then fails as ``failure`` says."""
+    _OPENER.open(url).close()
+    if failure == "retry" and not self.request.retries:
+        raise self.retry(countdown=0)
+    if failure == "autoretry" and not self.request.retries:
+        raise LookupError
 
 
 @app.task(name="requeue")

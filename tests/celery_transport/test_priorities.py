@@ -55,25 +55,55 @@ def test_pausing_a_queue_pauses_its_steps_and_no_others(queue, connection, clien
     assert receive(connection, received).payload == "paused again"
 
 
+@pytest.mark.medium
+def test_priorities_apply_to_tasks_from_before_the_first_consumer(connection):
+    queue = declare(connection)
+    for priority in (9, 3, 9, 0, 3, 0):
+        publish(connection, [priority], priority=priority)
+    received = consume(connection, queue, prefetch_count=1)
+    for _ in range(6):
+        receive(connection, received).ack()
+    assert [one.payload for one in received] == [[0], [0], [3], [3], [9], [9]]
+
+
 @pytest.mark.long
-def test_a_rate_limit_applies_to_new_and_queued_tasks(queue, connection, client, namespace):
-    subscriptions, name = client.subscriptions(), f"{namespace}.queue.jobs"
-    steps = [f"{namespace}.priority.{step}.queue.jobs" for step in (3, 6)]
+def test_priorities_share_one_rate(queue, connection, client, namespace):
+    for priority in (9, 6, 9, 0):
+        publish(connection, [priority], priority=priority)
+    client.subscriptions().edit(f"{namespace}.queue.jobs", max_rate=4)
+    with connection.clone() as producer:
+        for priority in (9, 3, 0, 6, 3):
+            publish(producer, [priority], priority=priority)
+    began_s = time.monotonic()
+    received = consume(connection, queue, prefetch_count=1)
+    for number in range(9):
+        receive(connection, received).ack()
+        assert time.monotonic() - began_s >= number / 4
+    assert [one.payload[0] for one in received] == [0, 0, 3, 3, 6, 6, 9, 9, 9]
 
-    def uses_topic(topic):
-        before = client.topics().get(topic).messages
-        publish(connection, 1, priority=3)
-        return client.topics().get(topic).messages > before
 
-    for priority in (3, 6):
-        publish(connection, 1, priority=priority)
-    consume(connection, queue, prefetch_count=1)
-    subscriptions.edit(name, max_rate=1)
-    until(lambda: uses_topic(name), interval_s=0.5)
-    until(lambda: [subscriptions.get(step).config.max_rate for step in steps] == [0.5, 0.5])
-    subscriptions.edit(name, max_rate=0)
-    until(lambda: uses_topic(steps[0]), interval_s=0.5)
-    until(lambda: not any(subscriptions.get(step).config.max_rate for step in steps))
+@pytest.mark.long
+def test_a_limited_queue_does_not_hold_up_lower_priorities_of_another(
+    url, queue, connection, client, namespace
+):
+    enable_priorities(url, "other")
+    client.subscriptions().edit(f"{namespace}.queue.jobs", max_rate=0.001)
+    for _ in range(4):
+        publish(connection, "limited", priority=3)
+    other = declare(connection, "other")
+    received = consume(connection, queue, other, prefetch_count=1)
+    receive(connection, received).ack()
+    publish(connection, "other", "other", priority=9)
+    assert receive(connection, received).payload == "other"
+
+
+def test_get_applies_the_rate_to_every_priority(queue, connection, client, namespace):
+    for body in (1, 2):
+        publish(connection, body, priority=3, expiration=600)
+    client.subscriptions().edit(f"{namespace}.queue.jobs", max_rate=0.001)
+    assert (queue.get().payload, queue.get()) == (1, None)
+    moved = client.read(f"{namespace}.queue.jobs", from_="earliest", follow=False)
+    assert [one.ttl_s for one in moved] == [600, 600]
 
 
 def test_a_step_inherits_the_topic_settings(queue, connection, client, namespace):

@@ -67,6 +67,32 @@ def test_tasks_are_revoked_while_no_worker_runs(tmp_path, url, client, namespace
 
 
 @LONG
+@ONE_NODE
+@pytest.mark.usefixtures("each_celery")
+def test_revocations_for_one_worker_and_by_stamp_are_stored(tmp_path, url, client, namespace):
+    with Deployment(tmp_path, url) as deployment:
+        control = deployment.app.control
+
+        def send(label, **stamps):
+            signature = deployment.app.signature("record", (label,))
+            signature.stamp(**stamps)
+            return signature.delay()
+
+        revoked = [send("here"), send("stamp", batch=7), send("list", batch=["a", "b"])]
+        revoked.append(send("stamp here", shop="x"))
+        send("other stamp", batch=8)
+        send("stamp elsewhere", shop="y")
+        control.revoke(revoked[0].id, destination=["w0@test", "w1@test"])
+        control.revoke_by_stamped_headers({"batch": [7, "b"]})
+        control.revoke_by_stamped_headers({"shop": "x"}, destination=["w1@test"])
+        control.revoke_by_stamped_headers({"shop": "y"}, destination=["w0@test"])
+        deployment.start_worker()
+        assert_revoked(*revoked)
+        until(lambda: backlog(client, namespace) == 0)
+        assert sorted(deployment.runs()) == ["other stamp", "stamp elsewhere"]
+
+
+@LONG
 def test_retries_and_prefetched_tasks_stay_revoked_after_a_crash(tmp_path, url, client, namespace):
     with Deployment(tmp_path, url, broker_transport_options={"lease_s": 3}) as deployment:
         worker = deployment.start_worker("w1", "-c1")
