@@ -50,6 +50,17 @@ def test_every_publish_format_delays_without_blocking_its_key(broker):
     assert (queue.pull(), queue.stat("delayed"), queue.stat("backlog")) == ([], 10, 10)
 
 
+@pytest.mark.parametrize("prefix", ["", "@", "time:"])
+def test_a_due_time_may_have_a_prefix(broker, prefix):
+    queue = Queue(broker, f"prefix{len(prefix)}")
+    at = after(HOUR_S).strftime("%Y-%m-%dT%H:%M:%S.000Z")
+    send(queue, {"Sprawl-At": prefix + at}, content="header").raise_for_status()
+    send(queue, BATCH, json={"messages": [{"payload": "field", "at": prefix + at}]})
+    stored = httpx.get(f"{broker.url}/v1/topics/{queue.name}/messages").json()["messages"]
+    assert [message["at"] for message in stored] == [at, at]
+    assert queue.pull() == []
+
+
 def test_past_times_and_the_legacy_field_do_not_delay(broker):
     queue = Queue(broker, "past")
     queue.publish("0", at="2020-01-01T00:00:00Z")

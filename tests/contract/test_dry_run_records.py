@@ -68,3 +68,20 @@ def test_the_legacy_api_rejects_a_dry_run(node):
     response = httpx.post(f"{node.url}/subscribe?dry_run=true", json={"topic": "t", "id": "new"})
     assert response.status_code == 400
     assert httpx.get(f"{node.url}/v1/subscriptions/new").status_code == 404
+
+
+@pytest.mark.parametrize(
+    ("query", "status"),
+    [
+        ("dry_run", 400),
+        ("dry_run=true", 400),
+        ("other=1&dry_run=yes", 400),
+        ("dry_run=False", 200),
+        ("dry_run=0", 200),
+    ],
+)
+def test_a_legacy_publish_stores_nothing_in_a_dry_run(node, query, status):
+    topic = f"legacy-{query.encode().hex()}"
+    response = httpx.post(f"{node.url}/publish?{query}", json={"topic": topic, "payload": "x"})
+    assert response.status_code == status
+    assert httpx.get(f"{node.url}/v1/topics/{topic}").is_success == (status == 200)

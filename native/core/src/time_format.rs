@@ -110,6 +110,15 @@ fn digits(text: &[u8]) -> Option<i64> {
     text.iter().try_fold(0i64, |value, digit| Some(value * 10 + i64::from(digit - b'0')))
 }
 
+/// Removes the `@` or `time:` that may precede a time.
+#[must_use]
+pub fn strip_time_prefix(text: &str) -> &str {
+    match text.split_at_checked(5) {
+        Some((prefix, time)) if prefix.eq_ignore_ascii_case("time:") => time,
+        _ => text.strip_prefix('@').unwrap_or(text),
+    }
+}
+
 /// Parses an RFC 3339 time, or a common ISO 8601 variant, into nanoseconds since the Unix epoch.
 ///
 /// A date alone means midnight UTC. A time of day may omit its seconds but not its zone, because a wrong guess

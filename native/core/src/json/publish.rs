@@ -8,11 +8,13 @@
 //! A message that a read returned can be published again. The fields that the node assigned to it
 //! are ignored.
 
+mod single_pass;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::ControlFlow;
 
-use serde::de::{DeserializeSeed, Deserializer as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::scan::{is_depth_within, pointer, Name, Scalar};
@@ -23,7 +25,7 @@ use crate::limits::{
     KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
 };
 use crate::problem::{Code, Problem};
-use crate::time_format::parse_rfc3339;
+use crate::time_format::{parse_rfc3339, strip_time_prefix};
 
 /// Headers of a record, in the order sent.
 pub type RecordHeaders<'a> = Vec<(Cow<'a, str>, Cow<'a, str>)>;
@@ -136,7 +138,13 @@ pub fn for_each_message<'a, F>(body: &'a [u8], mut f: F) -> Result<usize, Proble
 where
     F: FnMut(usize, Result<Item<'a>, Problem>) -> ControlFlow<()>,
 {
-    let messages = message_texts(body)?;
+    let text = utf8(strip_bom(body))?;
+    if let Some(items) = single_pass::parse_valid_batch(text) {
+        let count = items.len();
+        let _ = items.into_iter().enumerate().try_for_each(|(index, item)| f(index, Ok(item)));
+        return Ok(count);
+    }
+    let messages = messages(text)?;
     for (index, message) in messages.iter().enumerate() {
         if f(index, parse_message(index, message)).is_break() {
             break;
@@ -198,25 +206,36 @@ trait Members<'a> {
     fn member<A: MapAccess<'a>>(&mut self, name: &str, members: &mut A) -> Result<(), A::Error>;
 }
 
+/// Passes each field of an object to its [`Members`].
+struct Walk<'m, M>(&'m mut M);
+
+impl<'de, M: Members<'de>> DeserializeSeed<'de> for Walk<'_, M> {
+    type Value = ();
+
+    fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de, M: Members<'de>> Visitor<'de> for Walk<'_, M> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some(Name(name)) = map.next_key()? {
+            self.0.member(&name, &mut map)?;
+        }
+        Ok(())
+    }
+}
+
 /// Parses a document that is one object, passing each field to `members`.
 fn object<'a, M: Members<'a>>(text: &'a str, members: &mut M) -> Result<(), serde_json::Error> {
-    struct Walk<'m, M>(&'m mut M);
-    impl<'de, M: Members<'de>> Visitor<'de> for Walk<'_, M> {
-        type Value = ();
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-            while let Some(Name(name)) = map.next_key()? {
-                self.0.member(&name, &mut map)?;
-            }
-            Ok(())
-        }
-    }
     let mut document = serde_json::Deserializer::from_str(text);
-    document.deserialize_map(Walk(members))?;
+    Walk(members).deserialize(&mut document)?;
     document.end()
 }
 
@@ -243,55 +262,9 @@ struct Message<'a> {
 }
 
 fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
-    let mut message = Message {
-        strict,
-        seen: 0,
-        assigned: 0,
-        has_empty_payload: false,
-        fault: None,
-        contents: 0,
-        content: None,
-        key: None,
-        headers: Vec::new(),
-        ttl_s: None,
-        idempotency_key: None,
-        content_type: None,
-        delay: None,
-    };
+    let mut message = Message::new(strict);
     object(text, &mut message).map_err(|error| syntax(&error))?;
-    if message.assigned != 0 {
-        message.check_republished();
-    }
-    if let Some(problem) = message.fault {
-        return Err(problem);
-    }
-    let content = match (message.contents.count_ones(), message.content) {
-        (1, Some(content)) => content,
-        (0, _) => {
-            return Err(Problem::new(
-                Code::MissingMember,
-                "one of payload, json and base64 is needed, none was given",
-            ));
-        }
-        _ if message.contents & 8 != 0 => {
-            return Err(invalid("tombstone", "a tombstone has no payload, json or base64"))
-        }
-        (count, _) => {
-            let detail = format!("one of payload, json and base64 is needed, {count} were given");
-            return Err(Problem::new(Code::InvalidMember, detail));
-        }
-    };
-    if let Some((prefix, text)) = message.delay {
-        add_delay(&mut message.headers, prefix, &text);
-    }
-    Ok(Item {
-        content,
-        key: message.key,
-        headers: message.headers,
-        ttl_s: message.ttl_s,
-        idempotency_key: message.idempotency_key,
-        content_type: message.content_type,
-    })
+    message.finish()
 }
 
 #[cold]
@@ -324,6 +297,63 @@ fn unknown_member(name: &str) -> Problem {
 }
 
 impl<'a> Message<'a> {
+    #[inline]
+    fn new(strict: bool) -> Self {
+        Self {
+            strict,
+            seen: 0,
+            assigned: 0,
+            has_empty_payload: false,
+            fault: None,
+            contents: 0,
+            content: None,
+            key: None,
+            headers: Vec::new(),
+            ttl_s: None,
+            idempotency_key: None,
+            content_type: None,
+            delay: None,
+        }
+    }
+
+    /// Checks the fields together, after the last one.
+    #[inline]
+    fn finish(mut self) -> Result<Item<'a>, Problem> {
+        if self.assigned != 0 {
+            self.check_republished();
+        }
+        if let Some(problem) = self.fault {
+            return Err(problem);
+        }
+        let content = match (self.contents.count_ones(), self.content) {
+            (1, Some(content)) => content,
+            (0, _) => {
+                return Err(Problem::new(
+                    Code::MissingMember,
+                    "one of payload, json and base64 is needed, none was given",
+                ));
+            }
+            _ if self.contents & 8 != 0 => {
+                return Err(invalid("tombstone", "a tombstone has no payload, json or base64"))
+            }
+            (count, _) => {
+                let detail = format!("one of payload, json and base64 is needed, {count} were given");
+                return Err(Problem::new(Code::InvalidMember, detail));
+            }
+        };
+        if let Some((prefix, text)) = self.delay {
+            add_delay(&mut self.headers, prefix, &text);
+        }
+        Ok(Item {
+            content,
+            key: self.key,
+            headers: self.headers,
+            ttl_s: self.ttl_s,
+            idempotency_key: self.idempotency_key,
+            content_type: self.content_type,
+        })
+    }
+
     /// Returns the value, or records the error if it is the first.
     fn take<T>(&mut self, outcome: Result<T, Problem>) -> Option<T> {
         match outcome {
@@ -397,7 +427,9 @@ impl<'a> Message<'a> {
         let delay = match (name, value) {
             (_, Scalar::Null) => return,
             _ if self.delay.is_some() => Err("give either delay_s or at, not both".to_owned()),
-            ("at", Scalar::Text(text)) if parse_rfc3339(text.trim_ascii()).is_some() => Ok((AT_PREFIX, text)),
+            ("at", Scalar::Text(text)) if parse_rfc3339(strip_time_prefix(&text).trim_ascii()).is_some() => {
+                Ok((AT_PREFIX, strip_time_prefix(&text).to_owned().into()))
+            }
             ("at", other) => {
                 Err(format!("at must be an RFC 3339 time with a zone, not {}", other.describe()))
             }

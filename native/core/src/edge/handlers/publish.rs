@@ -5,7 +5,7 @@ use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::{
-    check_record, delay_values, level, parse_ttl_header, PublishOptions,
+    check_record, delay_values, level, parse_ttl_header, reject_dry_run, PublishOptions,
 };
 use crate::edge::request::route::{is_media_type, BATCH, IMPORT, MESSAGES_JSON, NDJSON};
 use crate::edge::request::warnings::Warnings;
@@ -540,6 +540,7 @@ impl Edge {
         body: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
+        reject_dry_run(exchange.head.query)?;
         let legacy: LegacyPublish<'_> = parse_legacy(body)?;
         self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
         let by_header = exchange.head.get(Known::SprawlDurability);

@@ -12,7 +12,7 @@ use crate::limits::{
 use crate::log::name_hash;
 use crate::log::{Log, SlotLeader, Start};
 use crate::problem::{Code, Problem};
-use crate::time_format::{parse_duration, parse_rfc3339};
+use crate::time_format::{parse_duration, parse_rfc3339, strip_time_prefix};
 use crate::trie::valid_pattern;
 
 /// The default `limit` of a page.
@@ -73,6 +73,12 @@ fn base64_key(name: &str, value: &str) -> Result<Vec<u8>, Problem> {
     crate::json::base64::decode(&standard).ok_or_else(|| bad(name, value, "base64"))
 }
 
+/// Returns whether a position has the prefix of a time, or begins with a year.
+fn is_time(position: &str) -> bool {
+    let has_year = matches!(position.as_bytes().get(..5), Some([year @ .., b'-']) if year.iter().all(u8::is_ascii_digit));
+    has_year || strip_time_prefix(position) != position
+}
+
 /// Parses the `from` parameter.
 ///
 /// # Errors
@@ -85,9 +91,9 @@ pub fn from(value: &str, now_ns: i64) -> Result<From, Problem> {
         _ if value.starts_with("offset:") => {
             Start::Offset(number("from", &value[7..], i64::MAX.unsigned_abs())?)
         }
-        _ if value.starts_with("time:") => {
+        _ if is_time(value) => {
             let expected = "a valid date (time:2026-01-31) or time with a zone (time:2026-01-31T08:00:00Z)";
-            Start::Time(parse_rfc3339(&value[5..]).ok_or_else(|| bad("from", value, expected))?)
+            Start::Time(parse_rfc3339(strip_time_prefix(value)).ok_or_else(|| bad("from", value, expected))?)
         }
         _ if value.starts_with("cursor:") => return Ok(From::Cursor(cursor::decode(&value[7..])?)),
         _ if value.starts_with('-') => {
@@ -130,7 +136,7 @@ impl Fetch {
             match name {
                 "from" => {
                     fetch.from = Some(from(value, now_ns)?);
-                    fetch.named_ns = value.strip_prefix("time:").and_then(parse_rfc3339);
+                    fetch.named_ns = parse_rfc3339(strip_time_prefix(value));
                 }
                 "partition" => fetch.partition = Some(u32::try_from(number(name, value, 1023)?).unwrap_or(0)),
                 "limit" => fetch.limit = Some(number(name, value, FETCH_MESSAGES_MAX)?.max(1)),

@@ -11,7 +11,7 @@ use crate::log::Level;
 use crate::log::Producer;
 use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
-use crate::time_format::parse_whole_seconds;
+use crate::time_format::{parse_whole_seconds, strip_time_prefix};
 
 /// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect here, but makes
 /// older nodes report delays as unsupported instead of the batch as invalid.
@@ -249,6 +249,18 @@ fn producer(exchange: &Exchange<'_>) -> Result<Option<Producer>, Problem> {
     }))
 }
 
+/// Rejects `dry_run` on a legacy publish, which ignores all other query parameters.
+#[inline]
+pub(crate) fn reject_dry_run(query: &str) -> Result<(), Problem> {
+    let is_off = |value: &str| value == "0" || value.eq_ignore_ascii_case("false");
+    if query.is_empty()
+        || query::pairs(query).flatten().all(|(name, value)| name != "dry_run" || is_off(&value))
+    {
+        return Ok(());
+    }
+    Err(Problem::new(Code::InvalidParameter, "a publish has no dry_run; nothing was stored"))
+}
+
 /// Parses `Sprawl-TTL` into seconds.
 pub(crate) fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
     let max = limits::TTL_S_MAX;
@@ -262,10 +274,10 @@ pub(crate) fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
 /// Converts `Sprawl-Delay` and `Sprawl-At` to values of the delay header.
 #[cold]
 pub(crate) fn delay_values(head: &Head<'_>) -> Vec<String> {
-    [(Known::SprawlDelay, DELAY_PREFIX), (Known::SprawlAt, AT_PREFIX)]
-        .into_iter()
-        .filter_map(|(known, prefix)| delay::header_value(prefix, &String::from_utf8_lossy(head.get(known)?)))
-        .collect()
+    let text = |known| head.get(known).map(String::from_utf8_lossy);
+    let delay = text(Known::SprawlDelay).and_then(|delay| delay::header_value(DELAY_PREFIX, &delay));
+    let at = text(Known::SprawlAt).and_then(|at| delay::header_value(AT_PREFIX, strip_time_prefix(&at)));
+    delay.into_iter().chain(at).collect()
 }
 
 /// Validates the headers that become record fields, so that errors can name the HTTP header.
