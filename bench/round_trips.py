@@ -5,7 +5,9 @@ at a time. A figure is the median latency divided by the round trip, so it inclu
 time. A longer delay makes those negligible, but above 200 ms TCP restarts slow start more often.
 
 - ``round-trips-forwarding``: what a 4 MB publish takes through another node, beyond what it takes on
-  the leader. ``pull_extra`` is the same for a 4 MB response.
+  the leader, once the TCP windows of the links have grown. ``cold_extra`` is the same for the first
+  large requests on the forwarding link, ``ndjson_extra`` for 4,000 NDJSON lines, and ``pull_extra``
+  for a 4 MB response.
 - ``round-trips-transaction``: an HTTP transaction on three topics with three different leaders.
   ``keyed`` has an ``Idempotency-Key``.
 - ``round-trips-ack-pull``: a pull that acknowledges the previous one, on the subscription's owner,
@@ -35,7 +37,10 @@ from bench.transactions import TIMEOUT_S, create_topic
 
 ROUND_TRIP_MS = float(os.environ.get("ROUND_TRIP_MS", "20"))
 WARMUP_COUNT, SAMPLES_COUNT = 4, 9
+# CUBIC may leave slow start early, and then adds only a few segments to its window per request.
+LARGE_WARMUP_COUNT = 20
 LARGE_BODY = b"x" * 4_000_000
+LARGE_LINES = (json.dumps({"payload": "x" * 984}) + "\n") * 4_000
 PULL_SIZE = 10
 
 
@@ -46,15 +51,20 @@ class Cluster(NamedTuple):
     http: httpx.Client
     link: Link
 
-    def count_round_trips(self, request: Callable[[], object]) -> float:
+    def count_round_trips(
+        self,
+        request: Callable[[], object],
+        warmup_count: int = WARMUP_COUNT,
+        samples_count: int = SAMPLES_COUNT,
+    ) -> float:
         """Return the median latency of ``request`` in round trips."""
         self.link.set_round_trip(ROUND_TRIP_MS)
         times_s = [time.perf_counter()]
-        for _ in range(WARMUP_COUNT + SAMPLES_COUNT):
+        for _ in range(warmup_count + samples_count):
             request()
             times_s.append(time.perf_counter())
         self.link.set_round_trip(0)
-        latency_s = median(end - start for start, end in itertools.pairwise(times_s[WARMUP_COUNT:]))
+        latency_s = median(end - start for start, end in itertools.pairwise(times_s[warmup_count:]))
         return latency_s * 1000 / ROUND_TRIP_MS
 
     def subscribe(self, topic: str, owner: Node) -> str:
@@ -95,15 +105,27 @@ def measure_forwarding(cluster: Cluster) -> dict[str, float]:
         if len(post(node, path, '{"max": 1}')) < len(LARGE_BODY):
             raise Invalid("a pull returned no message")
 
-    direct, forwarded, direct_pull, forwarded_pull = (
-        cluster.count_round_trips(partial(request, node))
-        for request in (publish, pull)
-        for node in (leader, other)
-    )
+    def publish_lines(node: Node) -> None:
+        url = f"http://127.0.0.1:{node.port}/v1/topics/{topic}/messages"
+        headers = {"Content-Type": "application/x-ndjson"}
+        results = cluster.http.post(url, content=LARGE_LINES, headers=headers).text
+        if results.count('"offset"') != LARGE_LINES.count("\n"):
+            raise Invalid(f"an NDJSON publish returned {results[-300:]}")
+
+    count = cluster.count_round_trips
+    direct_before = count(partial(publish, leader), LARGE_WARMUP_COUNT)
+    cold = count(partial(publish, other), warmup_count=0, samples_count=3)
+    forwarded = count(partial(publish, other), LARGE_WARMUP_COUNT)
+    # Every publish also grows the windows of the replication links, so measure the leader again.
+    direct = count(partial(publish, leader))
+    direct_pull, forwarded_pull = (count(partial(pull, node)) for node in (leader, other))
+    direct_lines, forwarded_lines = (count(partial(publish_lines, one)) for one in (leader, other))
     return {
         "value": forwarded - direct,
         "on_leader": direct,
         "forwarded": forwarded,
+        "cold_extra": cold - direct_before,
+        "ndjson_extra": forwarded_lines - direct_lines,
         "pull_extra": forwarded_pull - direct_pull,
     }
 

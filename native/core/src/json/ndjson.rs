@@ -26,6 +26,13 @@ pub fn last_line_end(bytes: &[u8]) -> Option<usize> {
     memchr::memrchr2(b'\n', b'\r', bytes)
 }
 
+/// Returns the length of the first `count` lines, or of all bytes if there are fewer. A CRLF counts as
+/// two line ends.
+#[must_use]
+pub fn first_lines_len(bytes: &[u8], count: usize) -> usize {
+    memchr::memchr2_iter(b'\n', b'\r', bytes).nth(count - 1).map_or(bytes.len(), |end| end + 1)
+}
+
 /// Removes the byte order mark and white space around a line. Concatenated files can have a mark on
 /// any line.
 #[must_use]

@@ -178,6 +178,27 @@ fn keyless_messages_prefer_a_local_partition() {
     assert_eq!(client.take_forwarded().unwrap().0, 1);
 }
 
+/// Returns the number of lines in each step in which "a" forwards an NDJSON body.
+fn forwarded_steps(line: &str, count: usize) -> Vec<usize> {
+    let (mut edge, mut client) = (edge("a"), Connection::new(1, true));
+    edge.log.set_slots(table(|_| 1), "a");
+    let mut step = send(&mut edge, &mut client, &post(LINES, "", line.repeat(count).as_bytes())).1;
+    let mut counts = Vec::new();
+    while let Step::Split(mut split) = step {
+        counts.push(String::from_utf8(split.sub_requests[0].take_request()).unwrap().matches(line).count());
+        step = edge.resume(&mut client, NOW, &mut Vec::new());
+    }
+    counts
+}
+
+#[test]
+fn a_buffered_ndjson_body_is_forwarded_in_steps_limited_by_bytes_and_lines() {
+    let line = |bytes: usize| format!("{{\"payload\":\"{}\"}}\n", "x".repeat(bytes - 15));
+    assert_eq!(forwarded_steps(&line(1000), 4000), [4000]);
+    assert_eq!(forwarded_steps(&line(1024), 5000), [4096, 904]);
+    assert_eq!(forwarded_steps(&line(100), 20_000), [8192, 8192, 3616]);
+}
+
 #[test]
 fn an_ndjson_stream_follows_a_leader_change() {
     let (mut nodes, mut client) = (nodes(), Connection::new(1, true));

@@ -14,7 +14,7 @@ use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, ErrorContext};
 use crate::http::{Framing, Head};
-use crate::json::ndjson::{count_lines, first_line_end, last_line_end, trim_line};
+use crate::json::ndjson::{count_lines, first_line_end, first_lines_len, last_line_end, trim_line};
 use crate::limits::{BODY_BYTES_MAX, FORWARD_HOPS_MAX, LINES_COUNT_MAX};
 use crate::problem::{Code, Problem};
 use std::ops::RangeInclusive;
@@ -22,9 +22,11 @@ use std::ops::RangeInclusive;
 /// Input bytes processed between checks of the response size. A two-byte line can produce an error
 /// of several hundred bytes.
 const LINES_CHUNK_BYTES: usize = 1_024;
-/// Input bytes per step when lines are forwarded. It is larger because each step costs a round
-/// trip.
-const SPLIT_CHUNK_BYTES: usize = 128 * 1_024;
+/// Input bytes per step when lines are forwarded. It is larger because each step waits for a round trip
+/// and a commit.
+const SPLIT_CHUNK_BYTES: RangeInclusive<usize> = 128 * 1_024..=4 * 1_024 * 1_024;
+/// The most lines in a step above the minimum size. This limits the memory and the time for its results.
+const SPLIT_LINES_MAX: usize = 8_192;
 /// Lengths of NDJSON bodies that are received in full before the response starts. nginx stops sending a body
 /// once it sees the response head, and many clients read nothing until they have sent everything. Shorter
 /// bodies fit in the socket buffers.
@@ -187,7 +189,8 @@ impl Edge {
             connection.is_blocked = true;
             return Some(Served::Incomplete);
         }
-        let (consumed, done, data, lost) = lines.rest.take(&input[..input.len().min(SPLIT_CHUNK_BYTES)]);
+        let step_len = split_step_len(input, lines.partial.len(), self.forwarded.left());
+        let (consumed, done, data, lost) = lines.rest.take(&input[..step_len]);
         let whole = last_line_end(&data).map_or(0, |at| at + 1);
         let whole = if done { data.len() } else { whole };
         let mut body = Vec::new();
@@ -256,6 +259,16 @@ impl Edge {
             self.end(connection);
         }
     }
+}
+
+/// Returns how much of `input` to forward in one step, after `partial_len` bytes of an incomplete line.
+///
+/// A step above the minimum size uses at most half of what is left of the forwarding budget.
+fn split_step_len(input: &[u8], partial_len: usize, budget_bytes: i64) -> usize {
+    let budget_bytes = usize::try_from(budget_bytes / 2).unwrap_or(0);
+    let bytes_max = budget_bytes.min(*SPLIT_CHUNK_BYTES.end()).saturating_sub(partial_len);
+    let length = first_lines_len(&input[..input.len().min(bytes_max)], SPLIT_LINES_MAX);
+    length.max(input.len().min(*SPLIT_CHUNK_BYTES.start()))
 }
 
 /// Returns true if an NDJSON body should now be published chunk by chunk, with a streamed response.
