@@ -2374,6 +2374,9 @@ class Connection:
     def time_out(self, now_ns: int) -> bytes | None:
         """End the connection with a 408 because its request did not arrive in time."""
 
+    def awaits_aborted_slot(self) -> bool:
+        """Return whether a held response may depend on a truncated or abandoned entry."""
+
     def give_up(self, now_ns: int) -> bytes | None:
         """End the connection with a 504 after a durability timeout. The outcome is unknown."""
 

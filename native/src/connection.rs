@@ -189,6 +189,11 @@ impl Connection {
         inner.take_out(py)
     }
 
+    fn awaits_aborted_slot(&self) -> bool {
+        let inner = self.engine.lock();
+        self.lock().awaits_aborted_slot(&inner.edge)
+    }
+
     fn give_up<'py>(&self, py: Python<'py>, now_ns: i64) -> Option<Bound<'py, PyBytes>> {
         let mut inner = self.engine.lock();
         let mut out = std::mem::take(&mut inner.out);

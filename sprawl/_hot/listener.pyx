@@ -197,10 +197,11 @@ cdef class Listener:
             self.port.schedule()
 
     def fail_pending_commits(self):
-        """Fail every request that waits for a commit with an unknown outcome."""
+        """Fail the requests that may depend on a truncated or abandoned entry, with an unknown outcome."""
         cdef Protocol protocol
         for protocol in list(self.port.held):
-            protocol.fail_held()
+            if protocol.connection.awaits_aborted_slot():
+                protocol.fail_held()
         lost, self.commit_callbacks = self.commit_callbacks, []
         for _, call, _ in lost:
             call(False)

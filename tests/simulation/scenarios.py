@@ -19,6 +19,7 @@ from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
+from tests.simulation.replication_scenarios import REPLICATION_SCENARIOS
 from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
@@ -161,3 +162,4 @@ SCENARIOS: Final = {
     )
 }
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
+SCENARIOS.update(REPLICATION_SCENARIOS)

@@ -45,7 +45,7 @@ class Effects(Protocol):
         """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""
 
     def fail_pending(self) -> None:
-        """Fail all requests that wait for a commit, reporting their outcome as unknown."""
+        """Fail the requests that may depend on an aborted entry, with an unknown outcome."""
 
     def become_coordinator(self) -> None:
         """Start the cluster-wide tasks that the leader of slot 0 runs."""

@@ -1,7 +1,7 @@
 """Takes led slots without a write quorum out of service, so that they do not block the others.
 
 A leader releases responses in commit order across all its slots. Isolating a slot fails the
-responses that are pending at that moment, with an unknown outcome. The slot then rejects requests
+pending responses that may depend on it, with an unknown outcome. The slot then rejects requests
 until all its entries are committed, so no later response can depend on them.
 """
 

@@ -439,7 +439,8 @@ class Replicator:
         self.streams.request_all_entries()
 
     def _fail_abandoned_requests(self) -> None:
-        """Fail the pending requests if the log has truncated or abandoned any of their entries."""
+        """Fail the requests that may depend on truncated or abandoned entries, and unblock the rest."""
         if self._log.void_mark() is not None:
             self._effects.fail_pending()
             self._log.clear_void_mark()
+            self._effects.notify_progress([])

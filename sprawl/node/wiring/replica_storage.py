@@ -273,7 +273,7 @@ class ReplicaStorage:
         self._disk.sealer.seal_if_full()
 
     def fail_pending_commits(self) -> None:
-        """Fail all pending requests with an unknown outcome."""
+        """Fail the requests that may depend on an aborted entry, with an unknown outcome."""
         assert self._listener is not None, "the edge must start before the cluster"
         self._listener.fail_pending_commits()
 

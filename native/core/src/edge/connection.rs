@@ -1,6 +1,7 @@
 //! The state of one connection, and the steps that it asks the driver to take.
 
 use super::auth_state::{Credential, Denied, Session, Verdict};
+use super::awaited_slots::AwaitedSlots;
 use super::fair_budget::Permit;
 use super::proxy::resume::ResumableStream;
 use super::proxy::split::Split;
@@ -210,6 +211,7 @@ pub struct Connection {
     /// Responses that wait for a commit. `marks` divides them into runs.
     pub(super) held: Vec<u8>,
     pub(super) marks: Vec<HeldRun>,
+    pub(super) awaited_slots: AwaitedSlots,
     /// The offset in the current call's output at which held responses begin.
     pub(super) held_from: Option<usize>,
     /// Whether the next request waits for held or forwarded responses.
@@ -258,6 +260,7 @@ impl Connection {
             is_hot,
             held: Vec::new(),
             marks: Vec::new(),
+            awaited_slots: AwaitedSlots::default(),
             held_from: None,
             is_blocked: false,
             awaits_leader: false,
@@ -385,6 +388,12 @@ impl Connection {
     #[must_use]
     pub fn holds(&self) -> bool {
         self.held_from.is_some() || !self.held.is_empty()
+    }
+
+    /// Returns true if a held response may depend on an entry that was truncated or abandoned.
+    #[must_use]
+    pub fn awaits_aborted_slot(&self, edge: &Edge) -> bool {
+        self.awaited_slots.has_aborted(&edge.log)
     }
 
     /// Moves the part of `out` that must wait for a commit to the held responses.

@@ -10,7 +10,7 @@
 //! | `server` | Entry points for the driver: framing, limits and access checks |
 //! | `handlers` | Publishes and reads that this node serves |
 //! | `routing` | Which node serves a request, and when |
-//! | `state`, `connection`, `auth_state` | Shared and per-connection state |
+//! | `state`, `connection`, `auth_state`, `awaited_slots` | Shared and per-connection state |
 //! | `reservation`, `fair_budget`, `rate_limits`, `throttle` | Memory budgets, and limits on publishers |
 //! | `trusted_proxies` | The client's address behind a reverse proxy |
 //! | `proxy` | Requests and streams that another node serves |
@@ -24,6 +24,7 @@
 //! fills.
 
 mod auth_state;
+mod awaited_slots;
 mod connection;
 pub mod cors;
 mod fair_budget;

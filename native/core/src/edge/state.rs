@@ -1,5 +1,6 @@
 //! State shared by all connections: the log, memory budgets, rate limits and scratch buffers.
 
+use super::awaited_slots::{AwaitedSlots, ANY_SLOT};
 use super::connection::{Connection, State};
 use super::cors::Origins;
 use super::fair_budget::FairBudget;
@@ -81,6 +82,8 @@ pub struct Edge {
     pub(super) fetch_positions: Credit,
     /// The commit sequence that the latest response waits for, or 0 for none.
     pub(super) hold: u64,
+    /// The slots whose commits `hold` stands for.
+    pub(super) hold_slots: Vec<u16>,
 }
 
 impl Edge {
@@ -116,17 +119,38 @@ impl Edge {
             fetch_sessions: Credit::of(KAFKA_FETCH_STATE_BYTES_MAX as u64),
             fetch_positions: Credit::of(KAFKA_FETCH_STATE_BYTES_MAX as u64),
             hold: 0,
+            hold_slots: Vec::new(),
         }
     }
 
     /// Holds the current response until commit sequence `mark` is also reached.
     pub(super) fn wait_for(&mut self, mark: u64) {
+        self.wait_for_slot(mark, ANY_SLOT);
+    }
+
+    /// Like [`Self::wait_for`], for a result that depends only on the entries of `slot`.
+    #[inline]
+    pub(super) fn wait_for_slot(&mut self, mark: u64, slot: u16) {
+        if mark == 0 {
+            return;
+        }
         self.hold = stricter_mark(self.hold, mark);
+        if self.hold_slots.last() != Some(&slot) {
+            self.hold_slots.push(slot);
+        }
     }
 
     /// Returns and clears the commit sequence that the latest response waits for (0 for none).
     pub fn take_hold(&mut self) -> u64 {
+        self.hold_slots.clear();
         std::mem::take(&mut self.hold)
+    }
+
+    /// Like [`Self::take_hold`], and adds the response's slots to `awaited`.
+    #[inline]
+    pub(super) fn take_hold_into(&mut self, awaited: &mut AwaitedSlots) -> u64 {
+        awaited.add(self.hold, &self.hold_slots);
+        self.take_hold()
     }
 
     /// Returns the bytes buffered for incomplete requests on all connections.
@@ -200,6 +224,7 @@ impl Edge {
         self.held_responses.give_back(connection.held.len() as u64);
         connection.held = Vec::new();
         connection.marks.clear();
+        connection.awaited_slots.clear();
         connection.upstream = None;
         self.end(connection);
     }

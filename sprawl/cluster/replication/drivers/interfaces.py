@@ -143,7 +143,7 @@ class ReplicatedLog(Protocol):
         """Evict everything that is currently in the memory tier."""
 
     def fail_pending_commits(self) -> None:
-        """Fail all requests that wait for a commit, reporting their outcome as unknown."""
+        """Fail the requests that may depend on an aborted entry, with an unknown outcome."""
 
     def become_coordinator(self) -> None:
         """Start the coordinator's cluster-wide tasks."""

@@ -369,7 +369,7 @@ class Replication:
         self._storage.on_replicated(woken)
 
     def fail_pending(self) -> None:
-        """Fail all requests that wait for a commit, reporting their outcome as unknown."""
+        """Fail the requests that may depend on an aborted entry, with an unknown outcome."""
         self._storage.fail_pending_commits()
 
     def become_coordinator(self) -> None:

@@ -1,6 +1,7 @@
 //! Publish handlers for raw bodies, JSON batches, NDJSON, binary batches and the legacy `/publish`.
 
 use crate::batch::{self, BatchError, Verified};
+use crate::edge::awaited_slots::ANY_SLOT;
 use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
@@ -623,7 +624,8 @@ impl Edge {
         out.extend_from_slice(b",\"timestamp\":\"");
         out.extend_from_slice(self.clock.timestamp(receipt.append_ms));
         let mark = self.log.storage.mark_of(durability.reached, &mut self.log.replication);
-        self.wait_for(mark); // hold the response until the reported level is reached
+        // Hold the response until the reported level is reached.
+        self.wait_for_slot(mark, self.awaited_slot(receipt));
         if durability.copies > 1 {
             write_copies(durability, out);
         } else {
@@ -644,6 +646,16 @@ impl Edge {
             out.extend_from_slice(b",\"duplicate\":true");
         }
         out.push(b'}');
+    }
+
+    /// Returns the slot of a receipt's partition. A single node skips the lookup.
+    #[inline]
+    fn awaited_slot(&self, receipt: &Receipt) -> u16 {
+        if !self.log.replication.has_replicas() {
+            return ANY_SLOT;
+        }
+        let handles = self.log.topics().get(receipt.topic).handles.as_slice();
+        handles.get(receipt.partition as usize).map_or(ANY_SLOT, |handle| self.log.partition(*handle).slot)
     }
 
     fn write_result(

@@ -87,6 +87,7 @@ impl Edge {
         self.held_responses.give_back(bytes as u64);
         if connection.held.is_empty() {
             connection.held = Vec::new();
+            connection.awaited_slots.clear();
             if !connection.closes
                 && (connection.is_blocked || connection.is_full)
                 && !(connection.awaits_leader && self.throttle.is_delaying(&connection.publisher, now_ns))
@@ -95,6 +96,8 @@ impl Edge {
                 connection.is_full = false;
                 return self.receive(connection, &[], now_ns, out);
             }
+        } else {
+            connection.awaited_slots.remove_committed(&self.log);
         }
         self.stats.bytes_out += bytes as u64;
         if connection.holds() || !connection.closes {
@@ -225,7 +228,7 @@ impl Edge {
                 connection.charge_upload(*consumed as u64, now_ns);
             }
             *publishes += u64::from(self.log.partitions().accepted_count() != accepted);
-            let hold = self.take_hold();
+            let hold = self.take_hold_into(&mut connection.awaited_slots);
             if hold > 0 {
                 *mark = stricter_mark(*mark, hold);
                 connection.held_from.get_or_insert(before);

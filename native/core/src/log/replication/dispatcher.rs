@@ -172,7 +172,7 @@ impl Dispatcher {
     pub fn has_events(&self, log: &Log) -> bool {
         let ReceiveEvents { refetch_from, rejected, is_memory_full } = &self.events;
         let needs_caller = log.replication.replicas.as_deref().is_some_and(|replicas| {
-            !(replicas.aborted_ticks.is_empty()
+            !(replicas.aborted.ticks.is_empty()
                 && replicas.unread.is_empty()
                 && replicas.subscription_records.is_empty())
         });

@@ -36,7 +36,7 @@ impl Replicas {
         if !cfg!(debug_assertions) {
             return;
         }
-        let (mut led, mut waits) = (Vec::new(), self.aborted_ticks.clone());
+        let (mut led, mut waits) = (Vec::new(), self.aborted.ticks.clone());
         let (mut awaited_bytes, mut creations_count) = (0, 0);
         for (slot, stream) in (0_u16..).zip(&self.streams) {
             let Some(stream) = stream else { continue };

@@ -12,6 +12,7 @@
 //!
 //! `leader` sends entries, `follower` receives them, and `replicas` advances the high watermark.
 
+mod aborted;
 pub(super) mod apply;
 pub(super) mod cluster_features;
 pub(super) mod dispatcher;

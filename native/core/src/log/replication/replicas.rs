@@ -1,5 +1,6 @@
 //! The replication state of each slot, and the rules that commit its envelopes.
 
+use super::aborted::Aborted;
 use super::epochs::SlotEnds;
 use super::pending_ticks::Ticks;
 use crate::limits::{SLOTS_COUNT, WINDOW_BYTES_MAX};
@@ -30,10 +31,11 @@ impl Replicas {
 }
 
 impl Stream {
-    /// Moves the ticks that wait for this slot to `aborted`.
-    pub(super) fn abandon(&mut self, aborted: &mut Vec<(u64, bool)>) {
-        for open in self.uncommitted.iter_mut().filter(|open| open.tick != 0) {
-            aborted.push((std::mem::take(&mut open.tick), open.is_on_majority));
+    /// Moves the ticks that wait for this stream, which is that of `slot`, to `aborted`.
+    pub(super) fn abandon(&mut self, slot: u16, aborted: &mut Aborted) {
+        for open in &mut self.uncommitted {
+            aborted.add(slot, open);
+            open.tick = 0;
         }
     }
 
@@ -247,9 +249,8 @@ pub(crate) struct Replicas {
     pub(super) awaiting_majority: Ticks,
     /// The newest tick with a `quorum` response.
     quorum_tick: u64,
-    /// Ticks whose envelopes were truncated, each with whether a majority had received it. Their
-    /// responses must not be sent.
-    pub(super) aborted_ticks: Vec<(u64, bool)>,
+    /// Truncated or abandoned envelopes. The responses that depend on them must not be sent.
+    pub(super) aborted: Aborted,
     /// Unsealed truncations in log order: (LSN of the first truncated envelope, end LSN of the
     /// marker).
     pub(super) truncations: VecDeque<(u64, u64)>,
@@ -281,7 +282,7 @@ impl Replicas {
             uncommitted: Ticks::default(),
             awaiting_majority: Ticks::default(),
             quorum_tick: 0,
-            aborted_ticks: Vec::new(),
+            aborted: Aborted::default(),
             truncations: VecDeque::new(),
             pending_creations: Vec::new(),
             unread: Vec::new(),
@@ -303,7 +304,7 @@ impl Replicas {
 
     /// Returns the newest tick that a majority has in memory, capped at the newest `quorum` tick.
     pub fn replicated_tick(&self) -> u64 {
-        let cut = self.aborted_ticks.iter().map(|(tick, _)| tick - 1).min().unwrap_or(u64::MAX);
+        let cut = self.aborted.first_tick().map_or(u64::MAX, |tick| tick - 1);
         self.awaiting_majority.done().min(self.quorum_tick).min(cut)
     }
 

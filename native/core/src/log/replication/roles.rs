@@ -207,7 +207,7 @@ impl Replication {
         for slot in slots {
             let Some(stream) = replicas.streams[usize::from(*slot)].as_deref_mut() else { continue };
             replicas.isolated_bytes += stream.awaited_bytes();
-            stream.abandon(&mut replicas.aborted_ticks);
+            stream.abandon(*slot, &mut replicas.aborted);
         }
     }
 
@@ -218,7 +218,7 @@ impl Replication {
         for slot in slots {
             let Some(stream) = replicas.streams[usize::from(*slot)].as_deref_mut() else { continue };
             if !matches!(stream.role, Role::Leading(_)) {
-                stream.abandon(&mut replicas.aborted_ticks);
+                stream.abandon(*slot, &mut replicas.aborted);
             }
         }
     }
@@ -226,16 +226,23 @@ impl Replication {
     /// Returns the oldest tick with a truncated or abandoned envelope.
     ///
     /// Responses from that tick onward are blocked, since they may depend on it. The caller must
-    /// fail them and then call [`Replication::clear_aborted_mark`].
+    /// fail them, except for publishes to slots that [`Replication::is_aborted`] rules out, and then
+    /// call [`Replication::clear_aborted_mark`].
     #[must_use]
     pub fn aborted_mark(&self) -> Option<u64> {
-        self.replicas.as_ref()?.aborted_ticks.iter().map(|(tick, _)| *tick).min()
+        self.replicas.as_ref()?.aborted.first_tick()
     }
 
-    /// Unblocks later responses once the caller has failed those from [`Replication::aborted_mark`] onward.
+    /// Returns whether a pending publish to `slot` may depend on a truncated or abandoned envelope.
+    #[must_use]
+    pub fn is_aborted(&self, slot: u16) -> bool {
+        self.replicas.as_ref().is_some_and(|replicas| replicas.aborted.affects(slot))
+    }
+
+    /// Unblocks later responses once the caller has failed those that depend on an aborted envelope.
     pub fn clear_aborted_mark(&mut self) {
         let Some(replicas) = &mut self.replicas else { return };
-        for (tick, was_on_majority) in std::mem::take(&mut replicas.aborted_ticks) {
+        for (tick, was_on_majority) in std::mem::take(&mut replicas.aborted).ticks {
             replicas.settle(tick, was_on_majority);
         }
     }

@@ -236,9 +236,7 @@ impl Replication {
             replicas.awaited_bytes -= u64::from(held.length);
         }
         debug_assert_eq!(held.sequence, open.sequence);
-        if open.tick != 0 {
-            replicas.aborted_ticks.push((open.tick, open.is_on_majority));
-        }
+        replicas.aborted.add(slot, &open);
         finish_creation(&mut replicas.pending_creations, open.creates_topic);
         Some((held, open))
     }
