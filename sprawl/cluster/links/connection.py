@@ -9,7 +9,9 @@ up only once a full-sized packet has passed in each direction.
 """
 
 import asyncio
+import math
 import socket
+import ssl
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
@@ -150,6 +152,8 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         """The key of the cluster secret that authenticated the peer."""
         self.authorities: frozenset[bytes] = frozenset()
         """The CAs that this node trusted when the connection began."""
+        self.certificate_end_s = math.inf
+        """The Unix time at which the peer's certificate expires."""
         self.error: SprawlError | None = None
         self.has_lost_probe = False
         """Whether the connection closed after its handshake, but before the MTU probe returned."""
@@ -184,6 +188,8 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
             self.close(ConnectionFailed("the peer disconnected before the handshake", code=_LOST))
             return
         self.host = str(name[0])
+        if certificate := transport.get_extra_info("peercert"):
+            self.certificate_end_s = ssl.cert_time_to_seconds(certificate["notAfter"])
         if name == transport.get_extra_info("sockname"):
             self._reset_self_connection(transport)
             return

@@ -9,6 +9,7 @@ import logging
 import os
 import random
 import socket
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -568,12 +569,14 @@ class Links:
         return self._certificates.authorities if self._certificates else frozenset()
 
     def _check_credentials(self) -> None:
-        """Start to authenticate a peer again if its link relied on a removed secret or CA."""
+        """Start to authenticate a peer again if a credential of its link is no longer valid."""
         if self._is_stopped or (self._reauthentication and not self._reauthentication.done()):
             return
-        keys, authorities = self._keys, self._authorities
+        # OpenSSL uses the system clock, not node time.
+        keys, authorities, now_s = self._keys, self._authorities, time.time()
         for link in self._links.values():
-            if link.handshake_key not in keys or not link.authorities <= authorities:
+            is_expired = link.certificate_end_s < now_s
+            if is_expired or link.handshake_key not in keys or not link.authorities <= authorities:
                 work = self._reauthenticate(link)
                 self._reauthentication = self._spawn("links.reauthenticate", work)
                 return
@@ -592,8 +595,11 @@ class Links:
             if connection.peer != link.peer:
                 raise rejection_error(Rejection.WRONG_NODE)
             link.handshake_key, link.authorities = connection.handshake_key, connection.authorities
+            link.certificate_end_s = connection.certificate_end_s
         except (SprawlError, TimeoutError):
-            link.close(ConnectionFailed("its secret or CA was removed", code="connection_lost"))
+            is_expired = link.certificate_end_s < time.time()
+            cause = "its certificate has expired" if is_expired else "its secret or CA was removed"
+            link.close(ConnectionFailed(cause, code="connection_lost"))
         finally:
             if connection:
                 connection.close(Closed("the handshake is complete"))

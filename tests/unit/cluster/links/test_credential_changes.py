@@ -1,6 +1,7 @@
 """Links while a cluster introduces or replaces its secret and its certificates."""
 
 import asyncio
+from datetime import timedelta
 from itertools import product
 
 import pytest
@@ -98,3 +99,29 @@ async def test_removing_a_ca_disconnects_only_the_peers_that_it_certified(make, 
 
     nodes = [await make(name, certificates=own) for name, own in certificates.items()]
     await check_only_outdated_is_disconnected(*nodes, revoke)
+
+
+@pytest.mark.long
+async def test_a_link_ends_with_a_certificate_that_is_not_renewed(make, tmp_path):
+    authority, certificates = Authority(tmp_path), {}
+    for name, life_s in ("one", 3_600), ("current", 8), ("outdated", 8):
+        authority.life = timedelta(seconds=life_s)
+        authority.equip(tmp_path / name, name)
+        certificates[name] = Certificates(tmp_path / name)
+    one, *peers = [await make(name, certificates=own) for name, own in certificates.items()]
+    for peer in peers:
+        peer.connect(one)
+    await until(lambda: len(one.links.node_ids) == 2)
+    link = one.links._links["current"]
+    first_end_s = link.certificate_end_s
+    authority.life = timedelta(hours=1)
+    authority.equip(tmp_path / "current", "current")
+    assert certificates["current"].renew()
+
+    def is_checked():
+        one.links.heartbeat(is_late=True)
+        return link.certificate_end_s > first_end_s and ("down", "outdated") in one.events
+
+    await until(is_checked)
+    assert one.links.node_ids == ("current",)
+    assert ("down", "current") not in one.events
