@@ -180,6 +180,33 @@ def test_many_readers_leave_connections_for_a_publish(page, site, topic, allows_
     assert sorted(map(int, wait_for_log(page, 20))) == list(range(20))
 
 
+def test_the_tabs_of_a_secure_origin_share_the_limit_on_long_polls(browser, site, broker, topic):
+    def run(script, *args):
+        return browser.execute_script(
+            f"return (async (args) => {{ {script} }})([...arguments])", *args
+        )
+
+    site.allows_websockets, first_tab, tabs = False, browser.current_window_handle, []
+    try:
+        for _ in range(3):
+            browser.switch_to.new_window("tab")
+            tabs.append(browser.current_window_handle)
+            browser.get(f"http://127.0.0.1:{site.server_port}/")
+            run(_SETUP, "/broker", broker[1])
+            run("for (let n = 0; n < 3; n++) await follow(args[0])", topic)
+            wait_for(lambda: len(site.connections("wait=15")) == 3, "three long polls")
+        # A publish that queued behind the long polls would wait for 15 s.
+        run("await client.publish(args[0], 'x', { signal: AbortSignal.timeout(10_000) })", topic)
+        for tab in tabs:
+            browser.switch_to.window(tab)
+            assert wait_for_log(run, 3) == ["x"] * 3
+    finally:
+        for tab in tabs:
+            browser.switch_to.window(tab)
+            browser.close()
+        browser.switch_to.window(first_tab)
+
+
 def test_a_reader_loses_and_repeats_nothing_if_its_websocket_breaks(page, site, admin, topic):
     page("await follow(args[0])", topic)
     for start in (0, 2_500):
