@@ -15,7 +15,13 @@ COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""
 
 TENANT_PROBLEMS: Final = frozenset(
-    {"credential_expiring", "passwords_differ", "quota_nearly_reached", "quota_unmeasurable"}
+    {
+        "client_certificate_expiring",
+        "credential_expiring",
+        "passwords_differ",
+        "quota_nearly_reached",
+        "quota_unmeasurable",
+    }
 )
 """The health problems that affect one user or team. They do not make the cluster unhealthy."""
 

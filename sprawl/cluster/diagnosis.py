@@ -101,6 +101,13 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
     "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
+    "commit_discarded": (
+        "warning",
+        (
+            "This is harmless after a power failure. If the disk is faulty, publish the last "
+            "messages before the restart again, with their idempotency keys. This clears after a day."
+        ),
+    ),
     "subscription_invalid": (
         "warning",
         "Delete it with: sprawlctl subscription delete NAME, and create it again.",
@@ -147,6 +154,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "credential_expiring": (
         "warning",
         "Find it with: sprawlctl token list. Renew it with: sprawlctl token rotate NAME --expires 90d",
+    ),
+    "client_certificate_expiring": (
+        "warning",
+        'Search the node\'s log for "client certificate". Renew it, and reconnect that client.',
     ),
 }
 """The severity and the remedy of each problem code, most urgent first."""
@@ -392,7 +403,7 @@ def node_problems(node_id: str, load: Load) -> Iterator[Problem]:
             "and no other replica is known to have all acknowledged messages"
         )
         yield _problem("log_corrupt", detail, node_id)
-    details = dict(load.bucket_problems)
+    details = dict(load.problems)
     if load.lost_ranges:
         losses = _describe_loss(load.lost_ranges), details.get("data_lost")
         details["data_lost"] = "; ".join(filter(None, losses))

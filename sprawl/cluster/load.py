@@ -92,7 +92,7 @@ class Load(Struct, frozen=True, array_like=True):
         clock: None from version 0.4.0 and earlier.
         version: The node's software. Empty from version 0.5.0 and earlier.
         supported_feature_level: The highest level of that software. 0 without a ``version``.
-        bucket_problems: The details of unreadable data and harmful rules, by problem code.
+        problems: The details of the problems that no other field describes, by problem code.
         invalid_subscription: The name of one subscription whose record cannot be decoded.
     """
 
@@ -138,7 +138,7 @@ class Load(Struct, frozen=True, array_like=True):
     clock: ClockReport | None = None
     version: Annotated[str, Meta(max_length=64)] = ""
     supported_feature_level: int = 0
-    bucket_problems: dict[str, str] = {}
+    problems: dict[str, str] = {}
     invalid_subscription: str = ""
 
 

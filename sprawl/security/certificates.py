@@ -224,7 +224,11 @@ def _end_ns(validity: Validity) -> int:
 
 def _validity_of(certificate: "x509.Certificate") -> Validity:
     start_ns = int(certificate.not_valid_before_utc.timestamp()) * SECOND_NS
-    end_ns = int(certificate.not_valid_after_utc.timestamp()) * SECOND_NS
+    return validity_between(start_ns, int(certificate.not_valid_after_utc.timestamp()) * SECOND_NS)
+
+
+def validity_between(start_ns: int, end_ns: int) -> Validity:
+    """Return a validity period, with the time to start warning of its end."""
     return Validity(start_ns, end_ns - min(_EXPIRY_WARNING_NS, (end_ns - start_ns) // 5), end_ns)
 
 

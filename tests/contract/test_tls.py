@@ -171,6 +171,25 @@ def test_client_certificate_is_required_without_an_auth_file(tmp_path, attempts)
 
 
 @pytest.mark.medium
+def test_expiring_client_certificate_is_reported_until_it_is_renewed(tmp_path):
+    with TlsNode(tmp_path, SPRAWL_TLS_CLIENT_CA=tmp_path / "ca.crt") as node:
+        node.start()
+
+        def is_reported(name, age_days=0):
+            context = node.ca.context()
+            context.load_cert_chain(*node.ca.issue(name, age_days=age_days))
+            with httpx.Client(base_url=node.url, verify=context, timeout=60) as https:
+                problems = https.get("/v1/cluster?load=true").json()["problems"]
+            return "client_certificate_expiring" in {one["code"] for one in problems}
+
+        assert not is_reported("billing")
+        until(lambda: is_reported("billing", age_days=27))
+        until(lambda: "client certificate 'billing' expires at" in node.log.read_text())
+        assert is_reported("another")
+        until(lambda: not is_reported("billing"))
+
+
+@pytest.mark.medium
 def test_certificate_or_token_selects_the_rights(tmp_path):
     (rules := tmp_path / "auth.conf").write_text("certificate app publish=a\n")
     token = create_token(rules, Principal(name="other", publish=("b",)))

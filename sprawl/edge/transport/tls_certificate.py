@@ -5,11 +5,13 @@ import logging
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
 from sprawl import jobs
 from sprawl.clock import SECOND_NS, rfc3339
+from sprawl.edge.transport.client_expiries import ClientExpiries
 from sprawl.errors import SettingsError
 from sprawl.pem import PemError, read_pem
 from sprawl.security.certificates import (
@@ -25,6 +27,7 @@ from sprawl.tls import server_context
 _log: Final = logging.getLogger("sprawl.edge")
 
 _POLL_S: Final = 1.0
+_LOGGED_CLIENTS_MAX: Final = 1_000
 _DAY_NS: Final = 86_400 * SECOND_NS
 
 
@@ -48,7 +51,10 @@ class ServerCertificate:
         self._key_file: Final = key_file
         self._client_ca_file: Final = client_ca_file
         self.requires_client: Final = requires_client
+        self.clients: Final = ClientExpiries()
         self._now_ns: Final = now_ns
+        self._logged_day = 0
+        self._logged_clients: set[str] = set()
         self._loaded_file_versions = self._file_versions()
         self.context, self._validity, self._key_usage_error, self.first_authority = self._load()
 
@@ -70,6 +76,12 @@ class ServerCertificate:
         self.first_authority, self._loaded_file_versions = first_authority, versions
         return True
 
+    def identify_client(self, session: ssl.SSLObject) -> CertificateNames | None:
+        """Return the names of a session's client certificate, and track its expiry."""
+        if (names := client_name(session)) is not None:
+            self.clients.record(names.name or names.subject, session, self._now_ns())
+        return names
+
     async def watch(self) -> None:
         """Reload renewed files, and warn daily about problems. Run until cancelled."""
         last_warning = ("", 0)
@@ -80,6 +92,7 @@ class ServerCertificate:
             if warning[0] and warning != last_warning:
                 _log.warning("%s; replace the file, which needs no restart", warning[0])
             last_warning = warning
+            self._warn_of_clients()
             try:
                 if await asyncio.to_thread(self.reload):
                     _log.info("TLS certificate reloaded from %s", self._cert_file)
@@ -87,6 +100,18 @@ class ServerCertificate:
                 raise SettingsError(str(error)) from error
 
         await jobs.every("edge.certificate", _POLL_S, check, run_first=True)
+
+    def _warn_of_clients(self) -> None:
+        """Log each expiring client certificate once a day."""
+        now_ns = self._now_ns()
+        self.clients.scan(now_ns)
+        if self._logged_day != now_ns // _DAY_NS:
+            self._logged_day, self._logged_clients = now_ns // _DAY_NS, set()
+        room = _LOGGED_CLIENTS_MAX - len(self._logged_clients)
+        for name in islice(self.clients.expiring.keys() - self._logged_clients, room):
+            self._logged_clients.add(name)
+            end = rfc3339(self.clients.expiring[name])
+            _log.warning("client certificate %r expires at %s: renew it on that client", name, end)
 
     def _load(self) -> tuple[ssl.SSLContext, Validity | None, str, Validity | None]:
         """Return the context, its validity, any error in its key usage, and the first CA's validity."""

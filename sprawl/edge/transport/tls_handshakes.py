@@ -20,7 +20,7 @@ import orjson
 
 from sprawl._hot.tls import TlsConnection
 from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.tls_certificate import ServerCertificate, client_name
+from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     RESERVE_CONNECTIONS_MAX,
@@ -248,8 +248,9 @@ class _Handshake(asyncio.Protocol):
         if self._transport.is_closing():
             return
         protocol = self._acceptor.factory()
+        names = self._acceptor.certificate.identify_client(session)
         connection = TlsConnection(
-            self._transport, protocol, session, self._incoming, self._outgoing, client_name(session)
+            self._transport, protocol, session, self._incoming, self._outgoing, names
         )
         # The HTTP protocol counts the connection again before any other one can take its place.
         self._release()

@@ -47,7 +47,7 @@ def recovering(
             records = list(journal.records())
             recovery.rebuild_extents()
             if clean_lsn is None or clean_lsn > _end_lsn(store):
-                recovery.recover_tail(partial(_is_torn, journal, records, clean_lsn or 0))
+                recovery.recover_tail(partial(_is_torn, store, journal, records, clean_lsn or 0))
             else:
                 recovery.skip_tail()
             has_losses = _replay_journal(store, journal, records, clean_lsn)
@@ -92,10 +92,16 @@ def _end_lsn(store: LogStore) -> int:
 
 
 def _is_torn(
-    journal: Journal, records: Sequence[Record], clean_lsn: int, lsn: int, end_lsn: int
+    store: LogStore,
+    journal: Journal,
+    records: Sequence[Record],
+    clean_lsn: int,
+    lsn: int,
+    end_lsn: int,
 ) -> bool:
     """Return whether the invalid last extent, ``[lsn, end_lsn)``, can be dropped without loss."""
     if max([clean_lsn, *(record.end_lsn for record in records)]) < end_lsn:
+        store.has_discarded_commit = True
         return True
     # An extent without a commit of its own only repeats the journal's records.
     for record in records_to_replay(iter(records), lsn, journal.path):
@@ -137,6 +143,7 @@ def _replay_journal(
     if journal.has_partial_record(end_lsn):
         # No end mark follows the torn record, so it was never acknowledged.
         _log.warning("discarding a torn journal record at position %d", end_lsn)
+        store.has_discarded_commit = True
     if count := sum(bool(record.data) for record in records):
         _log.info("%d commits were replayed from the journal", count)
     return has_losses

@@ -86,6 +86,8 @@ class LogStore:
     ) -> None:
         self.path: Final = directory / name
         self.is_volatile: Final = is_volatile
+        self.has_discarded_commit = False
+        """Whether recovery has dropped an invalid last commit, which may have been acknowledged."""
         self.environment: Final = Environment(
             self.path,
             disk_bytes_max=disk_bytes_max,

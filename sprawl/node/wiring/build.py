@@ -143,6 +143,9 @@ def _wire_components(
         cloud=cloud,
         partitions=partitions,
     )
+    if disk is not None and settings.has_disk and not disk.replica.is_replica:
+        # A replica gets a discarded commit from its peers again.
+        cluster.has_discarded_commit = disk.store.has_discarded_commit
 
     def connected(listener: "Listening") -> None:
         if disk is not None and replica_storage is not None:

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("sprawl.node")
 _SECRETS_POLL_S: Final = 2.0
+_DISCARDED_COMMIT_WARNING_S: Final = 86_400
 
 
 class LazyCluster:
@@ -82,6 +83,7 @@ class LazyCluster:
         self.invalid_subscription: Callable[[], str] = str
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self.capacity: CapacityMonitor | None = None
+        self.has_discarded_commit = False
         self.serve_compaction: Callable[[bytes], bytes] | None = None
         self._clock = clock
         self._partitions = partitions
@@ -383,7 +385,7 @@ class LazyCluster:
             disk_state="" if self._storage is None else self._storage.disk_state,
             bucket_state=bucket_state,
             bucket_error=bucket_error,
-            bucket_problems={} if self._cloud is None else self._cloud.problems(),
+            problems=self._problems(),
             lagging_followers=() if self._cluster is None else self._cluster.lagging_followers(),
             snapshot_bytes=copied,
             snapshot_total_bytes=total,
@@ -399,6 +401,17 @@ class LazyCluster:
             version=self._view.version,
             supported_feature_level=SUPPORTED_FEATURE_LEVEL,
         )
+
+    def _problems(self) -> dict[str, str]:
+        problems = {} if self._cloud is None else dict(self._cloud.problems())
+        if self.has_discarded_commit and self._view.uptime_s() < _DISCARDED_COMMIT_WARNING_S:
+            problems["commit_discarded"] = (
+                "the last commit before the node's restart was incomplete or corrupt, "
+                "and was discarded as a torn write"
+            )
+        if self._server_certificate and (detail := self._server_certificate.clients.describe()):
+            problems["client_certificate_expiring"] = detail
+        return problems
 
     def _oldest_transaction_s(self) -> float:
         now_ns = self._view.now_ns()

@@ -36,9 +36,10 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
 # ``auth_files_differ`` fails the separate ``rules`` check.
 # ``bucket_rule_harmful`` loses nothing while every topic's retention is shorter than the rule's.
+# ``commit_discarded`` is normal after a power failure.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
-    ("bucket_rule_harmful",),
+    ("bucket_rule_harmful", "commit_discarded"),
 )
 _NOT_STRICT: Final = (
     "-strictAccess is off, so any reader of a topic can use other applications' subscriptions "

@@ -185,6 +185,9 @@ def test_torn_commit_is_not_corruption(storage: Storage, caplog: pytest.LogCaptu
     left = storage.crash()
     # Only the record's first page reached the disk, so there is no end mark.
     change(left / "log" / JOURNAL_NAME, 3 * PAGE, b"\xff" * 3 * PAGE)
+    with LogStore(left, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
+        open_journal(store, CRASHED)
+        assert store.has_discarded_commit
     assert recovered(left) == whole
     assert "discarding a torn journal record" in caplog.text
 
