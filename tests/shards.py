@@ -46,6 +46,7 @@ SHARDS: Final = {
     ),
     "node-faults": ["faults/*"],
     "simulation": ["sim/*"],
+    "recipes": ["recipes/*"],
     "components": ["*"],
 }
 # These run in `make test-k8s` and `make image`.

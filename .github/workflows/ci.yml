@@ -41,6 +41,10 @@ jobs:
         with:
           tofu_version: 1.11.5
           tofu_wrapper: false
+      - uses: mamba-org/setup-micromamba@v2 # Installs Python 3.12 for the Django recipes.
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - uses: actions/setup-node@v6
         with:
           node-version: 20

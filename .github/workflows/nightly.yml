@@ -24,6 +24,7 @@ jobs:
           - test-long SHARD=cluster-faults
           - test-long SHARD=node-faults
           - test-long SHARD=simulation
+          - test-long SHARD=recipes
           - test-long SHARD=components
           - sim SEEDS=2000
           - test-kafka

@@ -103,6 +103,17 @@ def flink() -> str | None:
     return _jars("flink") if java() else None
 
 
+def debezium() -> str | None:
+    """Directory of the jars of Kafka Connect and Debezium's PostgreSQL connector."""
+    return _jars("debezium")
+
+
+def postgresql() -> str | None:
+    """Directory of PostgreSQL's programs, which Debian installs outside PATH."""
+    path = _working(*sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb")), "initdb")
+    return path and str(Path(path).resolve().parent)
+
+
 def quixstreams() -> str | None:
     """Path of Quix Streams, which also installs confluent-kafka."""
     return _importable("quixstreams")
@@ -249,6 +260,11 @@ def kubernetes() -> str | None:
 def opentofu() -> str | None:
     """Directory of OpenTofu and its Kafka provider."""
     return _installed_by("opentofu.sh")
+
+
+def django_recipes() -> str | None:
+    """Directory of the programs of the environment that has Django 6 and the recipes' packages."""
+    return _installed_by("django.sh")
 
 
 def s3s_fs() -> str | None:
@@ -545,6 +561,9 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         "no Spark with its Kafka connector (scripts/jars.sh install spark)",
     ),
     "flink": (flink, "no Flink (scripts/jars.sh install flink)"),
+    "debezium": (debezium, "no Debezium (scripts/jars.sh install debezium)"),
+    "postgresql": (postgresql, "no PostgreSQL server (Debian: apt install postgresql)"),
+    "django-recipes": (django_recipes, "no environment with Django 6 (scripts/django.sh install)"),
     "quixstreams": (quixstreams, "no Quix Streams (pip install -e '.[streams]')"),
     "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),

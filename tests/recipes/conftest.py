@@ -1,0 +1,18 @@
+"""A node and a database for each test."""
+
+import pytest
+
+from tests.recipes.postgresql import run_postgresql
+from tests.support.kafka.deployment import deploy
+
+
+@pytest.fixture
+def node(tmp_path):
+    with deploy(tmp_path / "node", 1) as deployment:
+        yield deployment.nodes[0]
+
+
+@pytest.fixture
+def database():
+    with run_postgresql() as database:
+        yield database

@@ -1,0 +1,56 @@
+"""Run PostgreSQL on loopback, with the user and database of the manual's recipes."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from tests.support import needs
+from tests.support.ports import free_port
+
+
+@dataclass(frozen=True)
+class Database:
+    programs: str
+    port: int
+
+    def psql(self, user="shop", name="shop") -> list[str]:
+        """Return the command of a client that prints bare values and exits on an error."""
+        url = f"postgresql://{user}@127.0.0.1:{self.port}/{name}"
+        return [f"{self.programs}/psql", "-XAtq", "--set=ON_ERROR_STOP=1", url]
+
+    def query(self, sql, **login) -> list[str]:
+        result = subprocess.run(
+            self.psql(**login), input=sql, capture_output=True, text=True, timeout=60, check=False
+        )
+        assert result.returncode == 0, result.stderr
+        return result.stdout.splitlines()
+
+    def numbers(self, sql) -> list[int]:
+        return list(map(int, self.query(sql)))
+
+
+@contextmanager
+def run_postgresql():
+    database = Database(needs.postgresql(), free_port())
+    # PostgreSQL does not run as root, and another user cannot enter pytest's directories.
+    user = "nobody" if os.geteuid() == 0 else None
+    with tempfile.TemporaryDirectory() as directory:
+        if user:
+            shutil.chown(directory, user)
+
+        def run(program, *arguments):
+            command = [f"{database.programs}/{program}", "-D", "data", *arguments]
+            subprocess.run(command, cwd=directory, user=user, timeout=120, check=True)
+
+        run("initdb", "--username=postgres", "--auth=trust", "--no-sync", "--locale=C", "-EUTF8")
+        options = f"-h 127.0.0.1 -p {database.port} -k '' -c wal_level=logical -c fsync=off"
+        run("pg_ctl", "start", "--log=log", "-o", options)
+        try:
+            setup = "CREATE USER shop REPLICATION; CREATE DATABASE shop OWNER shop;"
+            database.query(setup, user="postgres", name="postgres")
+            yield database
+        finally:
+            run("pg_ctl", "stop", "--mode=immediate")
