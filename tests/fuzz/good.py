@@ -188,6 +188,8 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
     )
     gap = {"topic_id": "t", "partition": 3, "from": 0, "to": 9, "reason": "retention"}
     shown = PartitionSummary("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)
+    bucket = struct.pack("<Qqq", last, 1_700_000_000_000_000_000, 2**63 - 1)
+    limited = structs.replace(address, directive=shard_rpc.Directive(key_rates=bucket))
     answers = {
         "messages": shard_rpc.Response(
             5,
@@ -199,6 +201,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
             gaps=(gap,),
             rest=1,
         ),
+        "key-usage": shard_rpc.Response(withheld=shard_rpc.Withheld(key_usage=bucket)),
         "outcome": shard_rpc.Response(outcome=["ok", "stale"]),
         "standings": shard_rpc.Response(
             stats=SubscriptionStats(
@@ -213,7 +216,8 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
             ),
             "search": read_messages.encode(read_messages.Search("key", frozenset({"orders"}))),
         },
-        "shard_request": _named(questions, (shard_rpc.encode((address, one)) for one in questions)),
+        "shard_request": _named(questions, (shard_rpc.encode((address, one)) for one in questions))
+        | {"key-rates": shard_rpc.encode((limited, questions[0]))},
         "shard_response": {name: shard_rpc.encode(one) for name, one in answers.items()},
     }
 

@@ -51,6 +51,7 @@ def edit(context: Context, subscription: Subscription | None = None) -> None:
             ("max_rate", [0, 1_000]),
             ("fair", [False, True]),
             ("max_in_flight_per_key", [0, 1, 2]),
+            *([("max_rate_per_key", [0, 20, 1_000])] if context.has_job_state else []),
             ("retry", [[0], [0.3]]),
             ("hold_retention", [False, True]),
             ("dead_letter", [f"{subscription.name}.dead", context.user.qualify("shared.dead")]),
@@ -63,6 +64,10 @@ def edit(context: Context, subscription: Subscription | None = None) -> None:
         changes |= {"fair": True, "order": "none"}
     elif name in {"fair", "order"}:
         changes["max_in_flight_per_key"] = 0
+    if name == "max_rate_per_key" and value:
+        changes["fair"] = True
+    elif name == "fair" and subscription.config.get("max_rate_per_key"):
+        changes["max_rate_per_key"] = 0
     _replace_config(context, subscription, changes)
     if subscription.config["order"] != "key":
         for one in subscription.deliveries.values():
@@ -110,6 +115,8 @@ def create_subscription(context: Context) -> None:
         raise NotApplicable
     config = draw_subscription(context.user, context.random)
     config |= {"retry": [0], "from": context.choose(["earliest", "earliest", "latest"])}
+    if config["fair"] and context.has_job_state:
+        config["max_rate_per_key"] = context.choose([0, 20, 1_000])
     subscription = Subscription(context.step_id, config)
     context.client.call("PUT", subscription.path, config)
     context.log(f"{subscription.name}: {config}")
