@@ -6,5 +6,5 @@ through ``callbacks``. The ``.pxd`` files keep calls between these modules at th
 
 ``link`` reads and writes peer connections, and ``streams`` multiplexes forwarded connections over
 them. ``collect`` is the client's producer fast path. ``kafka_codec`` decodes and encodes the Kafka
-messages that have Python handlers.
+messages that have Python handlers, and ``offset_records`` encodes committed consumer offsets.
 """

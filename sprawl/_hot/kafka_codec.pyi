@@ -21,7 +21,10 @@ class FieldLayout:
 
 @final
 class StructLayout:
-    """The encoding of a class. ``fields`` are in wire order, and tagged ones are sorted by tag."""
+    """The encoding of a class. ``fields`` are in wire order, and tagged ones are sorted by tag.
+
+    If the class is ``tuple``, the struct is decoded into a tuple of its untagged fields.
+    """
 
     def __new__(cls, struct: type, fields: Iterable[FieldLayout], *, is_flexible: bool) -> Self: ...
     def encode(self, values: Mapping[str, Any]) -> bytes:

@@ -8,6 +8,8 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from cpython.object cimport PyObject_GenericSetAttr
+from cpython.ref cimport Py_INCREF
+from cpython.tuple cimport PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 from libc.stdint cimport INT16_MAX, int64_t, uint16_t, uint64_t
 from libc.string cimport memcpy
@@ -72,7 +74,10 @@ cdef class FieldLayout:
 
 @cython.final
 cdef class StructLayout:
-    """The encoding of a class. ``fields`` are in wire order, and tagged ones are sorted by tag."""
+    """The encoding of a class. ``fields`` are in wire order, and tagged ones are sorted by tag.
+
+    If the class is ``tuple``, the struct is decoded into a tuple of its untagged fields.
+    """
 
     cdef object struct
     cdef list fields, tagged_fields
@@ -131,6 +136,8 @@ cdef class Reader:
 
     cdef object read_struct(self, StructLayout layout):
         cdef FieldLayout field
+        if layout.struct is tuple:
+            return self.read_row(layout)
         # The constructor of a frozen dataclass would take several times as long as the parsing.
         instance = new_instance(layout.struct)
         for field in layout.fields:
@@ -141,6 +148,19 @@ cdef class Reader:
             for field in layout.tagged_fields:
                 PyObject_GenericSetAttr(instance, field.name, field.default)
         return instance
+
+    cdef tuple read_row(self, StructLayout layout):
+        cdef FieldLayout field
+        cdef Py_ssize_t column
+        cdef tuple row = PyTuple_New(len(layout.fields))
+        for column, field in enumerate(layout.fields):
+            value = self.read_array(field) if field.is_array else self.read_value(field, field.is_nullable)
+            # The tuple takes over a reference.
+            Py_INCREF(value)
+            PyTuple_SET_ITEM(row, column, value)
+        if layout.is_flexible:
+            self.skip_tagged_fields()
+        return row
 
     cdef object read_array(self, FieldLayout field):
         cdef int64_t count = self.read_length(field.is_compact, ARRAY_LENGTH_BYTES)

@@ -1,5 +1,6 @@
 """The interface between a connection and the handlers of its requests."""
 
+from asyncio import Future
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
@@ -88,3 +89,8 @@ class Api:
     version_max_in_upgrade: int | None = None
     decode: Callable[[bytes], object] | None = None
     """Replaces the generic decoder. It gets the request with its header."""
+    fast_path: Callable[[Call, Callable[[Fields], bytes]], Future[bytes] | None] | None = None
+    """Runs before ``handler`` and without a task, or returns None to leave the request to it.
+
+    It gets a request whose nested structs are tuples, and the encoder of the response.
+    """

@@ -53,11 +53,14 @@ def _describe(field: dataclasses.Field[Any]) -> Field:
 
 
 @cache
-def _layout_of(struct: Any) -> StructLayout:
+def _layout_of(struct: Any, has_rows: bool = False, is_row: bool = False) -> StructLayout:
+    """Return a class's layout. A row is decoded into a tuple, and ``has_rows`` makes nested ones."""
     fields = [
         FieldLayout(
             field.name,
-            field.kind if isinstance(field.kind, str) else _layout_of(field.kind),
+            field.kind
+            if isinstance(field.kind, str)
+            else _layout_of(field.kind, has_rows, has_rows),
             is_array=field.is_array,
             is_nullable=field.is_nullable,
             # A broker reads the client id before it knows whether it supports the version.
@@ -67,13 +70,13 @@ def _layout_of(struct: Any) -> StructLayout:
         )
         for field in fields_of(struct)
     ]
-    return StructLayout(struct, fields, is_flexible=struct.__flexible__)
+    return StructLayout(tuple if is_row else struct, fields, is_flexible=struct.__flexible__)
 
 
 @cache
-def _request_layout(key: int, version: int) -> StructLayout:
+def _request_layout(key: int, version: int, has_rows: bool) -> StructLayout:
     schema: Any = load_request_schema(key, version)
-    return _layout_of(schema)
+    return _layout_of(schema, has_rows)
 
 
 class Decoder:
@@ -87,9 +90,12 @@ class Decoder:
         except ValueError as error:
             raise ProtocolError(str(error)) from None
 
-    def body(self) -> Any:
-        """Decode the rest of a request whose API and version are supported."""
-        layout = _request_layout(self.header[0], self.header[1])
+    def body(self, *, has_rows: bool = False) -> Any:
+        """Decode the rest of a request whose API and version are supported.
+
+        With ``has_rows``, its nested structs are tuples of their fields, which is cheaper.
+        """
+        layout = _request_layout(self.header[0], self.header[1], has_rows)
         try:
             return self._reader.read_body(layout)
         except OverflowError as error:

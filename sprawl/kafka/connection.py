@@ -61,7 +61,7 @@ class Connection(asyncio.BufferedProtocol):
         self._log_close: Final = log_close
         self._log_rejection: Final = log_rejection
         self._now_ns: Final = services.broker.view.now_ns
-        self._task: asyncio.Task[_Response] | None = None
+        self._task: asyncio.Future[Any] | None = None
         self._commits_pending = 0
         self._unsent_bytes = 0
         self._opened_s: Final = time.monotonic()
@@ -245,7 +245,11 @@ class Connection(asyncio.BufferedProtocol):
                     complete_fetch(self._services, self._pages, self._replicas, self._native, step)
                 )
             case bytes():
-                self._start_request_task(self._dispatcher.respond(step, self._login))
+                self._task = self._dispatcher.try_fast_path(step, self._login)
+                if self._task is None:
+                    self._start_request_task(self._dispatcher.respond(step, self._login))
+                else:
+                    self._task.add_done_callback(self._on_task_done)
             case OversizedRequest():
                 self._start_request_task(self._dispatcher.reject(step, self._login))
             case ProduceVerification():
@@ -275,7 +279,7 @@ class Connection(asyncio.BufferedProtocol):
         self._task = asyncio.create_task(work, name="kafka.request")
         self._task.add_done_callback(self._on_task_done)
 
-    def _on_task_done(self, task: asyncio.Task[_Response]) -> None:
+    def _on_task_done(self, task: asyncio.Future[_Response]) -> None:
         self._task = None
         if task.cancelled():
             self.close()

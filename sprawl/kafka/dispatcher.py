@@ -1,6 +1,9 @@
 """Decode a request, run its handler and encode the response."""
 
+import logging
+from asyncio import Future
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
@@ -13,6 +16,8 @@ from sprawl.kafka.errors import ErrorCode, ProtocolError, TooManyItems
 from sprawl.kafka.login import Login
 from sprawl.kafka.sasl import authenticate_raw
 from sprawl.native_types import OversizedRequest
+
+_log: Final = logging.getLogger("sprawl.kafka")
 
 _API_VERSIONS: Final = 18
 _SASL_AUTHENTICATE: Final = 36
@@ -35,6 +40,25 @@ class Dispatcher:
         self.is_anonymous: Final = brokers.listener.is_anonymous
         own = Api(_API_VERSIONS, 0, 4, self._api_versions, is_public=True)
         self._apis: Final = {api.key: api for api in (*apis, own)}
+
+    def try_fast_path(self, frame: bytes, login: Login) -> Future[bytes] | None:
+        """Start a request on its API's fast path, or return None if it needs ``respond``."""
+        api = self._apis.get(int.from_bytes(frame[:2]))
+        if api is None or api.fast_path is None or login.is_required or login.sasl is not None:
+            return None
+        try:
+            decoder = Decoder(frame)
+            key, version, correlation_id, client_id = decoder.header
+            if not api.version_min <= version <= api.version_max:
+                return None
+            request = decoder.body(has_rows=True)
+            call = Call(request, version, client_id, login, self._node, self._brokers)
+            return api.fast_path(call, partial(encode_response, key, version, correlation_id))
+        except (ProtocolError, TooManyItems):
+            return None
+        except Exception:
+            _log.exception("The fast path of a Kafka request failed")
+            return None
 
     async def respond(self, frame: bytes, login: Login) -> bytes:
         """Return the response frame. Raises ProtocolError if the connection must close instead."""

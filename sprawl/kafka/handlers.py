@@ -8,6 +8,7 @@ from sprawl.kafka import sasl
 from sprawl.kafka.admin.apis import admin_apis
 from sprawl.kafka.api import Api
 from sprawl.kafka.groups import admin_api, discovery_api, heartbeat_api, membership_api, offsets_api
+from sprawl.kafka.groups.commit_fast_path import try_commit
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.metadata import describe_cluster, metadata
@@ -54,9 +55,10 @@ def _group_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
     coordinator = GroupCoordinator(node)
     spawn("kafka.groups", coordinator.run())
     heartbeat = partial(heartbeat_api.heartbeat, coordinator, RegexResolver(node.engine))
+    commit = partial(offsets_api.offset_commit, coordinator)
     describe = partial(admin_api.consumer_group_describe, coordinator)
     return [
-        Api(8, 2, 10, partial(offsets_api.offset_commit, coordinator)),
+        Api(8, 2, 10, commit, fast_path=partial(try_commit, coordinator)),
         Api(9, 1, 10, partial(offsets_api.offset_fetch, coordinator)),
         Api(10, 0, 6, discovery_api.find_coordinator),
         Api(11, 0, 9, partial(membership_api.join_group, coordinator)),

@@ -12,6 +12,7 @@ import re
 import sys
 import traceback
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any, Final, TextIO
 from unicodedata import category
 
@@ -144,6 +145,9 @@ def configure(*, log_format: str, level: str, clock: Clock, stream: TextIO | Non
     handler = SafeStreamHandler(target)
     handler.setFormatter(formatter)
     handler.addFilter(RateLimitFilter(clock))
+    # No format has the caller, the thread or the process, so records need not look them up.
+    logging._srcfile = None  # noqa: SLF001 # documented in Python's logging HOWTO
+    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(max(LEVELS[level], logging.WARNING))
@@ -152,9 +156,13 @@ def configure(*, log_format: str, level: str, clock: Clock, stream: TextIO | Non
 
 
 def _format_current_time(clock: Clock) -> str:
-    now_ms = clock.now_ns() // 1_000_000
-    whole = rfc3339(now_ms // 1000 * SECOND_NS).removesuffix("Z")
-    return f"{whole}.{now_ms % 1000:03d}Z"
+    seconds, milliseconds = divmod(clock.now_ns() // 1_000_000, 1000)
+    return f"{_format_second(seconds)}.{milliseconds:03d}Z"
+
+
+@lru_cache(maxsize=1)
+def _format_second(seconds: int) -> str:
+    return rfc3339(seconds * SECOND_NS).removesuffix("Z")
 
 
 def _format_message(record: logging.LogRecord) -> str:
@@ -187,12 +195,17 @@ def _error_fields(error: BaseException) -> dict[str, object]:
 
 
 def _value_text(value: object) -> str:
-    if isinstance(value, int | float):
+    if isinstance(value, str):
+        text = escaped(value)
+    elif isinstance(value, int | float):
         return str(value)
-    text = _sanitize(value)
+    else:
+        text = _sanitize(value)
     if text and " " not in text and '"' not in text and "=" not in text:
         return text
-    return '"' + re.sub(r'(\\+)(?="|$)', r"\1\1", text).replace('"', '\\"') + '"'
+    if "\\" in text:
+        text = re.sub(r'(\\+)(?="|$)', r"\1\1", text)
+    return '"' + text.replace('"', '\\"') + '"'
 
 
 def _sanitize(value: object) -> str:

@@ -16,13 +16,14 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator,
 from dataclasses import dataclass, replace
 from itertools import islice
 from operator import attrgetter, gt
-from typing import Final, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeVar
 
 import msgspec
 import orjson
 import xxhash
 from msgspec import Struct, msgpack
 
+from sprawl._hot.offset_records import offset_records, replacements
 from sprawl.decoding import prepared
 from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
@@ -62,7 +63,6 @@ _NO_TOPIC_ID_VALUE: Final = _TOPIC_ID_VALUE_FORMAT.pack(0, -1)
 _EPOCH_VALUE_FORMAT: Final = struct.Struct(">iq")
 _NO_EPOCH_VALUE: Final = _EPOCH_VALUE_FORMAT.pack(-1, -1)
 _OFFSETS_CHECKED_PER_CLEANUP: Final = 8
-_encode_json: Final = msgspec.json.Encoder().encode
 _decode_counts: Final = msgspec.json.Decoder(tuple[int, ...]).decode
 _decode_offset: Final = msgspec.json.Decoder(tuple[str, str, int, int, int]).decode
 _decode_metadata: Final = msgspec.json.Decoder(tuple[int, str]).decode
@@ -75,6 +75,12 @@ _T = TypeVar("_T")
 
 Place = tuple[str, str, int]
 """Group, topic, partition."""
+
+TopicCommits = tuple[str, tuple[int, int], tuple[tuple[Any, ...], ...]]
+"""A topic's name, its id and partition count, and the rows of an OffsetCommit request.
+
+A row has a partition, an offset, optionally a leader epoch, and metadata or None.
+"""
 
 
 _GROUP_SUBSCRIPTION_PATTERN: Final = re.compile("group-[0-9a-f]{32}")
@@ -633,6 +639,21 @@ class Groups:
             self._check_offset_limits(commits)
             self._write_offsets(name, commits)
 
+    def replace_offsets(
+        self, name: str, topics: list[TopicCommits], changes: list[str] | None = None
+    ) -> bool:
+        """Like ``store_offsets``, but return False without a change if any limit would apply.
+
+        Each partition must occur once, and have an offset with metadata of the same size.
+        ``changes`` receives ``topic:partition=offset`` for each offset that moves.
+        """
+        commits = replacements(self._offsets, name, topics, self._now_ns(), Committed, changes)
+        if not commits:
+            return False
+        self._write(name, offset_records(commits, self._offsets))
+        self._offsets.update(commits)
+        return True
+
     def store_pending_offsets(
         self, name: str, producer: Producer, offsets: Mapping[str, Mapping[int, Commit]]
     ) -> None:
@@ -693,7 +714,8 @@ class Groups:
         self, place: Place, producer: Producer, started_ns: int
     ) -> tuple[bytes, bytes]:
         known = self._offsets.get(place)
-        previous = {} if known is None else dict(_offset_records(place, known))
+        records = () if known is None else offset_records({place: known}, {})
+        previous = {key[:1]: value for key, value in records if value is not None}
         replaced = ReplacedOffset(producer.producer_id, producer.epoch, started_ns, previous)
         key = HISTORY_KEY.pack(OFFSET_HISTORY_KIND, _offset_digest(place), self._now_ns())
         return key, msgpack.encode(replaced)
@@ -701,25 +723,10 @@ class Groups:
     def _write_offsets(
         self,
         name: str,
-        commits: Mapping[Place, Committed],
+        commits: dict[Place, Committed],
         history: Sequence[tuple[bytes, bytes]] = (),
     ) -> None:
-        records: list[tuple[bytes, bytes | None]] = [*history]
-        for place, committed in commits.items():
-            digest, previous = _offset_digest(place), self._offsets.get(place)
-            records += _offset_records(place, committed, digest)
-            if previous is None:
-                continue
-            # Delete the records of the previous commit that this one does not replace.
-            if previous.metadata and not committed.metadata:
-                records.append((_METADATA_KEY_PREFIX + digest, None))
-            if previous.leader_epoch != -1 and committed.leader_epoch == -1:
-                records.append((_LEADER_EPOCH_KEY_PREFIX + digest, None))
-            if previous.offset < 0 <= committed.offset:
-                records.append((_NEGATIVE_OFFSET_KEY_PREFIX + digest, None))
-            elif committed.offset < 0 <= previous.offset:
-                records.append((_OFFSET_KEY_PREFIX + digest, None))
-        self._write(name, records)
+        self._write(name, [*history, *offset_records(commits, self._offsets)])
         for place, committed in commits.items():
             self._cache_offset(place, committed)
 
@@ -833,24 +840,6 @@ def _group_key(name: str) -> bytes:
 
 def _offset_digest(place: Place) -> bytes:
     return xxhash.xxh3_128_digest(orjson.dumps(place))
-
-
-def _offset_records(
-    place: Place, committed: Committed, digest: bytes = b""
-) -> list[tuple[bytes, bytes]]:
-    """Encode a commit as records whose keys end in ``digest``. The offset comes last."""
-    name, topic, partition = place
-    at_ns, records = committed.at_ns, []
-    if committed.metadata:
-        records.append((_METADATA_KEY_PREFIX + digest, _encode_json((at_ns, committed.metadata))))
-    if committed.leader_epoch != -1:
-        epoch = _EPOCH_VALUE_FORMAT.pack(committed.leader_epoch, at_ns)
-        records.append((_LEADER_EPOCH_KEY_PREFIX + digest, epoch))
-    topic_id = _TOPIC_ID_VALUE_FORMAT.pack(committed.topic_id, at_ns)
-    records.append((_TOPIC_ID_KEY_PREFIX + digest, topic_id))
-    kind = _NEGATIVE_OFFSET_KEY_PREFIX if committed.offset < 0 else _OFFSET_KEY_PREFIX
-    records.append((kind + digest, _encode_json((name, topic, partition, committed.offset, at_ns))))
-    return records
 
 
 def _read_optional(

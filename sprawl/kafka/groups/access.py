@@ -36,11 +36,16 @@ async def group_outcome(call: Call, operation: Awaitable[Fields | None]) -> Fiel
     def code_of(error: SprawlError) -> ErrorCode:
         if error.code == "forbidden":
             call.deny(error.detail)
-        if error.retryable:
-            return _CODES.get(error.code, ErrorCode.coordinator_not_available)
-        return _CODES.get(error.code, ErrorCode.unknown_server_error)
+        return error_code_of(error)
 
     return await outcome(operation, code_of)
+
+
+def error_code_of(error: SprawlError) -> ErrorCode:
+    """Return the Kafka error code for a failed group operation."""
+    if error.retryable:
+        return _CODES.get(error.code, ErrorCode.coordinator_not_available)
+    return _CODES.get(error.code, ErrorCode.unknown_server_error)
 
 
 def apply_acls(call: Call, name: str, operation: Operation) -> bool:
@@ -127,12 +132,19 @@ async def wait_and_audit(
     coordinator: GroupCoordinator, call: Call, action: str, name: str, details: Mapping[str, object]
 ) -> None:
     """Wait until a change to a group is durable, and record it whatever the outcome."""
-    api = type(call.request).__name__.removesuffix("Request")
-    fields = audit.request_fields(call.user, call.client_host, "KAFKA", api)
-    result = "unknown"
+    is_durable = False
     try:
         await coordinator.wait_saved(name)
-        result = "ok"
+        is_durable = True
     finally:
-        node_id = call.node.view.node_id
-        audit.record(action, result, {**fields, "node": node_id, "group": name, **details})
+        audit_change(call, action, name, details, is_durable=is_durable)
+
+
+def audit_change(
+    call: Call, action: str, name: str, details: Mapping[str, object], *, is_durable: bool
+) -> None:
+    """Record a change to a group. The outcome is unknown unless the change is durable."""
+    api = type(call.request).__name__.removesuffix("Request")
+    fields = audit.request_fields(call.user, call.client_host, "KAFKA", api)
+    fields |= {"node": call.node.view.node_id, "group": name, **details}
+    audit.record(action, "ok" if is_durable else "unknown", fields)

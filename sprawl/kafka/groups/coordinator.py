@@ -11,7 +11,7 @@ import logging
 import time
 import uuid
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -136,6 +136,21 @@ class GroupCoordinator:
         changes_count = self._node.groups.changes_count
         await self._node.disk_waits.synced(self._node.engine.mark())
         self._durable_changes_count = changes_count
+
+    def when_durable(self, callback: Callable[[bool], None]) -> None:
+        """Like ``wait_durable``, but call ``callback`` with whether the records are durable."""
+        changes_count = self._node.groups.changes_count
+
+        def on_synced(is_durable: bool) -> None:
+            if is_durable:
+                self._durable_changes_count = changes_count
+            callback(is_durable)
+
+        self._node.disk_waits.when_synced(self._node.engine.mark(), on_synced)
+
+    def has_pending_save(self, name: str) -> bool:
+        """Return True if changes of a group's members are not appended yet."""
+        return name in self._active and self._active[name].pending_save is not None
 
     @property
     def is_durable(self) -> bool:

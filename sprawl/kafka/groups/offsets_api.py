@@ -48,14 +48,14 @@ _Commits = dict[str, dict[int, Commit]]
 _Topics = list[tuple[str, Any]]
 """The topics of a request with their names. The name for an unknown topic id is empty."""
 
-_RESULT_FIELDS: Final = ("partition_index", "error_code")
-_OFFSET_FIELDS: Final = (*_RESULT_FIELDS, "committed_offset", "committed_leader_epoch", "metadata")
+RESULT_FIELDS: Final = ("partition_index", "error_code")
+_OFFSET_FIELDS: Final = (*RESULT_FIELDS, "committed_offset", "committed_leader_epoch", "metadata")
 _NO_OFFSET: Final = (-1, -1, "")
 # The first version of OffsetFetch with an error code for the whole group.
 _GROUP_ERROR_VERSION: Final = 2
 # The first versions of OffsetCommit and OffsetFetch with member epochs, and with topic ids.
 _MEMBER_EPOCH_VERSION: Final = 9
-_TOPIC_ID_VERSION: Final = 10
+TOPIC_ID_VERSION: Final = 10
 # The first versions of TxnOffsetCommit with TRANSACTION_ABORTABLE, and without AddOffsetsToTxn.
 _ABORTABLE_VERSION: Final = 4
 _IMPLICIT_ADD_VERSION: Final = 5
@@ -71,8 +71,8 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
         require_usable(coordinator, call, name)
         identity = identity_of(request, request.generation_id_or_member_epoch)
         errors.update(_partition_errors(call, topics))
-        _check_sender(coordinator, call, identity)
-        if identity.generation >= 0 and call.version < _TOPIC_ID_VERSION:
+        check_sender(coordinator, call, identity)
+        if identity.generation >= 0 and call.version < TOPIC_ID_VERSION:
             _reject_stale_commits(coordinator, call, topics, errors)
         commits = _valid_commits(topics, errors)
         require_usable(coordinator, call, name, commits)
@@ -85,7 +85,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             )
             # A member may have joined during the seek.
             coordinator.require_serving(name)
-            _check_sender(coordinator, call, identity)
+            check_sender(coordinator, call, identity)
         call.node.groups.store_offsets(name, commits)
         if not commits and ErrorCode.offset_metadata_too_large in errors.values():
             # Kafka creates the group before it checks the metadata.
@@ -195,12 +195,13 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
 
 
 def _topics_with_names(call: Call, topics: Iterable[Any]) -> _Topics:
-    if call.version < _TOPIC_ID_VERSION:
+    if call.version < TOPIC_ID_VERSION:
         return [(one.name, one) for one in topics]
     return [(topic_name_of(call.node.engine, one.topic_id) or "", one) for one in topics]
 
 
-def _check_sender(coordinator: GroupCoordinator, call: Call, identity: Identity) -> None:
+def check_sender(coordinator: GroupCoordinator, call: Call, identity: Identity) -> None:
+    """Raise unless the sender of an OffsetCommit request may commit now."""
     name, has_member_epoch = call.request.group_id, call.version >= _MEMBER_EPOCH_VERSION
     if identity.generation >= 0 and not call.node.groups.exists(name):
         raise group_not_found(name) if has_member_epoch else Rejected(ErrorCode.illegal_generation)
@@ -212,7 +213,7 @@ def _partition_errors(call: Call, topics: _Topics) -> _Errors:
     errors: _Errors = {}
     for name, topic in topics:
         code, count = ErrorCode.unknown_topic_or_partition, 0
-        if not name and call.version >= _TOPIC_ID_VERSION:
+        if not name and call.version >= TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
         elif not rights.may_read(call.principal, name):
             call.deny(rights.forbidden(call.principal, f"read {name[:256]!r}").detail)
@@ -294,7 +295,7 @@ def _partition_results(topics: _Topics, errors: _Errors, default: ErrorCode) -> 
         if errors:
             rows = [(at, errors.get((name, at), default)) for at, _ in rows]
         uuid = getattr(topic, "topic_id", None)
-        results.append({"name": name, "topic_id": uuid, "partitions": Rows(_RESULT_FIELDS, rows)})
+        results.append({"name": name, "topic_id": uuid, "partitions": Rows(RESULT_FIELDS, rows)})
     return results
 
 
@@ -334,7 +335,7 @@ def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.no
     topics = []
     for (topic, uuid), numbers in _wanted_partitions(call, request).items():
         code = group_code
-        if not topic and call.version >= _TOPIC_ID_VERSION:
+        if not topic and call.version >= TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
         elif code != ErrorCode.group_authorization_failed and not rights.may_describe(
             call.principal, topic
@@ -363,7 +364,7 @@ def _wanted_partitions(call: Call, request: Any) -> dict[tuple[str, UUID | None]
         return wanted
     stored = call.node.groups.offsets_of(request.group_id)
     for name in rights.visible_topics(call.principal, stored):
-        if call.version < _TOPIC_ID_VERSION:
+        if call.version < TOPIC_ID_VERSION:
             wanted[name, None] = list(stored[name])
         elif found := call.node.engine.topic_id_and_partitions(name):
             wanted[name, topic_uuid(found[0])] = list(stored[name])

@@ -1,8 +1,13 @@
 """The stored form of Kafka groups."""
 
+import json
 import random
+import struct
 
 import pytest
+import xxhash
+from hypothesis import given
+from hypothesis import strategies as st
 
 from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
 from sprawl.delivery.groups.memberships import Member, Membership
@@ -79,3 +84,42 @@ def test_names_are_paged_in_order_while_groups_change(monkeypatch):
     assert list(groups.sorted_names(after="g2")) == ["g3", "h"]
     groups.give_up({slot_of_group("g")})
     assert list(groups.sorted_names()) == sorted(groups.names()) == ["f", "g2", "g3", "h"]
+
+
+_ROWS = st.tuples(
+    st.integers(0, 1),
+    st.integers(-2, 2) | st.integers(-(2**63), 2**63 - 1),
+    st.sampled_from([-(2**31), -1, 0, 2**31 - 1]),
+    st.sampled_from([None, "", "é", '\n"', "abc"]),
+)
+
+
+@pytest.mark.medium
+@given(st.text(max_size=5), st.lists(st.lists(_ROWS, min_size=1, max_size=2), max_size=6))
+def test_replaced_and_stored_offsets_have_the_documented_records(name, requests):
+    log, topic_id, at_ns, latest = Log(), 2**64 - 2, 2**62, {}
+    log.topic_id_and_partitions = lambda _: (topic_id, 2)
+    groups = log.open()
+    groups._now_ns = lambda: at_ns
+    for rows in requests:
+        commits = {at: Commit(offset, text or "", epoch) for at, offset, epoch, text in rows}
+        if not groups.replace_offsets(name, [("t", (topic_id, 2), tuple(rows))]):
+            groups.store_offsets(name, {"t": commits})
+        latest |= commits
+
+    def encode(*values):
+        return json.dumps(values, ensure_ascii=False, separators=(",", ":")).encode()
+
+    expected = {}
+    for at, one in latest.items():
+        digest = xxhash.xxh3_128_digest(encode(name, "t", at))
+        kind = b"n" if one.offset < 0 else b"o"
+        expected[kind + digest] = encode(name, "t", at, one.offset, at_ns)
+        expected[b"i" + digest] = struct.pack(">Qq", topic_id, at_ns)
+        if one.metadata:
+            expected[b"d" + digest] = encode(at_ns, one.metadata)
+        if one.leader_epoch != -1:
+            expected[b"x" + digest] = struct.pack(">iq", one.leader_epoch, at_ns)
+    assert log.records == expected
+    assert log.open().offsets_of(name) == groups.offsets_of(name)
+    assert log.open().metadata_usage() == groups.metadata_usage()

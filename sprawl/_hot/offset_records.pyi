@@ -1,0 +1,28 @@
+"""The work that a commit of consumer offsets repeats for each partition."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, TypeAlias, TypeVar
+
+_Place: TypeAlias = tuple[str, str, int]
+_Committed = TypeVar("_Committed")
+
+def offset_records(
+    commits: dict[_Place, _Committed], stored: Mapping[_Place, _Committed]
+) -> list[tuple[bytes, bytes | None]]:
+    """Encode commits as records, with tombstones for what is left of the ``stored`` offsets."""
+
+def is_jump(previous: int, offset: int) -> bool:
+    """Return whether a commit advances far enough to have crossed a gap of lost offsets."""
+
+def replacements(
+    stored: Mapping[_Place, _Committed],
+    group: str,
+    topics: list[tuple[str, tuple[int, int], tuple[tuple[Any, ...], ...]]],
+    at_ns: int,
+    new_committed: Callable[[int, int, int, str, int], _Committed],
+    changes: list[str] | None,
+) -> dict[_Place, _Committed] | None:
+    """Return the commits of a request by place, or None unless each only replaces a stored offset.
+
+    ``Groups.replace_offsets`` describes the arguments.
+    """
