@@ -49,6 +49,22 @@ def test_another_credential_cannot_use_or_see_an_id(client):
     assert other.init() == DENIED and not owner.init()
 
 
+@pytest.mark.parametrize("version", [1, 2])
+def test_another_publisher_cannot_add_records_to_an_open_transaction(client, version):
+    owner, value = client("app", version=version).started(), unique("v")
+    assert not owner.send("orders", f"{value}-first")
+    for name, code in ((owner.name, DENIED), (None, ErrorCode.invalid_producer_id_mapping)):
+        other = client("other", version=version, name=name)
+        if name is None:
+            other.started()
+        other.producer, other.sequences = owner.producer, owner.sequences.copy()
+        assert other.produce("orders", f"{value}-foreign") == code
+    # Each request has a new connection.
+    assert not owner.produce("orders", f"{value}-second") and not owner.commit()
+    stored = [one for one in owner.read("orders") if one.startswith(value)]
+    assert stored == [f"{value}-first", f"{value}-second"]
+
+
 def test_an_id_needs_a_right_to_write_and_no_grant_to_others(client):
     assert client("observer").init() == DENIED
     assert client("other", name=unique("team-")).init() == DENIED

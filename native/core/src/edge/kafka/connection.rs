@@ -114,7 +114,7 @@ impl Connection {
     #[must_use]
     pub fn new(address: Address) -> Self {
         Self {
-            caller: Caller { address, grant: None, denial: None },
+            caller: Caller { address, grant: None, denial: None, verified_producer: None },
             producer: Producer::default(),
             produce_quota: ProduceQuota::default(),
             consumer: Consumer::default(),
@@ -137,6 +137,7 @@ impl Connection {
     /// Sets the rights and quotas for further requests.
     pub fn set_grant(&mut self, grant: Arc<Grant>) {
         self.caller.grant = Some(grant);
+        self.caller.verified_producer = None;
     }
 
     /// Treats the next frame as a SASL token without a request header, as after `SaslHandshake` 0.

@@ -137,9 +137,22 @@ pub(super) struct Caller {
     pub grant: Option<std::sync::Arc<Grant>>,
     /// The latest denial, for the audit log.
     pub denial: Option<Denial>,
+    /// The producer id and epoch that a transaction coordinator has last accepted with this grant.
+    pub verified_producer: Option<(i64, i16)>,
 }
 
 impl Caller {
+    /// Returns a guard if a transactional batch needs a check with its coordinator. Other publishers
+    /// can learn a producer id, so an open transaction does not prove that the caller owns it.
+    fn verification_guard(&self, log: &Log, handle: u32, header: &Header) -> Option<VerificationGuard> {
+        let (id, epoch) = (header.producer_id, header.producer_epoch);
+        if self.verified_producer == Some((id, epoch)) || self.grant.as_ref().is_some_and(|it| it.is_admin) {
+            log.verification_guard(handle, id, epoch)
+        } else {
+            log.unconditional_guard(handle)
+        }
+    }
+
     fn may_publish(&self, edge: &Edge, topic: &str) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.may_publish(&edge.log, topic))
     }
@@ -204,7 +217,7 @@ impl Producer {
                     let verdict = if request.transactional_id.is_empty() {
                         Verdict::Append(None)
                     } else {
-                        self.verdict(edge, name, number, bytes)
+                        self.verdict(edge, caller, name, number, bytes)
                     };
                     match verdict {
                         Verdict::Append(guard) => self.append_batch(
@@ -281,7 +294,14 @@ impl Producer {
     }
 
     /// Decides about a batch of a request with a transactional id. The append reports other errors.
-    fn verdict(&self, edge: &mut Edge, name: &str, number: i32, bytes: &[u8]) -> Verdict {
+    fn verdict(
+        &self,
+        edge: &mut Edge,
+        caller: &mut Caller,
+        name: &str,
+        number: i32,
+        bytes: &[u8],
+    ) -> Verdict {
         let Some((position, header)) = transactional_batch(edge, name, number, bytes) else {
             return Verdict::Append(None);
         };
@@ -289,7 +309,15 @@ impl Producer {
             let message = "transactions are available once every node of the cluster is upgraded";
             return Verdict::Reject(Rejection::new(ErrorCode::UnsupportedVersion, message.into()));
         }
-        Verification::verdict(self.verification.as_deref(), &edge.log, position.handle, &header)
+        if caller.verification_guard(&edge.log, position.handle, &header).is_none() {
+            return Verdict::Append(None);
+        }
+        let verdict =
+            Verification::verdict(self.verification.as_deref(), &edge.log, position.handle, &header);
+        if matches!(verdict, Verdict::Append(_)) {
+            caller.verified_producer = Some((header.producer_id, header.producer_epoch));
+        }
+        verdict
     }
 
     /// Starts one check for the current batch and all later ones of its producer that need it.
@@ -302,7 +330,8 @@ impl Producer {
             };
             let (id, epoch) = (header.producer_id, header.producer_epoch);
             let is_same_producer = *producer.get_or_insert((id, epoch)) == (id, epoch);
-            let guard = edge.log.verification_guard(position.handle, id, epoch).filter(|_| is_same_producer);
+            let guard =
+                caller.verification_guard(&edge.log, position.handle, &header).filter(|_| is_same_producer);
             if guard.is_some_and(|guard| guards.insert(position.handle, guard).is_none()) {
                 partitions.push((
                     position.topic_id,

@@ -1,4 +1,5 @@
-//! Pauses a Produce request until the coordinator has confirmed a transaction's new partitions.
+//! Pauses a Produce request until the coordinator has confirmed a transaction's new partitions,
+//! and that the connection's credential may use the transaction.
 
 use super::error::{ErrorCode, Rejection};
 use crate::batch::Header;
@@ -42,11 +43,8 @@ impl Verification {
         self.failure = Some((code, message));
     }
 
-    /// Decides about a batch, given the `latest` check of its request.
+    /// Decides about a batch that needs a check, given the `latest` one of its request.
     pub fn verdict(latest: Option<&Self>, log: &Log, handle: u32, header: &Header) -> Verdict {
-        if log.verification_guard(handle, header.producer_id, header.producer_epoch).is_none() {
-            return Verdict::Append(None);
-        }
         let Some(latest) = latest else { return Verdict::Verify };
         if latest.producer != (header.producer_id, header.producer_epoch) {
             let message = "the transactional batches of a request must have one producer id and epoch";

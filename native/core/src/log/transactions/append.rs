@@ -96,7 +96,13 @@ impl Log {
     pub fn verification_guard(&self, handle: u32, producer_id: i64, epoch: i16) -> Option<VerificationGuard> {
         let known = self.transactional_producer(handle, producer_id);
         let is_open = known.is_some_and(|known| known.epoch == epoch && known.open_offset.is_some());
-        (!is_open && !self.is_mirror(handle)).then(|| self.current_guard(handle))
+        self.unconditional_guard(handle).filter(|_| !is_open)
+    }
+
+    /// Like [`Log::verification_guard`], for a sender that must be checked even if the transaction is open.
+    #[must_use]
+    pub fn unconditional_guard(&self, handle: u32) -> Option<VerificationGuard> {
+        (!self.is_mirror(handle)).then(|| self.current_guard(handle))
     }
 
     /// Returns whether the partition has had neither a marker of the producer nor a new leader since
