@@ -13,16 +13,18 @@ GroupOffsets = dict[int, list[tuple[int, str]]]
 async def slowest_groups(
     groups: Groups, delivery: Subscriptions, topic: str, partitions: list[int], count_max: int
 ) -> GroupOffsets:
-    """Return up to ``count_max`` groups per partition, of those with an offset in the topic."""
+    """Return up to ``count_max`` groups per partition, of those that consume the topic."""
     found: GroupOffsets = {}
     async for name in paced(groups.names_in_topic(topic)):
-        has_joined = name in groups.memberships.names
+        stored = groups.memberships.stored(name)
+        has_joined = bool(stored.generation or stored.protocol_type)
         # HTTP consumers that share a subscription advance that, and not the offsets.
         if not has_joined and group_subscription_name(name) in delivery:
             continue
         committed = groups.offsets_in(name, topic).items()
         offsets = {number: one.offset for number, one in committed if one.offset >= 0}
-        for number in partitions if offsets else ():
+        is_subscribed = name in groups.memberships.subscribers(topic)
+        for number in partitions if offsets or is_subscribed else ():
             # Members get every partition, but commit only where they have received a record.
             if has_joined or number in offsets:
                 found.setdefault(number, []).append((offsets.get(number, 0), name))

@@ -96,7 +96,7 @@ class Membership(Struct, frozen=True):
     leader_id: str = ""
     members: tuple[Member, ...] = ()
     owner_credential: str = field(default="", name="owner")
-    """The name of the first member's credential, if authentication is on."""
+    """The credential of the first member or, with strict access, of the first commit."""
     group_type: GroupType = "classic"
     topic_metadata: dict[str, TopicMetadata] | None = None
     """The subscribed topics that existed when the generation started, or None if unknown."""
@@ -157,6 +157,7 @@ class Memberships:
         self._now_ns: Final = now_ns
         self._stored_by_group: Final[NameMap[Membership]] = NameMap()
         self._chunk_counts: Final[dict[str, int]] = {}
+        self._names_by_topic: Final[dict[str, set[str]]] = {}
         self._coordinator: Coordinator | None = None
 
     @property
@@ -187,6 +188,22 @@ class Memberships:
         """Return the topics that a group's live members subscribe to."""
         return () if (group := self._active_group(name)) is None else group.topics
 
+    def subscribers(self, topic: str) -> Collection[str]:
+        """Return the groups whose snapshot has a member that subscribes to a topic."""
+        return self._names_by_topic.get(topic, ())
+
+    def _cache(self, membership: Membership) -> None:
+        self._unindex(membership.name)
+        self._stored_by_group[membership.name] = membership
+        for topic in membership.topics:
+            self._names_by_topic.setdefault(topic, set()).add(membership.name)
+
+    def _unindex(self, name: str) -> None:
+        for topic in self.stored(name).topics:
+            self._names_by_topic[topic].remove(name)
+            if not self._names_by_topic[topic]:
+                del self._names_by_topic[topic]
+
     def _active_group(self, name: str) -> ActiveGroup | None:
         return None if self._coordinator is None else self._coordinator.active_group(name)
 
@@ -204,10 +221,8 @@ class Memberships:
             except (zlib.error, DecodeError, UnicodeDecodeError) as error:
                 _log.warning("Ignoring a corrupt group snapshot; members will rejoin: %s", error)
                 continue
-            self._stored_by_group[stored.name], self._chunk_counts[stored.name] = (
-                stored,
-                len(chunks),
-            )
+            self._cache(stored)
+            self._chunk_counts[stored.name] = len(chunks)
             if self._coordinator is not None:
                 self._coordinator.load(stored)
             if stored.members:
@@ -216,6 +231,7 @@ class Memberships:
 
     def unload(self, name: str) -> None:
         """Drop a group from memory."""
+        self._unindex(name)
         self._stored_by_group.discard(name)
         self._chunk_counts.pop(name, None)
         if self._coordinator is not None:
@@ -228,7 +244,7 @@ class Memberships:
         if len(chunks) > _CHUNKS_MAX:
             chunks = _encode(membership.without_members())
         self._replace_chunks(membership.name, chunks)
-        self._stored_by_group[membership.name] = membership
+        self._cache(membership)
 
     def delete(self, name: str) -> None:
         """Delete a group's snapshot, if it has one."""

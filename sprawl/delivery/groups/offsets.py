@@ -552,8 +552,8 @@ class Groups:
         return set(self._committed_partitions.get(group, ()))
 
     def names_in_topic(self, topic: str) -> list[str]:
-        """Return the groups that have an offset in a topic."""
-        return list(self._names_by_topic.get(topic, ()))
+        """Return the groups that have an offset in a topic, or a member that subscribes to it."""
+        return list({*self._names_by_topic.get(topic, ()), *self.memberships.subscribers(topic)})
 
     def listed_topics(self, name: str) -> set[str]:
         """Return the topics that a group's definition lists or its Kafka members subscribe to."""

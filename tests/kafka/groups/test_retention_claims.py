@@ -172,6 +172,19 @@ def test_a_group_that_restarts_gets_all_its_messages(sprawl, victim):
         node.start()
 
 
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_a_running_group_keeps_its_messages_before_its_first_commit(sprawl, protocol):
+    topic = Topic.create(sprawl, ACKNOWLEDGED)
+    topic.publish(range(5))
+    member = sprawl.member(unique("billing"), topic.name, group_protocol=protocol)
+    eventually(lambda: len(member.values) == 5, member)
+    topic.finish(topic.subscribe(), 5)
+    await_retention(sprawl)
+    assert topic.starts() == [0]
+    member.consumer.close()
+    topic.await_starts(5)
+
+
 def test_a_consumer_that_assigns_a_partition_keeps_only_that_one_until_it_is_deleted(sprawl):
     topic, group = Topic.create(sprawl, ACKNOWLEDGED, partitions=2), unique("audit")
     for partition in range(2):
