@@ -64,6 +64,7 @@ class GroupObservation(Struct, frozen=True):
     - ``uncommitted_s``: how long it has had such partitions.
     - ``may_see_retention``: whether the caller may see times that reveal a topic's retention.
     - ``stall_threshold_s``: the time without progress that is abnormal for this group.
+    - ``crossed_gap``: the topic, partition and previous offset of a recent commit beyond a gap.
     """
 
     name: str
@@ -75,6 +76,7 @@ class GroupObservation(Struct, frozen=True):
     has_offsets: bool = True
     may_see_retention: bool = True
     stall_threshold_s: float = DIAGNOSIS_STALL_S
+    crossed_gap: tuple[str, int, int] | None = None
 
     @property
     def stalled(self) -> list[PartitionLag]:
@@ -201,12 +203,14 @@ def _messages_lost(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _offset_gap(seen: GroupObservation) -> Diagnosis | None:
-    if (first := next((one for one in seen.partitions if one.precedes_gap), None)) is None:
+    gaps = ((one.topic, one.partition, one.offset) for one in seen.partitions if one.precedes_gap)
+    if (gap := next(gaps, seen.crossed_gap)) is None:
         return None
+    topic, partition, offset = gap
     return finding(
         "offset_gap",
-        f"A restore or a crash has skipped offsets in {first.label}, after the committed offset "
-        f"{first.offset}. Its last messages before that may have been lost.",
+        f"A restore or a crash has skipped offsets in partition {partition} of topic {topic}, after "
+        f"the committed offset {offset}. Its last messages before that may have been lost.",
         "Consumers cross the gap without an error. Publish any missing messages again.",
         warns=False,
     )

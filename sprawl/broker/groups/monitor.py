@@ -28,6 +28,8 @@ from sprawl.security.principal import Principal
 
 _CACHED_TIMES_MAX: Final = 50_000
 _LOOKUPS_MAX: Final = 2_000
+# How long a gap is still reported after a group has committed beyond it.
+_CROSSED_GAP_NS: Final = 86_400 * SECOND_NS
 
 _Stalls = dict[Query | None, int]
 """When a group was first seen at each lagging position or, for None, with records but no position."""
@@ -146,7 +148,8 @@ class GroupMonitor:
         name, lag = report.name, report.lag(bounds)
         seen, stalls = self._observe(report, bounds, positions, principal)
         lag_s = None if lag is None else max((one.lag_s for one in seen.partitions), default=0.0)
-        diagnosis = diagnose_group(seen) if seen.partitions or seen.uncommitted_s else None
+        may_have_finding = seen.partitions or seen.uncommitted_s or seen.crossed_gap
+        diagnosis = diagnose_group(seen) if may_have_finding else None
         if diagnosis is not None and self._is_consumed_elsewhere(report):
             diagnosis = None
         # An unreachable leader must not look like progress.
@@ -216,6 +219,7 @@ class GroupMonitor:
             has_offsets=any(one.committed is not None for one in report.partitions),
             may_see_retention=rights.may_describe_configs(principal, used_ns),
             stall_threshold_s=threshold_s,
+            crossed_gap=_crossed_gap(report, bounds, now_ns),
         )
         if any(one.lag for one in seen.partitions):
             history.observe_lag(now_ns)
@@ -239,6 +243,15 @@ def _lagging_positions(report: GroupReport, bounds: Bounds) -> Iterator[_Positio
         if one.position is not None and one.end_offset(bounds) not in (None, one.position):
             known, is_committed = bounds[one.topic][one.partition], one.committed is not None
             yield _Position(one.topic, one.position, one.lag(bounds) or 0, known, is_committed)
+
+
+def _crossed_gap(report: GroupReport, bounds: Bounds, now_ns: int) -> tuple[str, int, int] | None:
+    """Return the topic, partition and previous offset of a recent commit beyond a gap."""
+    if (jump := report.last_jump) is None or now_ns - jump.at_ns >= _CROSSED_GAP_NS:
+        return None
+    known = bounds.get(jump.topic, ())[jump.partition : jump.partition + 1]
+    has_gap = any(one.has_lost_tail_after(jump.previous_offset) for one in known)
+    return (jump.topic, jump.partition, jump.previous_offset) if has_gap else None
 
 
 def _partitions_without_position(report: GroupReport, bounds: Bounds) -> list[tuple[str, int]]:

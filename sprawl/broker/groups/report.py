@@ -14,7 +14,7 @@ from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
-from sprawl.delivery.groups.offsets import Committed, Groups
+from sprawl.delivery.groups.offsets import Committed, Groups, OffsetJump
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import SprawlError, Unavailable
 
@@ -108,6 +108,7 @@ class GroupReport(Struct, frozen=True, kw_only=True):
     """The topics of its current members."""
     rebalanced_ns: int = 0
     """When its membership last changed, or 0 if that is unknown."""
+    last_jump: OffsetJump | None = None
 
     @property
     def has_kafka_members(self) -> bool:
@@ -149,6 +150,7 @@ def report_group(groups: Groups, name: str) -> GroupReport:
         members=members,
         subscribed_topics=groups.listed_topics(name) if members else (),
         rebalanced_ns=groups.memberships.stored(name).saved_at_ns,
+        last_jump=groups.last_jump(name),
         partitions=[
             PartitionReport(topic, number, None, committed)
             for topic, by_partition in offsets.items()

@@ -23,7 +23,7 @@ import orjson
 import xxhash
 from msgspec import Struct, msgpack
 
-from sprawl._hot.offset_records import offset_records, replacements
+from sprawl._hot.offset_records import is_jump, offset_records, replacements
 from sprawl.decoding import prepared
 from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
@@ -161,6 +161,16 @@ class Committed(Struct, frozen=True, gc=False):
     """The Kafka leader epoch of the last consumed record, or -1."""
 
 
+class OffsetJump(Struct, frozen=True, gc=False):
+    """A commit that has advanced so far from ``previous_offset`` that it may have crossed a gap."""
+
+    topic: str
+    topic_id: int
+    partition: int
+    previous_offset: int
+    at_ns: int
+
+
 class TopicLookup(Protocol):
     """The topic lookups that groups need from the engine."""
 
@@ -202,6 +212,8 @@ class Groups:
         self._committed_partitions: NameMap[dict[str, set[int]]] = NameMap()
         self._names_by_topic: Final[dict[str, set[str]]] = {}
         self._metadata_bytes = 0
+        # The latest jump of each group's offsets. It is not stored.
+        self._jumps: Final[dict[str, OffsetJump]] = {}
         # A commit needs no membership, so it has no credential and counts against its topic.
         self._group_shares: Final = FairShare(GROUPS_MAX, "consumer groups")
         self._offset_shares: Final = FairShare(GROUP_OFFSETS_MAX, "committed offsets")
@@ -506,6 +518,10 @@ class Groups:
                 self._group_shares.add(Owner("topic", topic))
                 self._names_by_topic.setdefault(topic, set()).add(name)
             by_topic.setdefault(topic, set()).add(partition)
+        elif previous.topic_id == committed.topic_id and is_jump(previous.offset, committed.offset):
+            self._jumps[name] = OffsetJump(
+                topic, committed.topic_id, partition, previous.offset, committed.at_ns
+            )
         self._offsets[place] = committed
 
     def _uncache_offset(self, place: Place) -> None:
@@ -523,6 +539,7 @@ class Groups:
                 del self._names_by_topic[topic]
         if not by_topic:
             del self._committed_partitions[name]
+            self._jumps.pop(name, None)
 
     def _count_metadata(self, topic: str, added_bytes: int) -> None:
         if added_bytes:
@@ -542,6 +559,11 @@ class Groups:
                 code="offset_not_found",
             )
         return found
+
+    def last_jump(self, name: str) -> OffsetJump | None:
+        """Return the latest jump of a group's offsets that this node has seen, in an existing topic."""
+        jump = self._jumps.get(name)
+        return jump if jump is not None and jump.topic_id == self._topic_id(jump.topic) else None
 
     def topics_of(self, name: str) -> tuple[str, ...]:
         """Return a group's topics, or none if it does not exist."""
@@ -644,7 +666,7 @@ class Groups:
     ) -> bool:
         """Like ``store_offsets``, but return False without a change if any limit would apply.
 
-        Each partition must occur once, and have an offset with metadata of the same size.
+        Each partition must occur once, have an offset with metadata of the same size, and not jump.
         ``changes`` receives ``topic:partition=offset`` for each offset that moves.
         """
         commits = replacements(self._offsets, name, topics, self._now_ns(), Committed, changes)

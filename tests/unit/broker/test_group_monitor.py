@@ -278,6 +278,17 @@ async def test_a_gap_after_the_committed_offset_is_reported(node):
     assert (await node.after(0), await node.lag()) == ("info offset_gap", 0)
 
 
+@pytest.mark.parametrize(("records", "expected"), [(990, "info offset_gap"), (990 + 2**24, None)])
+async def test_a_gap_is_reported_for_a_day_after_the_group_has_crossed_it(node, records, expected):
+    node.partitions = [{"high_offset": (end := 1000 + 2**24), "records": records}]
+    node.commit(999)
+    assert not node.groups.replace_offsets("g", [("t", (0, 1), ((0, end, None),))])
+    node.commit(end - 1)
+    node.commit(end)
+    assert await node.after(86_399) == expected
+    assert await node.after(1) is None
+
+
 async def test_a_pass_measures_a_bounded_number_of_groups_and_those_in_use(node, monkeypatch):
     monkeypatch.setattr(lag, "_PASS_OFFSETS_MAX", 55)
     monkeypatch.setattr(lag, "SUBSCRIPTION_SERIES_MAX", 2)
