@@ -56,7 +56,7 @@ class Dispatcher:
             return api.fast_path(call, partial(encode_response, key, version, correlation_id))
         except (ProtocolError, TooManyItems):
             return None
-        except Exception:
+        except Exception:  # noqa: BLE001 # logged, and the handler responds
             _log.exception("The fast path of a Kafka request failed")
             return None
 

@@ -112,6 +112,18 @@ def owner_after_join(call: Call) -> str:
     return next_owner(call.principal, node.authenticator, node.groups, call.request.group_id)
 
 
+def owner_after_commit(call: Call) -> str | None:
+    """Return the new owner that a commit gives a group without members, or None if there is none."""
+    principal, memberships = call.principal, call.node.groups.memberships
+    if principal is None or principal.admin or not principal.policy.is_strict:
+        return None
+    name = call.request.group_id
+    if memberships.members_count(name):
+        return None
+    owner = owner_after_join(call)
+    return None if owner == memberships.stored(name).owner_credential else owner
+
+
 async def wait_for_removal(
     coordinator: GroupCoordinator, call: Call, member: Member | None
 ) -> None:

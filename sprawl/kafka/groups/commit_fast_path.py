@@ -14,7 +14,12 @@ from sprawl.broker.disk_waits import leader_lost
 from sprawl.delivery.groups.offsets import TopicCommits, group_subscription_name
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
-from sprawl.kafka.groups.access import audit_change, error_code_of, require_usable
+from sprawl.kafka.groups.access import (
+    audit_change,
+    error_code_of,
+    owner_after_commit,
+    require_usable,
+)
 from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.membership_api import identity_of
 from sprawl.kafka.groups.offsets_api import RESULT_FIELDS, TOPIC_ID_VERSION, check_sender
@@ -77,7 +82,8 @@ def _check(coordinator: GroupCoordinator, call: Call) -> list[TopicCommits] | No
     check_sender(coordinator, call, identity)
     if identity.generation < 0:
         needs_seek = group_subscription_name(group) in node.delivery
-        return None if needs_seek or coordinator.has_pending_save(group) else topics
+        needs_save = coordinator.has_pending_save(group) or owner_after_commit(call) is not None
+        return None if needs_seek or needs_save else topics
     for name, (topic_id, _), _ in () if has_topic_ids else topics:
         if coordinator.is_topic_recreated(group, request.member_id, name, topic_id):
             return None

@@ -274,7 +274,7 @@ class GroupCoordinator:
             return group.leave(identity, self._loop.time())
 
     def set_owner(self, name: str, owner: str) -> None:
-        """Set the owner of a group that has members."""
+        """Set and store the owner of a group."""
         with self._mutate_group(self._group(name)) as group:
             group.set_owner(owner)
 

@@ -23,6 +23,7 @@ from sprawl.kafka.groups.access import (
     apply_acls,
     group_outcome,
     may_use,
+    owner_after_commit,
     require_usable,
     require_visible,
     wait_and_audit,
@@ -86,7 +87,10 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             # A member may have joined during the seek.
             coordinator.require_serving(name)
             check_sender(coordinator, call, identity)
+        owner = owner_after_commit(call) if commits else None
         call.node.groups.store_offsets(name, commits)
+        if owner is not None:
+            coordinator.set_owner(name, owner)
         if not commits and ErrorCode.offset_metadata_too_large in errors.values():
             # Kafka creates the group before it checks the metadata.
             coordinator.create_if_missing(name)
@@ -117,6 +121,9 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
                 _reject_stale_commits(coordinator, call, topics, errors)
         commits = _valid_commits(topics, errors)
         require_usable(coordinator, call, name, commits)
+        if commits and (owner := owner_after_commit(call)) is not None:
+            call.node.groups.require_capacity(name)
+            coordinator.set_owner(name, owner)
         return commits
 
     async def commit() -> None:

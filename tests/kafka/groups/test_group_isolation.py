@@ -12,6 +12,7 @@ from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal
 from tests.kafka.groups import client as api
 from tests.support.kafka.deployment import deploy, eventually, unique, wait_for_balance
+from tests.support.kafka.transactions import Transactor, ports_of
 from tests.support.kafka.wire import LIST_OFFSETS
 
 ORDERS = ("orders.*",)
@@ -33,7 +34,9 @@ def shared(request, tmp_path_factory):
     tokens = {one.name: create_token(auth, one) for one in PRINCIPALS}
     (secret := folder / "secret").touch(0o600)
     secret.write_text("s" * 32)
-    with deploy(folder, request.param, authFile=auth, clusterSecretFile=secret) as sprawl:
+    with deploy(
+        folder, request.param, authFile=auth, clusterSecretFile=secret, strictAccess="false"
+    ) as sprawl:
         sprawl.auth, sprawl.tokens = auth, tokens
         sprawl.http.headers.update(bearer(sprawl, "root"))
         if request.param > 1:
@@ -325,3 +328,26 @@ def test_with_strict_access_only_the_owner_or_a_grant_may_use_a_group(strict):
 
     assert not owner.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code
     join(reader, bytes(10))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", ["commit", "transaction", "after-admin"])
+def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
+    name = unique("g")
+    if first == "after-admin":
+        assert not commit(connect(strict, "root", name), "orders.eu")
+    if first == "transaction":
+        producer = Transactor(ports_of(strict.nodes), token=strict.tokens["app"]).started()
+        assert not producer.commit_offset(name, "orders.eu", 0) and not producer.commit()
+        assert producer.offset(name, "orders.eu") == 0
+    else:
+        assert not commit(connect(strict, "app", name), "orders.eu")
+    for restarts in (False, True):
+        if restarts:
+            strict.nodes[0].kill()
+            strict.nodes[0].start()
+        reader = connect(strict, "wide", name, **consumer("orders.eu"))
+        assert commit(reader, "orders.eu") == reader.ask(api.JOIN).error_code == DENIED
+        assert reader.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code == DENIED
+        for user in ("app", "granted", "root"):
+            assert not commit(connect(strict, user, name), "orders.eu")
