@@ -1809,6 +1809,9 @@ class Engine:
     def remove_dead_letter_sources(self, topic: str, sources: Sequence[str]) -> None:
         """Undo one call of ``add_dead_letter_sources``."""
 
+    def take_awaited_dead_letter_sources(self) -> list[tuple[str, list[str]]]:
+        """Return the mirror topics whose imports wait for new sources to be stored, with those."""
+
     def dead_letter_sources(self, topic: str) -> list[str]:
         """Return the registered and stored sources, or the matches of a pattern such as ``*.dead``."""
 

@@ -17,6 +17,11 @@ impl Engine {
         self.lock().edge.log.dead_letters.remove(topic.as_bytes(), &sources);
     }
 
+    fn take_awaited_dead_letter_sources(&self) -> Vec<(String, Vec<String>)> {
+        let awaited = std::mem::take(&mut self.lock().edge.log.dead_letters.awaited);
+        awaited.into_iter().map(|(topic, sources)| (topic, sources.into_iter().collect())).collect()
+    }
+
     fn dead_letter_sources(&self, topic: &str) -> Vec<String> {
         let inner = self.lock();
         inner.edge.log.dead_letter_sources(topic.as_bytes()).into_iter().map(str::to_owned).collect()

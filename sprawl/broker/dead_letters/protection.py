@@ -44,8 +44,6 @@ class DeadLetterProtection:
         self._delivery: Final = delivery
         self._router: Final = router
         self._is_backfilled = False
-        # The next offset to read in each partition, by the id of a mirrored dead-letter topic.
-        self._mirror_offsets: dict[int, dict[int, int]] = {}
         self.on_protected: Callable[[], None] = lambda: None
         """Called when a topic may have gained a source."""
         engine.protect_dead_letters()
@@ -74,15 +72,16 @@ class DeadLetterProtection:
     async def run(self) -> None:
         """Protect the letters that no subscription has stored under these rules.
 
-        They predate the upgrade or authentication, or a mirror has copied them.
+        They predate the upgrade or authentication, or a mirror is about to import them.
         """
 
         async def read_new_letters() -> None:
+            errors = await self._store_sources_of_imports()
             is_coordinator = self._engine.leads_all or self._engine.leads_slot(COORDINATOR_SLOT)
             if is_coordinator and self._engine.supports(Feature.DATA_RIGHTS):
-                errors = await self._read_mirrors() + await self._backfill()
-                if errors:
-                    raise errors[0]
+                errors += await self._backfill()
+            if errors:
+                raise errors[0]
 
         await jobs.every("broker.dead-letter-sources", _BACKFILL_CHECK_S, read_new_letters)
 
@@ -100,18 +99,12 @@ class DeadLetterProtection:
         if missing := [one for one in sources if not any(pattern_covers(it, one) for it in stored)]:
             await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}, mode))
 
-    async def _read_mirrors(self) -> list[SprawlError]:
+    async def _store_sources_of_imports(self) -> list[SprawlError]:
+        """Store the sources that rejected imports wait for. A retried import asks again."""
         errors: list[SprawlError] = []
-        advanced = {}
-        for topic, topic_id, *_ in self._engine.mirror_topics():
-            if has_dead_letter_suffix(topic):
-                advanced[topic_id] = self._mirror_offsets.get(topic_id, {})
-                offsets = dict(advanced[topic_id])
-                with _collect_error(errors):
-                    sources = await self._read_sources(topic, offsets)
-                    await self._store_missing(topic, sorted(sources), "update")
-                    advanced[topic_id] = offsets
-        self._mirror_offsets = advanced
+        for topic, sources in self._engine.take_awaited_dead_letter_sources():
+            with _collect_error(errors):
+                await self._store_missing(topic, sources, "update")
         return errors
 
     async def _backfill(self) -> list[SprawlError]:
@@ -133,24 +126,21 @@ class DeadLetterProtection:
         return errors
 
     async def _store_sources_of_letters(self, topic: str) -> None:
-        if sources := await self._read_sources(topic, {}):
+        if sources := await self._read_sources(topic):
             added = [*sorted(sources), topic]
             await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: added}, "update"))
 
-    async def _read_sources(self, topic: str, offsets: dict[int, int]) -> set[str]:
-        """Return the topics that the letters from ``offsets`` on came from, and advance those.
-
-        A topic without letters is only sampled.
-        """
+    async def _read_sources(self, topic: str) -> set[str]:
+        """Return the topics that the letters came from. A topic without letters is only sampled."""
         sources: set[str] = set()
         for one in (await leader_offsets(self._router, topic)).partitions:
-            offset = max(one.start_offset, offsets.get(one.partition, 0))
+            offset = one.start_offset
             while offset < one.end_offset:
                 page = await read_partition(self._router, topic, one.partition, offset)
                 sources.update(filter(None, map(_source_of, page.messages)))
                 if page.next_offset <= offset:
                     break
-                offset = offsets[one.partition] = page.next_offset
+                offset = page.next_offset
                 if page.messages and not sources:
                     break
                 await asyncio.sleep(_BACKFILL_PAUSE_S)

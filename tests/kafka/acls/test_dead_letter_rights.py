@@ -143,17 +143,22 @@ def test_streams_that_were_opened_earlier_get_no_letter(secured, queue):
 
 
 @pytest.mark.long
-def test_mirrored_letters_are_protected(secured, queue):
+def test_mirrored_letters_are_protected_before_they_are_stored(secured, queue):
     secured.call("PUT", topic := f"/v1/topics/{queue.dead}", mirror=SOURCE)
     fields = {"subscription": queue.name, "topic": queue.source}
     headers = [(f"dead-letter-{name}", value.encode()) for name, value in fields.items()]
-    httpx.post(
-        f"{secured.nodes[0].url}{topic}/messages?partition=0",
-        content=import_body(0, [(0, FIRST_TIMESTAMP_MS, None, b"copied", headers)]),
-        headers=IMPORT | {"Authorization": f"Bearer {secured.admin.token}"},
-        timeout=60,
-    ).raise_for_status()
-    until(lambda: queue.outsider.request("GET", f"{topic}/messages").status_code == 403)
+
+    def send_import():
+        return httpx.post(
+            f"{secured.nodes[0].url}{topic}/messages?partition=0",
+            content=import_body(0, [(0, FIRST_TIMESTAMP_MS, None, b"copied", headers)]),
+            headers=IMPORT | {"Authorization": f"Bearer {secured.admin.token}"},
+            timeout=60,
+        )
+
+    assert send_import().status_code == 503
+    until(lambda: send_import().is_success)
+    assert queue.outsider.request("GET", f"{topic}/messages").status_code == 403
 
 
 @pytest.mark.long

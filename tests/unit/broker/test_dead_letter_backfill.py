@@ -15,11 +15,14 @@ from sprawl.errors import Unavailable
 def test_an_unreadable_topic_does_not_delay_the_others(monkeypatch, is_mirrored):
     topics, unreadable, stored, rounds = ["a.dead", "b.dead"], {"a.dead"}, {}, []
     engine = MagicMock()
-    engine.mirror_topics.return_value = [(one, one) for one in topics if is_mirrored]
+    awaited = [(one, ["cards"]) for one in topics if is_mirrored]
+    engine.take_awaited_dead_letter_sources.return_value = awaited
     engine.topics_page.return_value = [{"name": one} for one in topics if not is_mirrored], None
     engine.stored_dead_letter_sources = lambda topic: stored.get(topic, [])
 
     async def put_topic(request):
+        if request.topic in unreadable:
+            raise Unavailable("the topic has no leader")
         stored[request.topic] = request.config[DEAD_LETTER_SOURCES]
 
     async def leader_offsets(_router, _topic):

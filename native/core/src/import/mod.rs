@@ -12,6 +12,7 @@ use crate::log::Config;
 use crate::problem::{Code, Problem};
 use entries::EntryWriter;
 use msgpack::Reader;
+use std::collections::BTreeSet;
 use times::Times;
 
 /// The highest end offset. It leaves room for the publishes that follow a promotion.
@@ -27,6 +28,8 @@ pub struct Import {
     pub end_offset: u64,
     /// The entries, which cover every offset from `expected_end` to `end_offset`.
     pub entries: Vec<ImportEntry>,
+    /// The subscriptions and topics that the headers of dead letters name.
+    pub letter_origins: BTreeSet<(Vec<u8>, Vec<u8>)>,
 }
 
 fn invalid(detail: String) -> Problem {
@@ -46,6 +49,7 @@ impl Import {
             start_offset: reader.integer("start_offset")?,
             end_offset: reader.integer("end_offset")?,
             entries: Vec::new(),
+            letter_origins: BTreeSet::new(),
         };
         import.check_offsets()?;
         let codec = Codec::from_number(reader.integer("compression")?)?;
@@ -62,7 +66,7 @@ impl Import {
             if !(next..end).contains(&offset) {
                 return Err(invalid(format!("offset {offset} must be at least {next} and below {end}")));
             }
-            copy_record(&mut reader, offset, config, now_ns, &mut writer)
+            copy_record(&mut reader, offset, config, now_ns, &mut writer, &mut import.letter_origins)
                 .map_err(|it| Problem::new(it.code, format!("record at offset {offset}: {}", it.detail)))?;
         }
         reader.finish()?;
@@ -94,6 +98,7 @@ fn copy_record(
     config: &Config,
     now_ns: i64,
     writer: &mut EntryWriter,
+    letter_origins: &mut BTreeSet<(Vec<u8>, Vec<u8>)>,
 ) -> Result<(), Problem> {
     let mut record = Record {
         timestamp_ms: reader.integer("timestamp")?,
@@ -103,12 +108,20 @@ fn copy_record(
     };
     let count = if reader.skip_nil() { 0 } else { reader.array("headers")? };
     let mut validated = reader.clone();
-    let mut times = None;
+    let (mut times, mut subscription, mut source) = (None, None, None);
     for index in 0..count {
         let (name, value) = read_header(reader)?;
         if index == 0 {
             times = Times::parse(name, value);
         }
+        match name {
+            b"dead-letter-subscription" => subscription = value,
+            b"dead-letter-topic" => source = value,
+            _ => {}
+        }
+    }
+    if let Some((subscription, source)) = subscription.zip(source) {
+        letter_origins.insert((subscription.to_vec(), source.to_vec()));
     }
     if !config.may_have_compacted() {
         record.ttl_s = times.and_then(|times| times.ttl_s(now_ns, config.ttl_s > 0));

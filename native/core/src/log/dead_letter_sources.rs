@@ -4,12 +4,13 @@
 //! They come from the subscriptions that exist, and from the topic's record, which outlives those.
 
 use super::topics::name_hash;
-use super::{Log, TaggedValue};
+use super::{Feature, Log, TaggedValue};
 use crate::access::pattern_covers;
-use crate::ids::original_name;
+use crate::ids::{original_name, valid_topic};
+use crate::problem::{Code, Problem};
 use crate::trie::pattern_matches;
 use hashbrown::HashSet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// The tagged setting that stores the sources, separated by commas.
@@ -29,6 +30,8 @@ pub struct DeadLetterSources {
     pub is_enabled: bool,
     /// A source is repeated once for each time that it was added.
     by_topic: BTreeMap<Box<[u8]>, Vec<String>>,
+    /// The sources that the imports into each mirror topic wait for. The driver takes and stores them.
+    pub awaited: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl DeadLetterSources {
@@ -71,6 +74,46 @@ impl Log {
             _ => "",
         };
         text.split_terminator(',')
+    }
+
+    /// Delays an import of dead letters until the topic's record has the sources in `origins`.
+    ///
+    /// # Errors
+    /// `no_leader`, after which the copier retries.
+    pub(super) fn require_stored_sources(
+        &mut self,
+        index: u32,
+        origins: &BTreeSet<(Vec<u8>, Vec<u8>)>,
+    ) -> Result<(), Problem> {
+        if !self.dead_letters.is_enabled || !self.replication.features.supports(Feature::DATA_RIGHTS) {
+            return Ok(());
+        }
+        let name = self.topics().get(index).name_str();
+        let owner = original_name(name.as_bytes()).strip_suffix(b".dead");
+        let is_stored = |source: &[u8]| {
+            self.stored_dead_letter_sources_at(Some(index)).any(|it| pattern_covers(it.as_bytes(), source))
+        };
+        let missing: BTreeSet<String> = origins
+            .iter()
+            .filter(|(subscription, source)| {
+                owner == Some(subscription.as_slice()) && valid_topic(source).is_ok()
+            })
+            .map(|(_, source)| original_name(source))
+            // No pattern covers an internal topic.
+            .filter(|source| {
+                valid_topic(source).is_ok() && pattern_covers(b">", source) && !is_stored(source)
+            })
+            .map(|source| String::from_utf8_lossy(source).into_owned())
+            .collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let name = name.to_owned();
+        let detail = format!(
+            "topic {name} is being protected for the sources of these dead letters; retry the import"
+        );
+        self.dead_letters.awaited.insert(name, missing);
+        Err(Problem::new(Code::NoLeader, detail))
     }
 
     /// Returns the names and patterns whose rights protect `topic`, possibly with repetitions.

@@ -35,6 +35,7 @@ impl Log {
             .filter(|offset| *offset == partitions[handle].visible);
         self.check_mirror(handle, skipped_from.is_some())?;
         check_offsets(import, skipped_from.unwrap_or(partitions[handle].end))?;
+        self.require_stored_sources(topic, &import.letter_origins)?;
         if !import.entries.is_empty() {
             let size = import.entries.iter().map(|entry| ENVELOPE_LEN + entry.batch.len()).sum();
             self.storage.admit_bytes(topic, handle, size, 0, false, &self.replication)?;

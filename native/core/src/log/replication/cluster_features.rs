@@ -20,6 +20,7 @@ impl Feature {
     pub const MIRRORS: Self = Self(11);
     pub const STREAM_POSITIONS: Self = Self(11);
     pub const CLAIMS: Self = Self(12);
+    pub const DATA_RIGHTS: Self = Self(12);
     pub const SETTLED_RANGES: Self = Self(12);
     pub const JOB_IDS: Self = Self(12);
     pub const JOB_STATE: Self = Self(12);
