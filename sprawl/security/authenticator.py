@@ -333,7 +333,7 @@ class RuleAuthenticator:
         if self.has_current_users:
             return True
         if (record := self.file_users.get(user)) is not None:
-            return self.has_loaded_users or not record.rights.can_be_denied
+            return self.has_loaded_users or not record.rights.awaits_denials
         return self.has_loaded_users and user.startswith(JWT_PREFIX)
 
     def _active_user(self, name: str) -> UserRecord | None:

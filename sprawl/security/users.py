@@ -35,10 +35,13 @@ class Rights(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     subscriptions: tuple[str, ...] = ()
 
     @property
-    def can_be_denied(self) -> bool:
-        """Whether an ACL can take away a right on a topic."""
-        patterns = self.publish, self.read, self.fetch, self.describe, self.manage
-        return not self.admin and any(patterns)
+    def awaits_denials(self) -> bool:
+        """Whether the rights apply only once a node has the ACLs that could deny them.
+
+        Monitoring must work without a quorum, so its right to describe topics does not count.
+        """
+        describe = () if self.monitor else self.describe
+        return not self.admin and any((self.publish, self.read, self.fetch, describe, self.manage))
 
 
 class PreviousSecret(Struct, frozen=True):

@@ -178,9 +178,11 @@ def test_doctor_names_the_nodes_whose_rules_differ(nodes, file, admin, capsys):
 
     copy = file.with_name("copy")
     copy.write_text(f"{file.read_text()}certificate extra admin\n")
-    first = nodes.start("one", SPRAWL_AUTH_FILE=str(file), **SECRET)
-    nodes.start("two", first, SPRAWL_AUTH_FILE=str(copy), **SECRET)
-    nodes.start("three", first, **SECRET)
+    # With strict access, the third node could not join.
+    settings = SECRET | {"SPRAWL_STRICT_ACCESS": "false"}
+    first = nodes.start("one", SPRAWL_AUTH_FILE=str(file), **settings)
+    nodes.start("two", first, SPRAWL_AUTH_FILE=str(copy), **settings)
+    nodes.start("three", first, **settings)
     status, output = until(lambda: "no response" not in (result := doctor())[1] and result)
     assert status == 1
     for text in ("access rules differ", "on one;", "on two;", "no authentication on three"):

@@ -50,7 +50,11 @@ def test_an_expired_copy_neither_accepts_nor_revokes_users(auth):
 def test_no_right_that_a_deny_could_limit_applies_before_the_first_copy(auth):
     lines = (
         f"token {name} {options} sha256={hash_token(name + ' in file')}"
-        for name, options in (("ops", "admin"), ("metrics", "monitor"), ("app", "read=cards"))
+        for name, options in (
+            ("ops", "admin"),
+            ("metrics", "monitor describe=>"),
+            ("app", "read=cards"),
+        )
     )
     auth.use_rules(parse_rules("\n".join([*lines, "jwt sub=* read=cards"])).values())
     auth.has_current_users = auth.has_loaded_users = False
