@@ -13,14 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from sprawl.cli.ctl.admin.bucket_options import (
-    bucket_options,
-    confirmed_takeover,
-    mode_options,
-    print_start_command,
-    quiet_option,
-    target_options,
-)
+from sprawl.cli.ctl.admin.bucket_options import bucket_options, quiet_option
+from sprawl.cli.ctl.admin.restore_options import RestoreTarget, restore_options
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
@@ -130,19 +124,13 @@ def verify(directory: Path, quiet: bool, output: str) -> None:
 
 @backup.command("restore")
 @_directory_argument
-@target_options
-@mode_options
+@restore_options
 @bucket_options
 @quiet_option
 @output_option
 def restore(
     directory: Path,
-    path: str,
-    bind_port: int,
-    node_id: str,
-    rehearse: bool,
-    take_over: bool,
-    pause_webhooks: bool,
+    target: RestoreTarget,
     quiet: bool,
     output: str,
     **store: Any,
@@ -161,18 +149,18 @@ def restore(
     from sprawl.cloud.store.location import parse_location
     from sprawl.cluster.broker_ids import derived_broker_ids
     from sprawl.cluster.rehearsal import OBJECTS_NAME
-    from sprawl.node.data.restore import RestoreMode, restoring
+    from sprawl.node.data.restore import restoring
     from sprawl.node.data.restored import REHEARSAL_BUCKET
     from sprawl.upgrade.lmdb_log.importer import import_log
 
-    target = Path(path or f"./data/{bind_port}")
+    path = Path(target.path)
     with (
-        confirmed_takeover(_TAKEOVER_EFFECTS, rehearse=rehearse, take_over=take_over),
+        target.confirmed(_TAKEOVER_EFFECTS),
         _operation_with_progress(quiet=quiet) as progress,
     ):
         manifest, bucket = read_manifest(directory), None
-        if manifest.object_keys and rehearse:
-            endpoint = (target / OBJECTS_NAME).resolve().as_uri()
+        if manifest.object_keys and target.rehearse:
+            endpoint = (path / OBJECTS_NAME).resolve().as_uri()
             bucket = parse_location(endpoint, bucket=REHEARSAL_BUCKET, region="")
         elif manifest.object_keys:
             if not store["s3_endpoint"]:
@@ -183,23 +171,23 @@ def restore(
             bucket, _ = Source(from_=None, cluster_id="", **store).locate()
         cluster_id, clock = secrets.token_hex(16), SystemClock()
         origin, level = manifest.origin, read_level(directory, manifest)
-        broker_ids = origin.broker_ids or derived_broker_ids(origin.node_id, node_id)
+        broker_ids = origin.broker_ids or derived_broker_ids(origin.node_id, target.node_id)
         with restoring(
-            str(target),
-            bind_port,
-            node_id,
+            str(path),
+            target.bind_port,
+            target.node_id,
             cluster_id,
             __version__,
             clock,
             broker_ids=broker_ids,
             feature_level=level,
             created_level=origin.created_level or level,
-            mode=RestoreMode(rehearse, pause_webhooks),
+            mode=target.mode,
             warn=_warn,
         ) as restored:
             staging, identity = restored
-            if rehearse:
-                (target / OBJECTS_NAME).mkdir()
+            if target.rehearse:
+                (path / OBJECTS_NAME).mkdir()
             restore_log(
                 directory,
                 manifest,
@@ -212,10 +200,10 @@ def restore(
                 import_log=import_log,
                 warn=_warn,
             )
-    row = {"directory": str(target), "bind_port": bind_port, "cluster_id": identity.cluster_id}
+    row = {"directory": str(path), "bind_port": target.bind_port, "cluster_id": identity.cluster_id}
     _print_summary(row, manifest, output)
     if output == "table":
-        print_start_command(str(target), bind_port, rehearse=rehearse)
+        target.print_start_command()
 
 
 def _warn(text: str) -> None:

@@ -1,19 +1,15 @@
-"""Options that locate a bucket (``--from``, ``--cluster``, ``--s3-*``) and a restore's target.
+"""Options that locate a bucket (``--from``, ``--cluster``, ``--s3-*``).
 
 Flags override environment variables, and credentials are never printed. The definitions duplicate
 the node's settings table, which takes 20 ms to import; a test keeps the two in sync.
 """
 
-import shlex
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 import click
 
-from sprawl.cli.ctl.common.options import ParamType, SettingOption, confirm
-from sprawl.cli.ctl.common.output import print_stderr
-from sprawl.cli.ctl.common.previews import is_interactive
+from sprawl.cli.ctl.common.options import ParamType, SettingOption
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -81,66 +77,3 @@ def source_options(command: _Command) -> _Command:
         default=None,
         help="s3://BUCKET[/CLUSTER_ID] or file:///PATH/BUCKET.  [default: --s3-bucket]",
     )(command)
-
-
-def target_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add ``--path``, ``--bindPort`` and ``--node-id``."""
-    path = click.option(
-        "--path",
-        default="",
-        cls=SettingOption,
-        envvar=["SPRAWL_STORAGE_DISK_PATH", "SPRAWL_STORAGE_PATH"],
-        help="Empty or absent data directory.  [default: ./data/<bindPort>]",
-    )
-    bind_port = click.option(
-        "--bindPort", "--bind-port", "bind_port", type=click.IntRange(1, 65_535), default=7946,
-        cls=SettingOption, envvar="SPRAWL_BIND_PORT", show_default=True, help="Cluster port of the node.",
-    )  # fmt: skip
-    node_id = click.option(
-        "--node-id", default="", help="Identity of the node.  [default: a new one]"
-    )
-    return path(bind_port(node_id(command)))
-
-
-def mode_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add ``--rehearse``, ``--take-over`` and ``--pause-webhooks``."""
-    rehearse = click.option(
-        "--rehearse",
-        is_flag=True,
-        help="Restore a single node that calls no webhook and writes nothing to the bucket.",
-    )
-    take_over = click.option(
-        "--take-over",
-        is_flag=True,
-        help="Replace the original cluster. Without this or --rehearse, a terminal is asked first.",
-    )
-    pause = click.option(
-        "--pause-webhooks", is_flag=True, help="Restore the push subscriptions as paused."
-    )
-    return rehearse(take_over(pause(command)))
-
-
-@contextmanager
-def confirmed_takeover(effects: str, *, rehearse: bool, take_over: bool) -> Iterator[None]:
-    """Ask on a terminal unless a flag states the intention. Otherwise print ``effects`` afterwards."""
-    if rehearse and take_over:
-        raise click.UsageError("--rehearse and --take-over exclude each other")
-    notice = f"This is not a rehearsal (see --rehearse). {effects}"
-    if asks := not (rehearse or take_over) and is_interactive():
-        print_stderr(notice)
-        if not confirm("Replace the original cluster?"):
-            raise click.Abort
-    yield
-    if not (rehearse or asks):
-        print_stderr(notice)
-
-
-def print_start_command(path: str, bind_port: int, *, rehearse: bool) -> None:
-    """Print the flags that a node needs to find a restored directory."""
-    flags = shlex.join([f"-bindPort={bind_port}", f"-diskStoragePath={path}"])
-    print_stderr(f"start the node with: sprawl {flags} (and your other settings)")
-    if not rehearse:
-        print_stderr(
-            "for a cluster, give every new node -seeds and -bootstrapExpect, and list no old node"
-        )
-    print_stderr("TLS and the auth file are not restored: set them up with sprawlctl secure init")

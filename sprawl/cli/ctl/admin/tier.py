@@ -9,13 +9,8 @@ from typing import Any, Final
 
 import click
 
-from sprawl.cli.ctl.admin.bucket_options import (
-    confirmed_takeover,
-    mode_options,
-    print_start_command,
-    source_options,
-    target_options,
-)
+from sprawl.cli.ctl.admin.bucket_options import source_options
+from sprawl.cli.ctl.admin.restore_options import RestoreTarget, restore_options
 from sprawl.cli.ctl.admin.tier_compact import compact
 from sprawl.cli.ctl.admin.tier_move import move
 from sprawl.cli.ctl.common import exits
@@ -141,8 +136,7 @@ def verify(output: str, **bucket: Any) -> None:
 
 @tier.command("restore")
 @source_options
-@target_options
-@mode_options
+@restore_options
 @click.option(
     "--skip-damaged", is_flag=True, help="Skip and report missing and unreadable objects."
 )
@@ -153,12 +147,7 @@ def verify(output: str, **bucket: Any) -> None:
 )
 @output_option
 def restore(
-    path: str,
-    bind_port: int,
-    node_id: str,
-    rehearse: bool,
-    take_over: bool,
-    pause_webhooks: bool,
+    target: RestoreTarget,
     skip_damaged: bool,
     keep_partial_transactions: bool,
     output: str,
@@ -170,22 +159,20 @@ def restore(
     and later ones if they were uploaded.
     """
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_restored
-    from sprawl.node.data.restore import RestoreMode
 
-    chosen = path or f"./data/{bind_port}"
-    with confirmed_takeover(_TAKEOVER_EFFECTS, rehearse=rehearse, take_over=take_over):
+    with target.confirmed(_TAKEOVER_EFFECTS):
         show_restored(
             Source(**bucket),
-            chosen,
-            bind_port,
-            node_id,
+            target.path,
+            target.bind_port,
+            target.node_id,
             output,
-            mode=RestoreMode(rehearse, pause_webhooks),
+            mode=target.mode,
             skips=skip_damaged,
             keeps_partial_transactions=keep_partial_transactions,
         )
     if output == "table":
-        print_start_command(chosen, bind_port, rehearse=rehearse)
+        target.print_start_command()
 
 
 @tier.command("query")
