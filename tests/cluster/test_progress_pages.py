@@ -91,12 +91,23 @@ def test_an_edit_keeps_the_pages_that_it_names(nodes):
 
 
 @pytest.mark.long
-def test_pages_are_restored_from_the_bucket(nodes, tmp_path):
+@pytest.mark.no_failover
+@pytest.mark.parametrize(
+    ("program", "size"), [("sprawl", 1), ("small-reports", 1), ("small-reports", 4)]
+)
+def test_pages_are_restored_from_the_bucket(nodes, tmp_path, program, size):
     objects = tmp_path / "objects"
-    node = nodes.start("n0", **settings_of(objects))
+    for at in range(size):
+        node = nodes.make(f"n{at}", *nodes.all[:1], **settings_of(objects))
+        node.program = program
+        node.start()
+    if size > 1:
+        until_settled(nodes.all)
     queue = park_retries(node)
     move_to("cloud", node, "jobs")
     assert node.stop() == 0
+    for other in nodes.all[:-1]:
+        other.kill()
     restored = nodes.make("restored", **settings_of(objects))
     target = ("--path", restored.directory, "--bindPort", restored.bind_port)
     sprawlctl("tier", "restore", *bucket_options(objects), *target)

@@ -191,6 +191,7 @@ class MetadataWriter:
             with_offsets=True,
             point_ns=self._transaction_recovery_point_ns,
             upload_target_ns=uploaded.upload_target_ns,
+            with_all_pages=self._recorder.bucket_level.node_level() >= Feature.ALL_PAGES,
         )
         state = await self._recorder.leaders.require(request, epoch)
         topics = await asyncio.to_thread(self._read_topic_records)

@@ -8,6 +8,7 @@ import msgspec
 
 from sprawl.cloud.commit.slot_requests import (
     Append,
+    GetRemainder,
     Operation,
     SlotReport,
     SlotRequest,
@@ -103,14 +104,24 @@ class SlotLeaders:
     async def _call(self, node_id: str | None, epochs: Epochs, operation: Operation) -> SlotReport:
         if isinstance(operation, Append):
             operation = Append({slot: operation.records[slot] for slot in epochs})
-        request = SlotRequest(dict(epochs), operation)
         try:
-            if node_id is None or (peers := self._peers()) is None:
-                return await self._local_service.serve(request)
-            response = await peers.call_leader(node_id, msgspec.msgpack.encode(request))
-            return decode_message(response, SlotReport)
+            report = last = await self._send(node_id, SlotRequest(dict(epochs), operation))
+            while last.remainder:
+                last = await self._send(
+                    node_id, SlotRequest(dict(epochs), GetRemainder(last.remainder))
+                )
+                if not last.slots:
+                    raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+                report.subscriptions |= last.subscriptions
         except SprawlError as error:
             if node_id is None and not isinstance(error, Unavailable):
                 raise
             self._last_error = error.detail
             return SlotReport()
+        return report
+
+    async def _send(self, node_id: str | None, request: SlotRequest) -> SlotReport:
+        if node_id is None or (peers := self._peers()) is None:
+            return await self._local_service.serve(request)
+        response = await peers.call_leader(node_id, msgspec.msgpack.encode(request))
+        return decode_message(response, SlotReport)

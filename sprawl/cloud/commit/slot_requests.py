@@ -80,6 +80,14 @@ class GetState(_Message, tag=7):
     """The transaction recovery point for which to select the offset history, or 0."""
     upload_target_ns: _Number = 0
     """The highest one that any leader has reported."""
+    with_all_pages: bool = False
+    """Whether to offer the progress pages that do not fit as a ``remainder``. Needs level 12."""
+
+
+class GetRemainder(_Message, tag=12):
+    """Report the next ``subscriptions`` of an earlier report, and the ``remainder`` after those."""
+
+    token: Annotated[bytes, Meta(max_length=16)]
 
 
 class Seal(_Message, tag=8):
@@ -126,6 +134,7 @@ Operation = (
     | GetUsage
     | ListSequences
     | DescribeParts
+    | GetRemainder
 )
 
 
@@ -192,6 +201,8 @@ class SlotReport(Struct, omit_defaults=True):
     """Whether it has entries that the log has yet to upload."""
     part_counts: dict[Slot, int] = msgspec.field(default_factory=dict, name="pieces")
     subscriptions: dict[bytes, bytes] = {}
+    remainder: bytes = b""
+    """The token for ``GetRemainder``, if ``subscriptions`` continues."""
     offsets: list[tuple[int, int, int, int]] = []
     """See ``BucketMetadata.offsets``."""
     mirror_gaps: list[tuple[int, int, int, bytes]] = []

@@ -45,26 +45,30 @@ def load_bucket_records(
 
 def scan_subscription_records(
     engine: Engine, store: LogStore, slots: Sequence[int], *, with_offsets: bool, point_ns: int = 0
-) -> SlotReport:
-    """Report the checkpointed subscription records of slots, and optionally their offsets."""
+) -> tuple[SlotReport, dict[bytes, bytes]]:
+    """Report the checkpointed subscription records of slots, and optionally their offsets.
+
+    Also return the progress pages of the last slot that do not fit in the report.
+    """
     records: dict[int, dict[bytes, bytes]] = {}
     for key, value in load_bucket_records(store, slots, point_ns).items():
         records.setdefault(slot_of_subscription_key(key), {})[key] = value
     offsets = _offsets_by_slot(engine) if with_offsets else {}
     gaps = hidden_offsets_by_slot(store.state, set(slots)) if with_offsets else {}
-    report, size = SlotReport(), 0
+    report, size, omitted = SlotReport(), 0, {}
     for slot in slots:
         report.slots.append(slot)
         if slot in records:
             kept = without_largest_pages(records[slot], _PROGRESS_PAGES_BYTES_MAX)
             report.subscriptions |= kept
+            omitted = {key: value for key, value in records[slot].items() if key not in kept}
             size += sum(len(key) + len(value) for key, value in kept.items())
         report.offsets += offsets.get(slot, ())
         report.mirror_gaps += gaps.get(slot, ())
         size += sum(_OFFSET_BYTES + len(summary) for *_, summary in gaps.get(slot, ()))
-        if size + _OFFSET_BYTES * len(report.offsets) >= _PAGE_BYTES:
+        if omitted or size + _OFFSET_BYTES * len(report.offsets) >= _PAGE_BYTES:
             break
-    return report
+    return report, omitted
 
 
 def iter_topics(engine: Engine) -> Iterator[tuple[int, bytes, list[tuple[int, int]]]]:

@@ -11,6 +11,7 @@ from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.recovery_point import RecoveryPoint
+from sprawl.cloud.commit.remainders import Remainders
 from sprawl.cloud.commit.segment_expiry import expire_segments
 from sprawl.cloud.commit.segment_usage import scan_usage
 from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
@@ -47,6 +48,7 @@ class SlotService:
         self._window_queries: Final = window_queries
         self._upload_scanner: Final = UploadScanner(log, window_queries)
         self._settled_versions: Final[usage_tracking.SettledVersions] = {}
+        self._remainders: Final = Remainders()
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
 
     async def handle(self, body: bytes) -> bytes:
@@ -165,10 +167,12 @@ class SlotService:
                 )
             case requests.Seal():
                 await self._disk.seal_until_now()
-            case requests.GetState(with_offsets, point_ns, upload_target_ns):
+            case requests.GetRemainder(token):
+                report.subscriptions, report.remainder = self._remainders.take(token)
+            case requests.GetState(with_offsets, point_ns, upload_target_ns, with_all_pages):
                 if point_ns:
                     await self._recovery_point.advance(point_ns, upload_target_ns)
-                report = await asyncio.to_thread(
+                report, omitted = await asyncio.to_thread(
                     scans.scan_subscription_records,
                     self._engine,
                     self._log_store,
@@ -177,6 +181,7 @@ class SlotService:
                     point_ns=point_ns,
                 )
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, report.slots)
+                report.remainder = self._remainders.put(omitted) if with_all_pages else b""
         return report
 
     async def _append(self, recorded: Mapping[int, list[Record]]) -> None:

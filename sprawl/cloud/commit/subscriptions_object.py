@@ -13,6 +13,7 @@ from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, pack_values, unpack_values
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import LogDamaged, ObjectDamaged
+from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -28,7 +29,8 @@ class SubscriptionsObject:
 
     async def update(self, epoch: int | None) -> None:
         """Upload the leaders' records if they changed. Unavailable slots keep their old ones."""
-        report = await self._leaders.collect(GetState(), epoch, waits=False)
+        request = GetState(with_all_pages=self._bucket_level.node_level() >= Feature.ALL_PAGES)
+        report = await self._leaders.collect(request, epoch, waits=False)
         records = report.subscriptions
         if len(current := set(report.slots)) < SLOTS_COUNT:
             previous = await self._prefix.get_or_empty(SUBSCRIPTIONS_KEY) or b""

@@ -51,6 +51,11 @@ PROGRAMS: Final = {
     "merging": _patched(f"from {__name__} import merging; merging.install()"),
     # Empties the trash at once, and rewrites the bucket on request.
     "reclaiming": ["-m", "tests.support.nodes.variants.reclaiming"],
+    # Reports each progress page for the bucket in a response of its own.
+    "small-reports": _patched(
+        "from sprawl.cloud.commit import remainders, slot_scans; "
+        "slot_scans._PROGRESS_PAGES_BYTES_MAX = remainders._CHUNK_BYTES = 1"
+    ),
     # Writes every log file with direct I/O.
     "direct-writes": _patched(
         "from sprawl.log.store.files.write_policy import WritePolicy; "
