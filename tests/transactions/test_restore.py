@@ -346,3 +346,27 @@ def test_all_keys_survive_two_bucket_restores(nodes, tmp_path, size):
         cluster = [restore_bucket(nodes, name, cluster, objects)[0]]
         assert {key: commit_http(cluster[0], key) for key in receipts} == receipts
     assert ctl_tier(settings_of(objects), "verify").returncode == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 4])
+def test_a_restore_hides_no_value_that_a_full_compaction_has_kept(nodes, tmp_path, size):
+    cluster = start(nodes, size, **settings_of(objects := tmp_path / "objects"))
+    call(node := cluster[0], "PUT", "topics/state", cleanup_policy="compact")
+    producer, blocker = start_producer(cluster, 2), start_producer(cluster, 2)
+    assert not producer.produce("state", "old", key=b"k")
+    assert not producer.commit()
+    assert not blocker.send("payments", "open")
+    assert not producer.produce("state", "new", key=b"k")
+    for partition in PARTITIONS:
+        assert not producer.send("orders", "order", partition)
+    assert not producer.commit()
+    path = "/v1/compactions/" + call(node, "POST", "compactions").json()["id"]
+    until(lambda: "waiting for" in str(ask(node, path)))
+    assert payloads(node, "state") == ["old", "new"]
+
+    assert not blocker.commit()
+    until(lambda: ask(node, path)["state"] == "completed", lambda: ask(node, path))
+    assert payloads(node, "state") == ["new"]
+    restored, summary = restore_bucket(nodes, "restored", cluster, objects)
+    assert (summary["hidden_records"], payloads(restored, "state")) == (0, ["new"])

@@ -52,7 +52,10 @@ class SegmentRewriter:
         self._recounter: Final = CloudRecounter(engine, catalogue, run)
 
     async def prepare(
-        self, partitions: Sequence[CompactedPartition], *, is_requested: bool
+        self,
+        partitions: Sequence[CompactedPartition],
+        *,
+        is_requested: bool,  # noqa: ARG002 - ``Preparation`` has advanced the point for a request
     ) -> list[CompactedPartition]:
         """Limit ``partitions`` to the bucket, so that a restore from it has every key."""
         await self._recount_cloud_totals(partitions)
@@ -65,8 +68,7 @@ class SegmentRewriter:
             for one in partitions
             if one.cloud_end and one.slots[0] in led and one.id not in self._skipped_partitions
         ]
-        # An erasure must finish even while transactions keep the recovery point behind.
-        return uploaded if is_requested else await self._restorable_ends.limit(uploaded)
+        return await self._restorable_ends.limit(uploaded)
 
     async def rewrite(self, plan: Plan) -> None:
         """Rewrite the segments with obsolete rows. Corrupt ones are left alone."""

@@ -8,11 +8,15 @@ from typing import Final
 from sprawl import jobs
 from sprawl._native import topic_id_text
 from sprawl.cloud.cleanup.progress import PassProgress
+from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.native_types import CompactedPartition
 
 _POLL_S: Final = 0.25
+# Each attempt to advance the transaction recovery point seals the log of every leader.
+_POINT_POLL_S_MAX: Final = 8.0
 
 
 class Preparation:
@@ -29,6 +33,8 @@ class Preparation:
         is_writable: Callable[[], bool],
         archived_partitions: AbstractSet[tuple[int, int]],
     ) -> None:
+        self.restorable_ends: RestorableEnds
+        """Set by ``Maintenance``, which shares it with key compaction."""
         self.archived_partitions: Final = archived_partitions
         """The partitions that key compaction skips, because it cannot read all of their keys."""
         self._local_log: Final = log
@@ -76,7 +82,7 @@ class Preparation:
         while planner.is_uploading and planner.covered_lsn < evicted_lsn:
             self._expedite()
             await self._wait("waiting for running uploads")
-        if self._compact_keys is None or not self._leads_compacted_partition():
+        if self._compact_keys is None or not self._led_compacted_partitions():
             return
         # A record is removed only once its successor is in the bucket and has left the disk.
         end_lsn = engine.head_lsn()
@@ -85,14 +91,25 @@ class Preparation:
             await self._wait("waiting for the log to move to the bucket before key compaction")
         if self._local_log.catalogue.segments_count and not self._is_writable():
             raise Unavailable("a leader may not write to the bucket yet", retry_after_s=1)
+        await self._wait_until_restorable()
         await self._compact_keys()
 
-    def _leads_compacted_partition(self) -> bool:
-        engine = self._local_log.engine
-        slots = {one.slots[0] for one in engine.compacted_partitions(self._local_log.now_ns())}
-        return not slots.isdisjoint(engine.led_slots())
+    async def _wait_until_restorable(self) -> None:
+        """Wait until a restore would hide none of the records that are about to replace others."""
+        point_ns = await self.restorable_ends.note_ends(self._led_compacted_partitions())
+        pause_s = _POLL_S
+        while not await self.restorable_ends.advance_point(point_ns):
+            await self._wait(
+                "waiting for earlier transactions to end and move to the bucket", pause_s
+            )
+            pause_s = min(2 * pause_s, _POINT_POLL_S_MAX)
 
-    async def _wait(self, reason: str) -> None:
+    def _led_compacted_partitions(self) -> list[CompactedPartition]:
+        engine = self._local_log.engine
+        led, now_ns = set(engine.led_slots()), self._local_log.now_ns()
+        return [one for one in engine.compacted_partitions(now_ns) if one.slots[0] in led]
+
+    async def _wait(self, reason: str, pause_s: float = _POLL_S) -> None:
         self._error = self._planner.error or reason
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(pause_s)
         self._error = ""

@@ -62,6 +62,10 @@ class RecoveryPoint:
             self._own_target_ns, self._offsets_count_at_target = self._log.now_ns(), offsets_count
         return self._oldest_local_ns, self._own_target_ns
 
+    def request_uploads(self, target_ns: int) -> None:
+        """Have all leaders upload their transactions up to a time, from the next report on."""
+        self._own_target_ns = max(self._own_target_ns, target_ns)
+
     async def advance(self, point_ns: int, target_ns: int) -> None:
         """Checkpoint the transactions up to ``point_ns``, and schedule uploads up to ``target_ns``."""
         self.point_ns, self._cluster_target_ns = point_ns, target_ns

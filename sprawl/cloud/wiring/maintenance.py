@@ -32,6 +32,12 @@ class Maintenance:
         log, membership, recorder = connection.log, connection.membership, connection.recorder
         self._connection: Final = connection
         self.revisions: Final = Revisions(log, recorder, owner_epoch=connection.epoch_if_may_write)
+        preparation.restorable_ends = RestorableEnds(
+            log,
+            run,
+            recovery_point=connection.recovery_point,
+            flush_metadata=connection.flush_cluster_metadata,
+        )
         self.rewriter: Final = SegmentRewriter(
             log.engine,
             log.catalogue,
@@ -40,12 +46,7 @@ class Maintenance:
             peers=membership.peers,
             is_writable=connection.owns_bucket,
             skipped_partitions=preparation.archived_partitions,
-            restorable_ends=RestorableEnds(
-                log,
-                run,
-                point_ns=lambda: connection.recovery_point.point_ns,
-                flush_metadata=connection.flush_cluster_metadata,
-            ),
+            restorable_ends=preparation.restorable_ends,
         )
         self.reclaimer: Final = Reclaimer(
             recorder,

@@ -164,7 +164,7 @@ def show_restored(
     if found.hidden_in_compacted:
         out.print_stderr(
             f"warning: hid messages in the compacted topics {', '.join(found.hidden_in_compacted)}; "
-            "if tier compact or a version before 0.6.0 has compacted them since the recovery "
+            "if a version before 0.6.0 has compacted them since the recovery "
             "point, the keys of those messages are missing"
         )
     if not (found.transactions_atomic or keeps_partial_transactions):
