@@ -1,8 +1,8 @@
 """Measure the CPU cost of a work queue on three nodes: ``python -m bench.cluster_pulls``.
 
 Six workers drain a backlog of 1 KB jobs with distinct keys in twelve partitions. Each pulls 100
-jobs and acknowledges them in a second request. They connect to the nodes in turn, so two thirds of
-the requests are forwarded. ``value`` is the CPU time per job of three nodes together, divided by
+jobs and acknowledges them in a second request. They connect to the nodes in turn, as through a load
+balancer. ``value`` is the CPU time per job of three nodes together, divided by
 that of one node. ``three_cpu_us`` and ``one_cpu_us`` are those times, as means of several runs.
 
 ``cluster-pulls-10x`` has ten times the backlog, which exceeds the memory tier.

@@ -63,7 +63,7 @@ def drain(
     path = f"subscriptions/{name}"
     http.put(path, json={"topics": ["jobs"], "from": "earliest"}).raise_for_status()
     before_s, began_s = cpu_s(nodes), time.perf_counter()
-    uvloop.run(_run_workers([node.port for node in nodes], f"/v1/{path}", count, workload))
+    uvloop.run(run_workers([node.port for node in nodes], f"/v1/{path}", count, workload))
     letters_count = count if workload.verb == "term" else 0
     until(lambda: http.get(path).json()["dead_letters"] == letters_count, TIMEOUT_S)
     usage = Usage(time.perf_counter() - began_s, cpu_s(nodes) - before_s)
@@ -71,7 +71,8 @@ def drain(
     return usage
 
 
-async def _run_workers(ports: Sequence[int], path: str, count: int, workload: Workload) -> None:
+async def run_workers(ports: Sequence[int], path: str, count: int, workload: Workload) -> None:
+    """Pull and settle ``count`` jobs of the subscription at ``path``."""
     unclaimed_count = count
     reason = {"reason": "the job is invalid"} if workload.verb == "term" else {}
 

@@ -22,6 +22,7 @@ from bench.peers.measure import SERVER_CORE, Missing
 from bench.runner import Benchmark, run_benchmarks
 from bench.scaling.load import Run, Workload, check_limited_by_quota
 from bench.scaling.nodes import Cluster, Shape, cpu_s
+from bench.scaling.pulls import scale_pulls
 from bench.scaling.quota import cpu_quota
 from sprawl.limits import BALANCE_CHECK_S
 
@@ -120,6 +121,7 @@ def failover_against_baseline(folder: Path) -> dict[str, float]:
 FIGURES: dict[str, Benchmark] = {
     "scaling-6": ("six nodes", "× three nodes", partial(scale, shapes=(Shape(3), Shape(6)))),
     "scaling-12": ("twelve nodes", "× three nodes", partial(scale, shapes=(Shape(3), Shape(12)))),
+    "scaling-pulls": ("one subscription on six nodes", "× three nodes", scale_pulls),
     "scaling-processes": (
         "one node with two processes",
         "× one process",
