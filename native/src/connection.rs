@@ -169,6 +169,16 @@ impl Connection {
         self.run(py, |edge, connection, out| edge.resume(connection, now_ns, out))
     }
 
+    fn forward_request<'py>(
+        &self,
+        py: Python<'py>,
+        request: &[u8],
+        node_id: Option<&str>,
+        now_ns: i64,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.run(py, |edge, connection, out| edge.forward_request(connection, request, node_id, now_ns, out))
+    }
+
     fn release<'py>(&self, py: Python<'py>, now_ns: i64) -> PyResult<Bound<'py, PyAny>> {
         self.run(py, |edge, connection, out| edge.release(connection, now_ns, out))
     }
@@ -320,6 +330,11 @@ impl Request {
     #[getter]
     fn consumer_call(&self) -> Option<(&str, &str)> {
         self.inner.consumer_call()
+    }
+
+    #[getter]
+    fn has_remote_owner(&self) -> bool {
+        self.inner.has_remote_owner
     }
 
     #[getter]

@@ -294,6 +294,13 @@ cdef class Protocol(ConnectionCallbacks):
         if self.port.engine.is_dirty():
             self.port.schedule()
 
+    def forward_request(self, bytes request, node_id):
+        """Replace the current request, and forward it to a node or else its subscription's owner."""
+        self.in_slow_path = False
+        if self.is_open:
+            self.continue_with(self.connection.forward_request(request, node_id, self.port.now()))
+            self.port.schedule()
+
     async def drained(self):
         """Wait until the write buffer and the read quota allow output, or the connection is closed."""
         while (self.is_paused or self.is_output_throttled) and self.is_open:

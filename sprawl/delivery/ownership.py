@@ -17,6 +17,7 @@ from sprawl._native import Engine, Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.record_feed import Migration, RecordFeed, TimeSlice
+from sprawl.delivery.shards.delegate import Delegates
 from sprawl.delivery.shards.retention_gate import RetentionGate
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.shards.service import Leaders, LocalShards
@@ -107,6 +108,9 @@ class Ownership:
         )
         self._record_feed.on_config = self._shards.lifecycle.config_changed
         self._delivery.positions.router = self._shards
+        self._delivery.delegates = Delegates(
+            self._delivery.table, self._delivery.registry, self._shards
+        )
         self._delivery.table.request_shard = self._shards.lifecycle.request_load
         return self._shards.handle
 

@@ -38,6 +38,7 @@ class Registry:
         self.ids_by_topic: Final = TopicTrie()
         self._by_number: Final[dict[int, SubscriptionInfo]] = {}
         self._by_name: Final[dict[str, SubscriptionInfo]] = {}
+        self._ids_by_name: Final[dict[str, int]] = {}
         self._names: Final[list[str]] = []
         # For each topic or pattern, the owner slots of its subscriptions by id.
         self._owner_slots_by_topic: Final[dict[str, dict[int, int]]] = {}
@@ -61,6 +62,10 @@ class Registry:
         """Return the subscription with this name, or None."""
         return self._by_name.get(name)
 
+    def id_of(self, name: str) -> int | None:
+        """Return the id of the subscription with this name, or None."""
+        return self._ids_by_name.get(name)
+
     def all(self) -> Collection[SubscriptionInfo]:
         """Return every subscription, including those that briefly share a name."""
         return self._by_number.values()
@@ -77,7 +82,7 @@ class Registry:
         """
         if (known := self._by_number.pop(number, None)) is not None:
             if self._by_name.get(known.name) is known:
-                del self._by_name[known.name]
+                del self._by_name[known.name], self._ids_by_name[known.name]
                 del self._names[bisect_left(self._names, known.name)]
             self.on_change(known.name, known.config, False)
             self.ids_by_topic.remove(trie_entries(number, known.config))
@@ -89,6 +94,7 @@ class Registry:
             if listed.name not in self._by_name:
                 insort(self._names, listed.name)
             self._by_number[number] = self._by_name[listed.name] = listed
+            self._ids_by_name[listed.name] = number
             self.on_change(listed.name, listed.config, True)
             self.ids_by_topic.insert(trie_entries(number, listed.config))
             for topic in listed.config.topics:

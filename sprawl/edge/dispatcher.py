@@ -29,6 +29,7 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
+from sprawl.edge.streams.direct_pull_path import DirectPullPath
 from sprawl.edge.streams.pull_fast_path import PullFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
@@ -85,6 +86,15 @@ class Dispatcher:
             now_ns=self._now_ns,
             loop=loop,
         )
+        self._direct_path = DirectPullPath(
+            broker.delivery,
+            broker.pulls,
+            broker.acks,
+            spawn=spawn,
+            respond=self._fast_path.respond,
+            reject=self._fast_path.reject,
+            loop=loop,
+        )
         self._transaction_fast_path = TransactionFastPath(
             broker.atomic_publisher, reject=partial(self._reject, closes=False), now_ns=self._now_ns
         )
@@ -95,7 +105,9 @@ class Dispatcher:
 
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Handle a request on a fast path if possible, else in the ASGI application."""
-        if self._is_health_port or not (
+        if request.has_remote_owner:
+            self._direct_path.handle(protocol, request)
+        elif self._is_health_port or not (
             self._fast_path.handle(protocol, request)
             or self._transaction_fast_path.handle(protocol, request)
         ):

@@ -185,6 +185,20 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.FindClaims(7, {0: None, 3: 9}),
         shard_rpc.FindGroupOffsets({7: [0, 3]}, 1),
         shard_rpc.CheckCursor([(last, 3, 0, 9)]),
+        shard_rpc.ReportPulls(
+            number=last,
+            revision=2,
+            node_id="node-a",
+            client_pulls=32,
+            served_pulls=30,
+            has_backlog=True,
+            is_withholding=False,
+            updated_slots=b"\x81",
+            due_in_ns=5,
+            workers=[("worker", "127.0.0.1")],
+        ),
+        shard_rpc.ReservePullId(last, "node-a", "user", b"pull", 7),
+        shard_rpc.GetLeasedBatch(last, "user", b"pull"),
     )
     gap = {"topic_id": "t", "partition": 3, "from": 0, "to": 9, "reason": "retention"}
     shown = PartitionSummary("jobs", last, 3, 9, 12, 3, 1, 0, 0, 0, None)

@@ -16,6 +16,7 @@ from tests.accounting.deployment import Deployment
 from tests.simulation.bucket_scenarios import BUCKET_SCENARIOS
 from tests.simulation.cloud_scenarios import CLOUD_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
+from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
@@ -161,5 +162,6 @@ SCENARIOS: Final = {
         *RESTORE_SCENARIOS,
     )
 }
+SCENARIOS.update(DIRECT_PULL_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(REPLICATION_SCENARIOS)

@@ -146,6 +146,11 @@ impl ForwardedAcks {
 
 #[pymethods]
 impl Subscription {
+    #[getter]
+    fn has_ready(&self) -> bool {
+        self.lock().subscription.has_ready()
+    }
+
     /// Applies an ack request body. Returns the response body or the acks to forward, whether anything
     /// was settled, and whether records were unblocked; `None` if the body needs the general parser.
     fn ack<'py>(

@@ -39,7 +39,7 @@ def _check_message_change(it: Execution, op: Any) -> None:
 
 
 async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.PullResult:
-    pulls, has_acked = it.broker.pulls, bool(op.ack_ids)
+    pulls, has_acked = it.broker.pulls, op.has_acked or bool(op.ack_ids)
     live, options = pulls.open(
         op.subscription,
         "json",
@@ -50,7 +50,7 @@ async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.
     )
     key = pull_key(op.pull_id, live, it.principal) if live.config.ack == "explicit" else None
     results = b"[]"
-    if has_acked:
+    if op.ack_ids:
         # The result of `orjson.dumps` would keep its oversized buffer, up to 1 MB, during the wait.
         results = msgspec.json.encode(
             await it.broker.acks.execute(live.name, AckCommand("ack", op.ack_ids))

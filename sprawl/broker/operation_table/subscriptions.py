@@ -1,5 +1,7 @@
 """The operations that create, change and delete subscriptions. A change is durable on return."""
 
+import asyncio
+import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -26,6 +28,7 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotAvailable, SprawlError
 from sprawl.features import Feature, describe_requirement, require_feature
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, SUBSCRIPTION_IN_FLIGHT_MAX
@@ -143,7 +146,15 @@ async def _put(it: Execution, op: _Put) -> None:
     outcome = delivery.put(name, config, replaces=replaces, positions=positions, creator=creator)
     it.status = 201 if outcome == "created" else 200
     it.broker.push.sync_subscription(name)
+    await _wait_until_in_effect(it, None if outcome == "same" else delivery.table.get(name))
+
+
+async def _wait_until_in_effect(it: Execution, live: LiveSubscription | None) -> None:
+    """Wait until a change is durable, and no node serves pulls from before it."""
+    until_s = 0 if live is None else live.delegated_until_s
     await it.broker.wait_propagated()
+    if (left_s := until_s - time.monotonic()) > 0:
+        await asyncio.sleep(left_s)
 
 
 async def _describe(
@@ -171,10 +182,11 @@ async def _preview_delete(it: Execution, op: requests.DeleteSubscription) -> Eff
 
 
 async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
+    live = it.broker.delivery.table.by_name.get(op.subscription)
     it.broker.delivery.delete(op.subscription)
     it.status = 204
     it.broker.push.sync_subscription(op.subscription)
-    await it.broker.wait_propagated()
+    await _wait_until_in_effect(it, live)
 
 
 async def _preview_seek(it: Execution, op: requests.SeekSubscription) -> Effects:
@@ -191,7 +203,7 @@ async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
     # The subscription may have been replaced during the waits.
     access.require_manage(it.principal, delivery, name)
     await seek_subscription(delivery, name, op.start)
-    await it.broker.wait_propagated()
+    await _wait_until_in_effect(it, delivery.table.by_name.get(name))
 
 
 async def _check_cursor(broker: BrokerServices, start: str) -> None:
@@ -200,8 +212,9 @@ async def _check_cursor(broker: BrokerServices, start: str) -> None:
 
 
 async def _pause(it: Execution, op: Any, *, is_paused: bool) -> None:
-    it.broker.delivery.pause(op.subscription, is_paused=is_paused)
-    await it.broker.wait_propagated()
+    delivery = it.broker.delivery
+    delivery.pause(op.subscription, is_paused=is_paused)
+    await _wait_until_in_effect(it, delivery.table.get(op.subscription) if is_paused else None)
 
 
 subscription_row: Final = partial(

@@ -3,15 +3,20 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
+from sprawl._native import ForwardedAcks
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
 from sprawl.broker.operations.requests.subscriptions import AckCommand
+from sprawl.delivery.subscriptions.ack_forwarding import AcksCommitted
+from sprawl.delivery.subscriptions.acks import AckDelegate
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.delivery.subscriptions.remote_shards import AcksCommitted
 from sprawl.errors import SprawlError
 
 Applied = tuple[list[str], asyncio.Future[None] | None]
 """The result for each ack id, and the log write that must finish before they are reported."""
+
+AppliedJson = tuple[bytes | ForwardedAcks, asyncio.Future[None] | None]
+"""Like ``Applied``, with the response body or the acks that other leaders must still apply."""
 
 
 class Acks:
@@ -69,10 +74,22 @@ class Acks:
         Calls ``done`` with the JSON results once they are durable, or with an error. Returns False,
         having acknowledged nothing, if the request needs ``execute``.
         """
-        acked = self._subscriptions.acks.ack(live, body)
-        if acked is None:
-            return False
-        results, written = acked
+        applied = self.apply_json(live, body)
+        if applied is not None:
+            self.when_durable(applied, done)
+        return applied is not None
+
+    def apply_json(
+        self, live: LiveSubscription, body: bytes, delegate: AckDelegate | None = None
+    ) -> AppliedJson | None:
+        """Do the first half of ``ack_json``. A node other than the owner passes its ``delegate``."""
+        return self._subscriptions.acks.ack(live, body, delegate)
+
+    def when_durable(
+        self, applied: AppliedJson, done: Callable[[bytes | SprawlError], None]
+    ) -> None:
+        """Call ``done`` with the JSON results of acks once they are durable, or with an error."""
+        results, written = applied
 
         def on_synced(is_durable: bool) -> None:
             if not is_durable:
@@ -93,4 +110,3 @@ class Acks:
             self._disk_waits.when_synced(self._commit_sequence(), on_synced)
         else:
             written.add_done_callback(on_written)
-        return True

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -13,8 +13,10 @@ from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.subscriptions.pull_ids import PullKey
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.messages import GetLeasedBatch, ReservePullId
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
 
 
@@ -62,7 +64,12 @@ class IdempotentPulls:
             leased = ids.find(key)
             if leased is None or leased is renewed or leased.topics != live.config.topics:
                 break
-            if (batch := await self._renew(live, options, leased.batch)) is not None:
+            batch: PulledBatch | None = leased.batch
+            if leased.node_id is not None:
+                batch = await cast("RemoteShards", live.shards).leased_batch(
+                    leased.node_id, key.credential, key.pull_id
+                )
+            if batch is not None and (batch := await self._renew(live, options, batch)) is not None:
                 return batch
             renewed = leased
         scheduler = PullScheduler(self._pulls, asyncio.get_running_loop(), self._spawn)
@@ -73,6 +80,22 @@ class IdempotentPulls:
         except asyncio.CancelledError:
             pull.cancel()
             raise
+
+    def reserve(self, live: LiveSubscription, query: ReservePullId) -> bool:
+        """Record that another node serves a pull. Return False if the pull is a repeat."""
+        ids, key = self._pulls.ids, PullKey(query.credential, query.number, query.pull_id)
+        if key in ids:
+            return False
+        ids.add(key, PulledBatch(b"", 0), live.config.topics, query.consumer, query.node_id)
+        return True
+
+    async def hand_over(self, query: GetLeasedBatch) -> PulledBatch:
+        """End a direct pull on this node for its repeat, and return its batch, which may be empty."""
+        ids, key = self._pulls.ids, PullKey(query.credential, query.number, query.pull_id)
+        if (running := ids.running.get(key)) is not None:
+            await running.hand_over()
+        leased = ids.find(key)
+        return PulledBatch(b"", 0) if leased is None else leased.batch._replace(shards=())
 
     async def _renew(
         self, live: LiveSubscription, options: PullOptions, batch: PulledBatch

@@ -1,7 +1,8 @@
 """The pulls that have a ``Pull-Id``, and the batches that they leased.
 
-The table is in the memory of the subscription's owner. If it has lost a batch, a repeated pull
-leases other messages, and the first ones return when their leases end.
+A batch is in the memory of the node that served the pull. If that is not the subscription's owner,
+the owner has an entry that names the node. If either is lost, a repeated pull leases other messages,
+and the first ones return when their leases end.
 """
 
 import asyncio
@@ -55,12 +56,16 @@ class RunningPull(Protocol):
 
 
 class LeasedBatch(NamedTuple):
-    """A pull's messages. Their encoding depends on the subscription's ``topics`` at that time."""
+    """A pull's messages. Their encoding depends on the subscription's ``topics`` at that time.
+
+    With a ``node_id``, the batch is empty and that node has the messages, if any.
+    """
 
     batch: PulledBatch
     topics: tuple[str, ...]
     consumer: int
     stored_s: float
+    node_id: str | None = None
 
     @property
     def size(self) -> int:
@@ -129,9 +134,16 @@ class PullIds:
         batches = self._by_credential.get(key.credential)
         return None if batches is None else batches.get(key)
 
-    def add(self, key: PullKey, batch: PulledBatch, topics: tuple[str, ...], consumer: int) -> None:
+    def add(
+        self,
+        key: PullKey,
+        batch: PulledBatch,
+        topics: tuple[str, ...],
+        consumer: int,
+        node_id: str | None = None,
+    ) -> None:
         """Keep the batch that a pull by ``consumer`` has leased from a subscription to ``topics``."""
-        entry = LeasedBatch(batch, topics, consumer, asyncio.get_running_loop().time())
+        entry = LeasedBatch(batch, topics, consumer, asyncio.get_running_loop().time(), node_id)
         if entry.size > self._bytes_max:
             return
         if (batches := self._by_credential.get(key.credential)) is None:

@@ -38,6 +38,12 @@ Form = Literal["json", "ndjson", "sse", "ws-json"]
 STARTS_BATCH_MAX: Final = 64
 """The number of subscriptions whose start positions are read together."""
 
+DELEGATION_S: Final = 0.5
+"""How long a node may serve pulls and acks after the owner has granted a ``Delegation``."""
+
+REPORTED_WORKERS_MAX: Final = 256
+"""The number of workers in one ``ReportPulls``."""
+
 _T = TypeVar("_T")
 _U64 = Annotated[int, Meta(ge=0)]
 _U16 = Annotated[int, Meta(ge=0, lt=2**16)]
@@ -273,10 +279,61 @@ class FindGroupOffsets(_Request, tag=41):
     groups_max: _U16
 
 
+class ReportPulls(_Request, tag=50):
+    """Report a node's direct pulls and acks to the owner, which returns a ``Delegation`` or None.
+
+    - ``client_pulls``: the pulls from the node's own clients since its last report.
+    - ``served_pulls``: the pulls that have leased from its shard since then.
+    - ``is_withholding``: whether its shard has messages that need a ``Directive``.
+    - ``updated_slots``: the slots, on any node, in which its acks may have unblocked messages.
+    - ``workers``: the names and addresses of the workers that have pulled from its shard.
+
+    This request and the next two need ``Feature.DIRECT_PULLS``.
+    """
+
+    number: _U64
+    revision: _U32
+    node_id: str
+    client_pulls: _U32
+    served_pulls: _U32
+    has_backlog: bool
+    is_withholding: bool
+    updated_slots: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
+    due_in_ns: _I63 | None
+    workers: Annotated[list[tuple[str, str]], Meta(max_length=REPORTED_WORKERS_MAX)]
+
+
+class ReservePullId(_Request, tag=51):
+    """Have the owner refer repeats of a pull to a node. Returns False if the pull is a repeat."""
+
+    number: _U64
+    node_id: str
+    credential: str
+    pull_id: bytes
+    consumer: _U32
+
+
+class GetLeasedBatch(_Request, tag=52):
+    """End a direct pull for its repeat, and return the messages that it has leased."""
+
+    number: _U64
+    credential: str
+    pull_id: bytes
+
+
 Query = (
-    Resolve | ReadStarts | ListHolds | ClampOffsets | CheckCursor | FindClaims | FindGroupOffsets
+    Resolve
+    | ReadStarts
+    | ListHolds
+    | ClampOffsets
+    | CheckCursor
+    | FindClaims
+    | FindGroupOffsets
+    | ReportPulls
+    | ReservePullId
+    | GetLeasedBatch
 )
-"""A read-only request that needs no shard. Its result is MessagePack in ``Response.data``."""
+"""A request that needs no shard and writes nothing. Its result is MessagePack in ``Response.data``."""
 
 Request = (
     Pull
@@ -300,6 +357,21 @@ Request = (
     | AwaitDeadLetters
     | Query
 )
+
+
+class Delegation(Struct, frozen=True, array_like=True):
+    """Lets a node serve pulls and acks for ``DELEGATION_S``. It is the result of ``ReportPulls``.
+
+    - ``directive``: the node may lease only if this was sent with the owner's last pull from it.
+    - ``allows_volatile_leases``: whether it may serve pulls without an id.
+    - ``nodes``: the nodes that can serve its pulls while its own shard has no backlog.
+    - ``redirects``: how many of its next pulls must go to nodes that are below their share.
+    """
+
+    directive: Directive
+    allows_volatile_leases: bool
+    nodes: list[str]
+    redirects: list[tuple[str, _U16]]
 
 
 class MessageState(Struct, frozen=True, array_like=True):

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from itertools import count
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
@@ -24,10 +24,12 @@ from sprawl.delivery.rpc.messages import (
     Cancel,
     ClampOffsets,
     CommitLeases,
+    Delegation,
     Directive,
     FindClaims,
     FindGroupOffsets,
     FlushDeadLetters,
+    GetLeasedBatch,
     GetStats,
     GetStatsWithLeases,
     Inspect,
@@ -41,7 +43,9 @@ from sprawl.delivery.rpc.messages import (
     Pull,
     Query,
     ReadStarts,
+    ReportPulls,
     Request,
+    ReservePullId,
     Resolve,
     Response,
     Seek,
@@ -210,6 +214,7 @@ class LocalShards:
             slots = int.from_bytes(address.slots, "little")
             return Response(data=encode(await self._query(slots, request)))
         live, response = await self._await_shard(address), Response()
+        live.directive = address.directive or live.directive
         delivery, native = self._delivery, live.native
         match request:
             case Pull():
@@ -278,8 +283,23 @@ class LocalShards:
                 return self._delivery.positions.clamp_locally(offsets)
             case FindClaims() | FindGroupOffsets():
                 return await self._broker.claims.serve(query)
+            case ReportPulls() | ReservePullId():
+                return self._serve_delegate(query)
+            case GetLeasedBatch():
+                return await self._broker.idempotent_pulls.hand_over(query)
             case _:
                 return await self._broker.rewind_cursor(query.entries)
+
+    def _serve_delegate(self, query: ReportPulls | ReservePullId) -> Delegation | bool | None:
+        live = self._delivery.table.find(query.number)
+        if live is None or live.shards is None:
+            raise not_leader_error()
+        if isinstance(query, ReservePullId):
+            return self._broker.idempotent_pulls.reserve(live, query)
+        live.touched_ns = self._now_ns()
+        for name, address in query.workers:
+            self._delivery.workers.touch(live, name.encode(), address)
+        return cast("RemoteShards", live.shards).apply_report(query)
 
     async def _handle_pull(self, live: LiveSubscription, take: Pull, response: Response) -> None:
         live.expire_leases()

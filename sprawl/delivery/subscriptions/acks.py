@@ -2,19 +2,31 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from sprawl._native import ForwardedAcks
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import EXTENDING_VERBS, Verb
+from sprawl.delivery.subscriptions.ack_forwarding import ELSEWHERE, AckForwarder
 from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
-from sprawl.delivery.subscriptions.remote_shards import ELSEWHERE, RemoteShards, remote_shards_of
+from sprawl.delivery.subscriptions.remote_shards import RemoteShards, remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.features import Feature, require_feature
 from sprawl.limits import LEASE_S_MAX, REASON_LENGTH_MAX
+
+
+class AckDelegate(Protocol):
+    """Stands in for the owner on another node. Implemented by ``shards.delegate.Delegate``."""
+
+    @property
+    def acks(self) -> AckForwarder:
+        """Forwards the acks of remote partitions."""
+
+    def record_acks(self, *, has_freed: bool) -> None:
+        """Note that acks were applied to the local shard, which may have unblocked messages."""
 
 
 class AckHandler:
@@ -83,7 +95,7 @@ class AckHandler:
             return outcome, written
         acks = ForwardedAcks(live.native, ack_ids, outcome)
         shards = cast("RemoteShards", live.shards)
-        return outcome, shards.forward_acks(
+        return outcome, shards.acks.forward(
             acks, written, verb, seconds, reason, outcome, accepts_late=accepts_late
         )
 
@@ -115,13 +127,13 @@ class AckHandler:
         return outcome, self._writer.write_soon(live, with_leases=verb in EXTENDING_VERBS)
 
     def ack(
-        self, live: LiveSubscription, body: bytes
+        self, live: LiveSubscription, body: bytes, delegate: AckDelegate | None = None
     ) -> "tuple[bytes | ForwardedAcks, asyncio.Future[None] | None] | None":
         """Apply a plain ack request body natively. Returns the response body and any pending write.
 
         If other leaders apply some of the acks, the body is available from the returned object once
         the future completes. Returns None, with nothing acknowledged, if the request needs the
-        general path.
+        general path. A node other than the owner passes its ``delegate``.
         """
         now_ns = live.touched_ns = self._now_ns()
         live.mark_busy()
@@ -134,8 +146,12 @@ class AckHandler:
         # Retention holds and shards need the write even without a disk tier.
         is_written = self._has_disk or live.config.hold_retention or live.revision
         written = self._writer.write_soon(live) if has_settled and is_written else None
+        if delegate is not None:
+            delegate.record_acks(has_freed=has_freed)
         if isinstance(response, ForwardedAcks):
-            written = cast("RemoteShards", live.shards).forward_acks(response, written)
+            written = (delegate or cast("RemoteShards", live.shards)).acks.forward(
+                response, written
+            )
         return response, written
 
     def auto_ack_sent(self, live: LiveSubscription, options: PullOptions) -> None:

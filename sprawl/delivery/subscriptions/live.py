@@ -12,6 +12,7 @@ from typing import Final, Never, Protocol
 
 from sprawl._native import Subscription, topic_id_text, write_progress
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.rpc.messages import Directive
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import NO_BACKOFF, LastSeek, config_record, slot_of_subscription
@@ -117,6 +118,12 @@ class LiveSubscription:
         """Nonzero if sharded. ``native`` then serves only the slots in ``scope``."""
         self.scope: Slots = 0
         self.shards: ShardClient | None = None
+        self.delegated_until_s = 0.0
+        """On the owner: the monotonic time until which other nodes may serve pulls and acks."""
+        self.delegate: object = None
+        """On another node: the ``shards.delegate.Delegate`` that does so."""
+        self.directive: Directive | None = None
+        """On another node: the constraints that the owner sent with its last pull."""
         self.rate_limiter: RateLimiter | None = None
         """Set on the owner of a subscription with ``max_rate``."""
         # On a shard: stalled consumers not yet reported to the owner.

@@ -1,6 +1,7 @@
 """Load and unload subscriptions and shards. ``ownership`` and ``shards`` decide when."""
 
 import logging
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,6 +15,7 @@ from sprawl._native import (
 )
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
+from sprawl.delivery.rpc.messages import DELEGATION_S
 from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
 from sprawl.delivery.state.records import (
     Partition,
@@ -85,6 +87,9 @@ class SubscriptionLoader:
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
             live.has_volatile_leases, live.push_backoff = of.has_volatile_leases, of.push_backoff
+            if live.revision:
+                # The previous owner may have just granted a delegation.
+                live.delegated_until_s = time.monotonic() + DELEGATION_S
             self._table.register_as_owner(live)
             if not live.revision and any(map(progress_lacks_pages, of.progress.values())):
                 self._find_pages(live)

@@ -25,6 +25,7 @@ from sprawl.delivery.rpc.messages import (
     FindClaims,
     FindGroupOffsets,
     Form,
+    GetLeasedBatch,
     Inspect,
     ListMessages,
     MessagePage,
@@ -33,10 +34,12 @@ from sprawl.delivery.rpc.messages import (
     PromotedRetries,
     PromoteRetries,
     RejectedLetter,
+    ReservePullId,
 )
 from sprawl.delivery.rpc.router import CommitConfirmation
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.schedules.table import ScheduleTable
+from sprawl.delivery.shards.delegate import Delegates
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.keyring import Keyring
 from sprawl.delivery.state.records import (
@@ -50,7 +53,7 @@ from sprawl.delivery.state.records import (
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.state.users import UserTable
 from sprawl.delivery.subscriptions.acks import AckHandler
-from sprawl.delivery.subscriptions.consumer import PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
 from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
@@ -92,6 +95,16 @@ class ClaimQueries(Protocol):
         """Return the result of a query. Raises Unavailable or Timeout."""
 
 
+class PullIdQueries(Protocol):
+    """Serves the queries about direct pulls with an id. Implemented by ``IdempotentPulls``."""
+
+    def reserve(self, live: LiveSubscription, query: ReservePullId) -> bool:
+        """Record that another node serves a pull. Return False if the pull is a repeat."""
+
+    async def hand_over(self, query: GetLeasedBatch) -> PulledBatch:
+        """End a direct pull on this node for its repeat, and return its batch."""
+
+
 class Broker(Protocol):
     """The broker operations needed to handle subscription requests from other nodes."""
 
@@ -102,6 +115,10 @@ class Broker(Protocol):
     @property
     def claims(self) -> ClaimQueries:
         """The claims on partitions."""
+
+    @property
+    def idempotent_pulls(self) -> PullIdQueries:
+        """The pulls that have an id."""
 
     async def wait_durable(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
@@ -154,6 +171,8 @@ class Subscriptions:
         self.now_ns: Final = now_ns
         self.broker: Broker | None = None
         """Set by the broker before the node starts serving."""
+        self.delegates: Delegates | None = None
+        """Serves the pulls and acks of other nodes' subscriptions. Set once the node has peers."""
         self.registry: Final = Registry()
         self.metrics: Final = DeliveryMetrics(now_ns)
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
@@ -349,6 +368,7 @@ class Subscriptions:
         if known is not None:
             live.outcomes = known.outcomes
             live.disconnected = known.disconnected
+            live.delegated_until_s = known.delegated_until_s
             live.dead_letter_depth = known.dead_letter_depth
             known.close_as_replaced()
             self.table.remove(known)

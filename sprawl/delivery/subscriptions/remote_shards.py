@@ -9,25 +9,23 @@ Invariants:
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import starmap
 from typing import Final, cast
 
-from sprawl._native import ForwardedAcks
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.messages import (
-    Acknowledge,
-    AcknowledgeAsFollower,
-    AcknowledgeLate,
     Address,
     AwaitDeadLetters,
     CommitLeases,
+    Delegation,
     Directive,
     FlushDeadLetters,
+    GetLeasedBatch,
     GetStats,
     GetStatsWithLeases,
     Inspect,
@@ -41,22 +39,25 @@ from sprawl.delivery.rpc.messages import (
     PromoteRetries,
     Pull,
     RejectedLetter,
+    ReportPulls,
     Request,
     Response,
     Seek,
     Sent,
-    Verb,
     decode_result,
 )
 from sprawl.delivery.rpc.router import (
     ShardRouter,
     at_all_leaders,
+    query_leader,
     read_chunks,
     unknown_outcome_error,
     unreachable_error,
 )
 from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.subscriptions.ack_forwarding import AckForwarder
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.delegations import Delegations
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.features import Feature
@@ -71,16 +72,9 @@ from sprawl.limits import (
 )
 from sprawl.model import Slots, slot_bits, slots_of
 
-ELSEWHERE: Final = "elsewhere"
-"""Internal ack result for a partition that another node serves. Consumers never see it."""
-
 _RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
 _POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)
 _BYTES_MAX: Final = 2**32 - 1
-
-
-class AcksCommitted(asyncio.Future[None]):
-    """Completes once acks are durable at all their leaders, including this node."""
 
 
 class RemoteShards:
@@ -110,6 +104,8 @@ class RemoteShards:
         # Slots whose current leader ``start_idle_shards`` has contacted.
         self._slots_with_started_shards: Slots = 0
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
+        self._delegations: Final = Delegations(live, router.node_id, self._coordination)
+        self.acks: Final = AckForwarder(live, router, self._request)
 
     @property
     def may_have_messages(self) -> bool:
@@ -199,6 +195,30 @@ class RemoteShards:
 
     # Pulls
 
+    def apply_report(self, report: ReportPulls) -> Delegation | None:
+        """Apply what a node reports about its direct pulls and acks, and renew its delegation."""
+        live, remote = self._live, self._remote_slots
+        leaders = self._router.leaders(remote)
+        led, updated = (
+            leaders.get(report.node_id, 0),
+            int.from_bytes(report.updated_slots, "little"),
+        )
+        if report.has_backlog or report.is_withholding:
+            updated |= led
+        if led and report.due_in_ns is not None:
+            self._schedule_poll(report.node_id, min(report.due_in_ns, _POLL_NS), led)
+        for node_id in self._in_flight:
+            # A stream has opened during the delegation, and the acks may have freed its credit.
+            self._router.spawn(self._send_best_effort(node_id, Poll()))
+        self._slots_to_poll |= updated & remote
+        marked = self._slots_to_poll if self.may_have_messages else 0
+        delegation = self._delegations.grant(
+            report, [node_id for node_id, slots in leaders.items() if slots & marked]
+        )
+        if updated:
+            live.wake()
+        return delegation
+
     async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
         """Lease messages locally and from the leaders that may have some, or return None.
 
@@ -240,11 +260,17 @@ class RemoteShards:
         marked = self._slots_to_poll if self.may_have_messages else 0
         leaders = self._router.leaders(self._remote_slots).items()
         self._coordination.retain({node_id for node_id, _ in leaders})
-        order: deque[tuple[str | None, Slots]] = deque(one for one in leaders if one[1] & marked)
+        satisfied = self._delegations.satisfied_nodes()
         # The entry with no slots stands for the local partitions.
-        order.appendleft((None, 0))
+        order: deque[tuple[str | None, Slots]] = deque([(None, 0)])
+        last: deque[tuple[str | None, Slots]] = deque()
+        for node_id, slots in leaders:
+            if slots & marked:
+                (last if node_id in satisfied else order).append((node_id, slots))
         self._round_robin_offset += 1
         order.rotate(self._round_robin_offset)
+        last.rotate(self._round_robin_offset)
+        order.extend(last)
         if poll_all:
             order.extend(one for one in leaders if not one[1] & marked)
         taken: list[PulledBatch] = []
@@ -273,6 +299,8 @@ class RemoteShards:
                     )
                 )
             is_reading = is_reading or response.has_more
+        if taken:
+            self._delegations.record_pull(taken[0].shards[0][0] if taken[0].shards else None)
         return _merge_batches(taken, options), is_reading, failure
 
     async def _pull_within_rate(
@@ -320,6 +348,17 @@ class RemoteShards:
             self._pending_auto_acks.setdefault(node_id, {})[request.consumer] = options.consumer
         return response
 
+    async def leased_batch(
+        self, node_id: str, credential: str, pull_id: bytes
+    ) -> PulledBatch | None:
+        """Return the messages of a direct pull at a node, or None if it has none or has failed."""
+        query = GetLeasedBatch(self._live.number, credential, pull_id)
+        try:
+            batch = await query_leader(self._router, node_id, 0, query, PulledBatch)
+        except SprawlError:
+            return None
+        return batch if batch.messages else None
+
     def commit_leases(
         self,
         batch: PulledBatch,
@@ -360,76 +399,7 @@ class RemoteShards:
                 del unsent[number]
                 self._router.spawn(self._send_best_effort(node_id, Sent(number)))
 
-    # Acks, seeks and stats
-
-    def forward_acks(
-        self,
-        acks: ForwardedAcks,
-        written: "asyncio.Future[None] | None",
-        verb: Verb = "ack",
-        seconds: float | None = None,
-        reason: str = "",
-        outcome: list[str] | None = None,
-        *,
-        accepts_late: bool = False,
-    ) -> AcksCommitted:
-        """Forward the acks of remote partitions to their leaders, and add the results to ``acks``.
-
-        ``written`` is the pending local write. The returned future fails with Unavailable if nothing
-        took effect, and otherwise with Timeout.
-        ``outcome`` is replaced with the results before it completes.
-        """
-        done, commits = AcksCommitted(), self._router.follower_commits
-
-        async def forward_to(node_id: str | None, led: Slots) -> None:
-            bits = slot_bits(led)
-            fields = verb, acks.ids_in(bits), seconds, reason
-            if node_id != self._router.node_id and commits.can_confirm(led):
-                request: Acknowledge = AcknowledgeAsFollower(*fields, accepts_late)
-            elif accepts_late and self._live.native.supports(Feature.QUEUES):
-                request = AcknowledgeLate(*fields)
-            else:
-                request = Acknowledge(*fields)
-            response = await self._request(node_id, led, request)
-            await commits.confirm(response.unconfirmed)
-            acks.complete(bits, response.outcome)
-
-        async def forward() -> None:
-            try:
-                remote = self._at_leaders_of(acks, forward_to)
-                if acks.has_local:
-                    await asyncio.gather(remote, self._router.await_commit(written))
-                else:
-                    await remote
-                if outcome is not None:
-                    outcome[:] = acks.results()
-            except SprawlError as error:
-                done.set_exception(error)
-                # Mark the exception as retrieved in case there is no waiter.
-                done.exception()
-            else:
-                done.set_result(None)
-
-        self._router.spawn(forward())
-        return done
-
-    async def _at_leaders_of(
-        self, acks: ForwardedAcks, forward_to: Callable[[str | None, Slots], Awaitable[None]]
-    ) -> None:
-        loop = asyncio.get_running_loop()
-        known_s = loop.time() + OFFSET_WAIT_S
-        # A shard may have delivered from a topic that has not been replicated here yet.
-        while not acks.is_located:
-            await asyncio.sleep(SHARD_RETRY_S)
-            # The partitions may have turned out to be local, so try the owner's shard in the end.
-            acks.locate(self._live.native, self._live.slot if loop.time() >= known_s else None)
-        slots = int.from_bytes(acks.slots, "little")
-        try:
-            await at_all_leaders(self._router, slots, forward_to, SHARD_LEADER_WAIT_S)
-        except Unavailable as error:
-            if acks.has_applied_any:
-                raise unknown_outcome_error(error) from error
-            raise
+    # Seeks and stats
 
     async def flush_dead_letters(self) -> list[RejectedLetter]:
         """Make the other partition leaders publish their pending dead letters.

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.access import may_consume
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
@@ -20,14 +19,17 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import (
     encode_pull_response,
     identify_worker,
-    open_consumer,
 )
-from sprawl.edge.request.json_body import decode
-from sprawl.edge.schemas.requests import Pull
+from sprawl.edge.request.pull_body import (
+    ACK_RESULTS_HEADER,
+    decode_limits,
+    forwarded_results_field,
+    results_field,
+    split_acks,
+)
 from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import DateCache, encode_json_response
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
-from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
 
 
 class PullFastPath:
@@ -107,21 +109,20 @@ class PullFastPath:
 
     def _pull(self, connection: Connection, request: ParsedRequest, name: str) -> bool:
         live = self._subscriptions.table.get(name)
-        if live.config.ack != "explicit":
+        if not live.config.consumers_settle:
             # The other ack modes need work before or after the response is written.
             return False
-        headers = request.headers
+        headers = dict(request.headers)
         principal = None if connection.guard is None else connection.guard.principal
         try:
-            key = pull_key(dict(headers).get(b"pull-id"), live, principal)
+            key = pull_key(headers.get(b"pull-id"), live, principal)
         except InvalidRequest:
             return False
         if key is not None and key in self._pulls.ids:
             return False
-        body, acks = _split_acks(request.body)
-        sender = identify_worker(headers, connection.peer[0])
-        decoded = live.parsed_pull_cache.get(body) or self._decode(live, body, sender)
-        if decoded is None:
+        body, acks = split_acks(request.body)
+        sender = identify_worker(headers.items(), connection.peer[0])
+        if (decoded := decode_limits(live, body)) is None:
             return False
         limits, wait_s = decoded
         if principal is not None and pull_bytes_max(limits.bytes_max, principal) < limits.bytes_max:
@@ -135,47 +136,15 @@ class PullFastPath:
         if key is None:
             self._subscriptions.note_volatile_leases(live)
         self.waiting[connection] = pull
-        if not acks:
+        if (results := headers.get(ACK_RESULTS_HEADER)) is not None:
+            pull.start_after_acks(forwarded_results_field(results))
+        elif not acks:
             pull.start()
         elif not pull.ack_and_start(self._acks, acks):
             del self.waiting[connection]
             pull.cancel()
             return False
         return True
-
-    def _decode(
-        self, live: LiveSubscription, body: bytes, worker: WorkerIdentity
-    ) -> tuple[PullOptions, float] | None:
-        """Decode and cache a pull's limits and wait time.
-
-        Returns None if the request is invalid or has ack ids; the ASGI application then handles it.
-        """
-        try:
-            request = decode(body, Pull)
-            _, pull_options = open_consumer(self._pulls, live.name, worker, request, None)
-        except SprawlError:
-            return None
-        if request.ack_ids:
-            # _split_acks missed them, for example because the field name contains an escape.
-            return None
-        decoded = pull_options, request.wait_s
-        if len(body) <= KNOWN_PULL_BYTES_MAX:
-            if len(live.parsed_pull_cache) >= KNOWN_PULLS_MAX:
-                live.parsed_pull_cache.clear()
-            live.parsed_pull_cache[body] = decoded
-        return decoded
-
-
-def _split_acks(body: bytes) -> tuple[bytes, bytes]:
-    """Split a pull body into a cacheable body without ack ids and an ack body (empty if none).
-
-    The split is textual and unchecked. Both parts are validated when they are decoded.
-    """
-    at = body.find(b'"ack_ids"')
-    if at < 0:
-        return body, b""
-    start, end = body.find(b"[", at) + 1, body.find(b"]", at)
-    return body[:start] + body[end:], b'{"ack_ids":[%b]}' % body[start:end]
 
 
 class _HttpPull(PendingPull):
@@ -224,6 +193,11 @@ class _HttpPull(PendingPull):
             self.start(has_acked=True)
         return True
 
+    def start_after_acks(self, results: bytes) -> None:
+        """Start a pull whose acks the forwarding node has applied, with these ``results``."""
+        self._ack_results = results
+        self.start(has_acked=True)
+
     def _on_acked(self, result: bytes | SprawlError) -> None:
         """Continue the pull once its acks are durable, or fail it with their error."""
         self._is_acking = False
@@ -234,7 +208,7 @@ class _HttpPull(PendingPull):
             self.cancel()
             self.send_error(result)
             return
-        self._ack_results = b"," + result[1:-2]
+        self._ack_results = results_field(result)
         if self._unsent is not None:
             self.send(*self._unsent)
         elif not self._is_started:

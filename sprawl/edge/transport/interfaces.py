@@ -51,6 +51,10 @@ class ParsedRequest(Protocol):
     def consumer_call(self) -> tuple[str, str] | None:
         """The subscription name and operation of a plain JSON request such as a pull, else None."""
 
+    @property
+    def has_remote_owner(self) -> bool:
+        """Whether it is a pull or ack for another node. Serve it, or call ``forward_request``."""
+
 
 class UpgradeHandler(Protocol):
     """Receives a connection's events after ``Connection.take_over``."""
@@ -132,6 +136,9 @@ class Connection(Protocol):
 
     def finish(self, close: bool) -> None:
         """Complete the current response, then close the connection if ``close`` is true."""
+
+    def forward_request(self, request: bytes, node_id: str | None) -> None:
+        """Replace a request that ``has_remote_owner``, and forward it to a node or else the owner."""
 
     async def drained(self) -> None:
         """Wait until the write buffer has drained or the connection is lost."""

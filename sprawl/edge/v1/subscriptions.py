@@ -23,6 +23,7 @@ from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
 from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.pull_body import ACK_RESULTS_HEADER, forwarded_results_field
 from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
@@ -116,7 +117,8 @@ async def pull(call: Call) -> Response:
         if "pull-id" in call.headers:
             call.warnings.append(ignored("header", "Pull-Id", "a stream cannot be repeated"))
         return stream_response(call, form, request)
-    execution = call.execution()
+    execution, headers = call.execution(), dict(call.headers.raw)
+    forwarded_results = headers.get(ACK_RESULTS_HEADER)
     operation = operations.PullMessages(
         call.path["name"],
         identify_worker(call.headers.raw, call.peer),
@@ -125,10 +127,13 @@ async def pull(call: Call) -> Response:
         request.wait_s,
         request.lease_s or None,
         request.ack_ids or [],
-        dict(call.headers.raw).get(b"pull-id"),
+        headers.get(b"pull-id"),
+        has_acked=forwarded_results is not None,
     )
     found = await execute(execution, operation)
     results = b"" if request.ack_ids is UNSET else b',"results":' + found.ack_results
+    if forwarded_results is not None:
+        results = forwarded_results_field(forwarded_results)
     body = encode_pull_response(found.batch, found.topics, results, is_prefetch=found.is_prefetch)
     if (confirm_sent := execution.after_response) is None:
         return Response(body, media_type="application/json")

@@ -98,6 +98,7 @@ class PlainRequest:
     body: bytes = b""
     http_version: str = "1.1"
     consumer_call: tuple[str, str] | None = None
+    has_remote_owner: bool = False
 
 
 class PlainConnection:

@@ -166,6 +166,8 @@ class PullMessages(Operation[PullResult], tag=127, frozen=True):
     lease_s: float | None = None
     ack_ids: list[str] = []  # noqa: RUF012 # msgspec copies it
     pull_id: bytes | None = None
+    has_acked: bool = False
+    """Whether another node has already applied the request's acks."""
 
 
 class SettleMessages(Operation[list[str]], tag=128, frozen=True):

@@ -66,6 +66,12 @@ impl Subscription {
         self.by_partition_id.contains_key(&partition_id)
     }
 
+    /// Returns `true` if a local partition has changed since a pull last found it exhausted.
+    #[must_use]
+    pub fn has_ready(&self) -> bool {
+        self.ready.len() > 0
+    }
+
     /// Returns the slots of the partitions that this node serves.
     #[must_use]
     pub fn slots(&self) -> BTreeSet<u16> {

@@ -6,6 +6,12 @@ use super::retry;
 use crate::http::response_parser::{ParseStatus, ResponseParser};
 use std::collections::VecDeque;
 
+/// The destination that the driver has chosen for a pull or ack that it does not serve.
+pub enum Redirect {
+    Owner,
+    Node(Box<str>),
+}
+
 /// A connection's requests to one other node, and the state of their responses.
 pub struct Upstream {
     /// The node's index in the slot table of `table_epoch`.
@@ -24,6 +30,8 @@ pub struct Upstream {
     pub stream: Option<Box<ResumableStream>>,
     /// Whether the reads are being retried after an upstream failure.
     pub has_retried: bool,
+    /// The destination of the connection's next request; see `Edge::forward_request`.
+    pub redirect: Option<Redirect>,
 }
 
 impl Upstream {
@@ -73,6 +81,7 @@ impl Upstream {
             parser: ResponseParser::new(),
             stream: None,
             has_retried: false,
+            redirect: None,
         }
     }
 

@@ -19,6 +19,9 @@ pub struct Request {
     pub headers: Vec<(Vec<u8>, Vec<u8>)>,
     /// The body without its framing.
     pub body: Vec<u8>,
+    /// Whether it is a pull or ack of a subscription that another node owns. The driver serves it, or
+    /// passes it to `Edge::forward_request`.
+    pub has_remote_owner: bool,
 }
 
 impl Request {
@@ -34,6 +37,7 @@ impl Request {
                 .map(|(name, value)| (name.to_ascii_lowercase().into_bytes(), value.to_vec()))
                 .collect(),
             body: body.to_vec(),
+            has_remote_owner: false,
         }
     }
 
@@ -84,6 +88,7 @@ mod tests {
                 header("accept", "*/*"),
             ],
             body: Vec::new(),
+            has_remote_owner: false,
         };
         assert_eq!(plain.consumer_call(), Some(("a.b-c_1", "ack")));
         let with = |change: &dyn Fn(&mut Request)| {

@@ -220,7 +220,10 @@ impl Edge {
                 None => Ok(Destination::Here),
             },
             SlotLeader::Member(_) if connection.hops >= FORWARD_HOPS_MAX => Err(self.misrouted()),
-            SlotLeader::Member(member) => Ok(Destination::Member(member)),
+            SlotLeader::Member(member) => {
+                let redirected = delivery.and_then(|_| self.redirected_member(connection));
+                Ok(Destination::Member(redirected.unwrap_or(member)))
+            }
             SlotLeader::NoLeader if self.serves_without_leader(head, fast_route, slot) => {
                 Ok(Destination::Here)
             }

@@ -163,7 +163,14 @@ impl Edge {
         // Even the leader of all slots may have been deposed without knowing it.
         let may_be_stale = || self.is_replaceable && matches!(fast_route, Some(FastRoute::Fetch(_)));
         if connection.is_hot && (is_routed || may_be_stale()) {
+            if let Some(request) = self.offer_to_driver(connection, head, body) {
+                (connection.requests, connection.is_legacy) = (connection.requests + 1, false);
+                return Served::Step(consumed, Step::Cold(Box::new(request)));
+            }
             let served = self.forward(connection, head, fast_route.as_ref(), body, consumed, now_ns, out);
+            if !matches!(served, Some(Served::Incomplete)) {
+                connection.upstream.iter_mut().for_each(|upstream| upstream.redirect = None);
+            }
             if let Some(served) = served {
                 return served;
             }

@@ -22,6 +22,7 @@ impl Feature {
     pub const CLAIMS: Self = Self(12);
     pub const DATA_RIGHTS: Self = Self(12);
     pub const SETTLED_RANGES: Self = Self(12);
+    pub const DIRECT_PULLS: Self = Self(12);
     pub const JOB_IDS: Self = Self(12);
     pub const JOB_STATE: Self = Self(12);
     pub const TAGGED_SETTINGS: Self = Self(12);
