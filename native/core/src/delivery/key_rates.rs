@@ -129,7 +129,7 @@ impl KeyRates {
             match self.buckets.get(&key) {
                 None if at_ns == 0 || self.is_full(now_ns) => {}
                 Some(bucket) if at_ns == 0 => {
-                    self.set(key, bucket.full_ns, bucket.waiting_since_ns.min(since_ns))
+                    self.set(key, bucket.full_ns, bucket.waiting_since_ns.min(since_ns));
                 }
                 _ => self.take_token(key, at_ns),
             }
@@ -156,7 +156,7 @@ impl KeyRates {
                 None if self.is_full(now_ns) => {}
                 Some(own) if own.full_ns > full_ns => {}
                 Some(own) if own.full_ns == full_ns => {
-                    self.set(key, full_ns, own.waiting_since_ns.min(since_ns))
+                    self.set(key, full_ns, own.waiting_since_ns.min(since_ns));
                 }
                 _ => self.set(key, full_ns, since_ns),
             }
@@ -264,7 +264,9 @@ mod tests {
                     shard.apply_updates(&updates, now_ns);
                     partitions[at].pull(shard, now_ns);
                 }
-                shards.iter_mut().for_each(|shard| owner.add_usage(&shard.take_usage(), now_ns));
+                for shard in &mut *shards {
+                    owner.add_usage(&shard.take_usage(), now_ns);
+                }
             }
             let mut all: Vec<i64> = partitions.iter().flat_map(|it| it.deliveries.clone()).collect();
             all.sort_unstable();
