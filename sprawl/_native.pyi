@@ -1971,6 +1971,9 @@ class Engine:
         A call covers the topics that have changed since the last one, and a few others in turn.
         """
 
+    def revisit_acknowledged(self, topic_id: int) -> None:
+        """Have ``acknowledged_partitions`` list a topic again, in turn with the others that wait."""
+
     def partition_bounds(self, partition_id: tuple[int, int]) -> tuple[int, int, int] | None:
         """Return a partition's log start offset, last stable offset and visible end, if it exists."""
 
@@ -3373,6 +3376,9 @@ def set_time_slice(duration_ns: int) -> bool:
 def are_buffers_equal(left: _Buffer, right: _Buffer) -> bool:
     """Compare read-only buffers with memcmp. On memoryviews, ``==`` compares item by item."""
 
+def crc32c(data: _Buffer, yield_point: Callable[[], None] | None = None) -> int:
+    """Return the CRC-32C of a read-only buffer."""
+
 def build_segments(
     parts: Sequence[_Buffer],
     topics: Sequence[tuple[int, str | None, Sequence[tuple[int, int]]]],
@@ -3425,7 +3431,9 @@ class SegmentManifest:
 
     key: str
     size: int
-    sha256: bytes
+    # The file's XXH3-128 if `uses_xxh3`, or else its SHA-256
+    digest: bytes
+    uses_xxh3: bool
     footer_at: int
     records: int
     oldest_ns: int
