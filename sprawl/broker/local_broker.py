@@ -15,7 +15,6 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
-from sprawl.broker.topics.auto_creations import AutoCreations
 from sprawl.broker.topics.creation_audit import audit_auto_created_topics
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.delivery.rpc.messages import (
@@ -85,13 +84,7 @@ class LocalBroker(BrokerServices):
             creations = audit_auto_created_topics(self.engine, self.view.node_id)
             self._tasks.append(self._spawn("broker.creation-audit", creations))
         if self._revocations is not None:
-            AutoCreations(
-                self.engine,
-                self.topics.quotas,
-                self.disk_waits,
-                wait_propagated=self.wait_propagated,
-                spawn=self._spawn,
-            ).start()
+            self.auto_creations.start()
             self._tasks.append(self._spawn("broker.revocations", self._revocations.run()))
             self._tasks.append(self._spawn("broker.topic-quotas", self.topics.quotas.run()))
 

@@ -45,6 +45,7 @@ from sprawl.broker.tiers import NO_TIERS, Tiers
 from sprawl.broker.timestamps.lookup import TimeLookup
 from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.admin import TopicAdmin
+from sprawl.broker.topics.auto_creations import AutoCreations
 from sprawl.broker.transactions.revocation import RevocationMonitor
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
@@ -130,6 +131,13 @@ class BrokerServices(ABC):
         )
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
+        )
+        self.auto_creations: Final = AutoCreations(
+            engine,
+            self.topics.quotas,
+            self.disk_waits,
+            wait_propagated=self.wait_propagated,
+            spawn=spawn,
         )
         self.timestamps: Final = Timestamps(
             engine, self.delivery, self.disk_waits, tiers.lookups, view.now_ns

@@ -1,11 +1,12 @@
-"""Reserve the partitions of the topics that HTTP publishes create under a partition quota.
+"""Reserve the partitions of the topics that publishes create under a partition quota.
 
-The engine delays such a publish as it does for a key lookup, and lists its topic here.
+The engine delays such an HTTP publish as it does for a key lookup, and lists its topic here. The
+broker's own publishes, such as dead letters and schedules, use ``reserve``.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
 from sprawl.broker.disk_waits import DiskWaits
@@ -39,25 +40,42 @@ class AutoCreations:
         """Serve requests from now on."""
         self._disk_waits.use_key_lookups(self._start_reservations)
 
-    def _start_reservations(self) -> None:
-        for topic, count in self._engine.quota_take_creations():
-            self._spawn("broker.partition-reservation", self._reserve(topic, count))
+    @asynccontextmanager
+    async def reserve(self, topic: str, count: int = 1) -> AsyncIterator[None]:
+        """Hold a reservation for a publish that may create a topic. Raises RateLimited.
 
-    async def _reserve(self, topic: str, count: int) -> None:
-        """Retry a topic's publishes, and keep its reservation until the other nodes know it."""
+        The reservation lasts until the other nodes know the topic.
+        """
+        engine = self._engine
+        if engine.topic_id_and_partitions(topic) or not engine.quota_limits_partitions(topic):
+            yield
+            return
         async with AsyncExitStack() as stack:
-            stack.callback(self._engine.quota_end_creation, topic)
-            rejection = None
             try:
                 async with asyncio.timeout(_RESERVATION_TIMEOUT_S):
                     await stack.enter_async_context(self._quotas.reserve_partitions(topic, count))
-            except RateLimited as error:
-                rejection = error.detail
+            except RateLimited:
+                raise
             except (SprawlError, TimeoutError):
                 # A publish must not depend on the coordinator. The engine still checks locally.
                 pass
-            self._engine.quota_resolve_creation(topic, rejection)
-            self._disk_waits.key_lookup_finished()
-            if rejection is None:
-                with suppress(SprawlError):
-                    await self._wait_propagated()
+            yield
+            with suppress(SprawlError):
+                await self._wait_propagated()
+
+    def _start_reservations(self) -> None:
+        for topic, count in self._engine.quota_take_creations():
+            self._spawn("broker.partition-reservation", self._serve_request(topic, count))
+
+    async def _serve_request(self, topic: str, count: int) -> None:
+        try:
+            async with self.reserve(topic, count):
+                self._retry_publishes(topic, None)
+        except RateLimited as error:
+            self._retry_publishes(topic, error.detail)
+        finally:
+            self._engine.quota_end_creation(topic)
+
+    def _retry_publishes(self, topic: str, rejection: str | None) -> None:
+        self._engine.quota_resolve_creation(topic, rejection)
+        self._disk_waits.key_lookup_finished()
