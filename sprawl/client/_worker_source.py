@@ -4,6 +4,7 @@ import asyncio
 import math
 import time
 from collections import deque
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -40,7 +41,14 @@ class _Finished(NamedTuple):
 class Source:
     """One subscription of a worker. ``rank`` is 0 for the highest priority."""
 
-    def __init__(self, subscription: Subscription, rank: int, window: PrefetchWindow) -> None:
+    def __init__(
+        self,
+        subscription: Subscription,
+        rank: int,
+        window: PrefetchWindow,
+        retry_s: Sequence[float] = (),
+    ) -> None:
+        self._retry_s: Final = retry_s
         self.subscription: Final = subscription
         self.rank: Final = rank
         self.window: Final = window
@@ -157,7 +165,12 @@ class Source:
         """Nack a message, or dead-letter it if ``is_final``. Return None if it is already settled."""
         if message.lease.is_settled:
             return None
-        result = message.term(reason) if is_final else message.nack(reason=reason)
+        delay_s = None
+        if message.lease.is_in_thread:
+            # The worker is stopping, and the next attempt must not overlap this one.
+            scheduled_s = self._retry_s[: message.attempt][-1:]
+            delay_s = max([_remaining_s(message), *scheduled_s])
+        result = message.term(reason) if is_final else message.nack(delay_s, reason=reason)
         return self.track(message, result)
 
     def _ack_late(self, expired: list[LeasedMessage], redelivered_ids: set[str]) -> None:
@@ -220,10 +233,18 @@ class Source:
         report_settled(self.subscription.name, message, result)
 
 
-def release(message: LeasedMessage) -> None:
-    """Return an unsettled message without counting an attempt."""
+def release(message: LeasedMessage, *, is_running: bool = False) -> None:
+    """Return an unsettled message without counting an attempt.
+
+    If its handler still runs, it is not delivered again before its lease would have ended.
+    """
+    delay_s = _remaining_s(message) if is_running or message.lease.is_in_thread else None
     # Closing the subscription waits for this request. If it fails, the lease expires.
-    message.nack(untried=True).add_done_callback(asyncio.Future.exception)
+    message.nack(delay_s, untried=True).add_done_callback(asyncio.Future.exception)
+
+
+def _remaining_s(message: LeasedMessage) -> float:
+    return max(message.lease.until_s - asyncio.get_running_loop().time(), 0)
 
 
 def report_expired(name: str, message: LeasedMessage) -> None:

@@ -145,7 +145,7 @@ class Worker:
                         )
                     stack.push_async_exit(subscription.open_with(config, for_worker=True))
                     window = PrefetchWindow(config, self._concurrency, self._max_prefetch)
-                    sources.append(Source(subscription, len(sources), window))
+                    sources.append(Source(subscription, len(sources), window, config.retry))
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.
@@ -216,8 +216,8 @@ class Worker:
                 _log.warning(
                     "Worker %s: releasing %d unfinished message(s)", self.name, len(self._running)
                 )
-            tasks, unfinished = [puller, *watchers, *self._running], list(self._running.values())
-            for message in unfinished:
+            tasks, unfinished = [puller, *watchers, *self._running], dict(self._running)
+            for message in unfinished.values():
                 message.lease.is_interrupted = True
             for task in (*watchers, *self._running):
                 task.cancel()
@@ -229,8 +229,8 @@ class Worker:
                 await asyncio.wait(tasks, timeout=bounds.DRAIN_S_MAX)
             finally:
                 # A handler may not have started, or may ignore its cancellation.
-                for message in unfinished:
-                    release(message)
+                for task, message in unfinished.items():
+                    release(message, is_running=not task.done())
                 while self._overdue:
                     self._overdue.popitem()[1]()
         if not puller.cancelled():

@@ -313,6 +313,22 @@ def test_the_drain_timeout_releases_jobs_without_using_an_attempt(client, admin,
         assert [message.attempt for message in jobs.fetch(10, 0)] == [1, 1, 1]
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(("options", "attempt"), [({}, 1), ({"timeout_s": 0.05, "retry": [0]}, 2)])
+def test_a_job_that_outlives_the_drain_timeout_is_not_redelivered_at_once(
+    client, admin, name, options, attempt
+):
+    job = admin.publish(name, "hang").id
+    options = {"may_hang": True, "drain_timeout_s": 0.5, "lease_s": 600, **options}
+    client.start_worker(name, options)
+    wait_for(lambda: started(client), "the job")
+    client.stop_worker()
+    with admin.subscription(name) as jobs:
+        assert jobs.fetch(1, 0) == []
+        admin.post(f"/v1/messages/{job}:promote", {})
+        assert [message.attempt for message in jobs.fetch(1, 5)] == [attempt]
+
+
 @pytest.mark.long
 def test_a_worker_keeps_edited_settings_unless_it_may_update_them(client, admin, name):
     admin.subscriptions().put(name, topics=[name], max_attempts=2, lease_s=7, headers={"a": "b"})

@@ -287,7 +287,7 @@ def handle(message):
     client.publish(name + "-results", message.data)
 
 with Client(url) as client:
-    client.worker(name, handle, topics=[name], drain_timeout_s=float(drain_s)).run()
+    client.worker(name, handle, topics=[name], drain_timeout_s=float(drain_s), lease_s=3).run()
 """
 
 
@@ -310,6 +310,9 @@ async def test_signal_ends_the_process(node, client, name, arguments, expected):
     finally:
         if process.returncode is None:
             process.kill()
+    # The thread was still running, so its job waits for the rest of its lease.
+    while (await client.subscriptions().get(name)).due < len(expected):
+        await asyncio.sleep(0.1)
     assert await remaining(client, name) == expected
     assert (await client.subscriptions().get(name)).backlog == len(expected)
 

@@ -280,18 +280,30 @@ export class Consumer {
     this.releaseBuffer();
   }
 
-  /** Releases the messages of the handlers that are still running. */
-  close(): void {
-    clearInterval(this.#extender);
-    this.#closed.abort();
-    const unfinished = [...this.#leases.values()];
-    this.#release(unfinished.filter((lease) => !lease.overdueSettlement));
-    for (const lease of unfinished) {
-      // A timeout uses an attempt, or a job that always hangs would never become a dead letter.
-      if (lease.overdueSettlement) this.finish(lease, lease.overdueSettlement);
+  /** Aborts the signals of the handlers that are still running. Their results no longer apply. */
+  interrupt(): void {
+    for (const lease of this.#leases.values()) {
       lease.isReleased = true;
       lease.controller.abort(new Error("the worker has stopped"));
     }
+  }
+
+  /** Releases the messages of the interrupted handlers. One whose handler still runs returns after `lease_s`. */
+  close(): void {
+    clearInterval(this.#extender);
+    this.#closed.abort();
+    const { lease_s, retry = [] } = this.config;
+    for (const lease of [...this.#leases.values()]) {
+      // A timeout uses an attempt, or a job that always hangs would never become a dead letter.
+      if (!lease.overdueSettlement) continue;
+      const { verb, fields } = lease.overdueSettlement;
+      const delay_s = Math.max(lease_s, fields?.delay_s ?? retry.slice(0, lease.wire.attempt).pop() ?? 0);
+      this.finish(lease, { verb, fields: verb === "nack" ? { ...fields, delay_s } : fields });
+    }
+    const unfinished = [...this.#leases.values()];
+    const isRunning = (lease: Lease) => lease.isStarted && !lease.hasEnded;
+    this.#release(unfinished.filter(isRunning), { verb: "nack", fields: { untried: true, delay_s: lease_s } });
+    this.#release(unfinished.filter((lease) => !isRunning(lease)));
   }
 
   /** Reloads the settings, because an edit can forbid prefetching. */
@@ -324,12 +336,12 @@ export class Consumer {
     this.buffer.push(lease);
   }
 
-  #release(leases: Lease[]): void {
+  #release(leases: Lease[], settlement = RELEASE): void {
     for (const lease of leases) {
       lease.isReleased = true;
       this.#leases.delete(lease.wire.id);
     }
-    this.#settle(RELEASE, leases);
+    this.#settle(settlement, leases);
   }
 
   #settle({ verb, fields }: Settlement, leases: Lease[]): Promise<unknown>[] {

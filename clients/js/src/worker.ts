@@ -45,6 +45,8 @@ const OPTIONS =
   "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError onFinalFailure keepTraceback".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
+// The time that handlers get to end after the drain timeout has aborted their signals.
+const ABORT_WAIT_MS = 1_000;
 // Handlers that may outlive their timeout before the worker stops. Each holds a lease.
 const OVERDUE_HANDLERS_MAX = 100;
 
@@ -128,7 +130,8 @@ export class Worker {
 
   /**
    * Stops pulling, and resolves once the running handlers have finished. After `drainTimeoutMs`,
-   * it releases their messages without using an attempt. A handler must not await this.
+   * it releases their messages without using an attempt. The message of a handler that ignores its
+   * signal returns only after `lease_s`. A handler must not await this.
    */
   async stop(): Promise<void> {
     this.#stopPulling();
@@ -157,6 +160,8 @@ export class Worker {
     this.#track(this.#puller.run());
     await this.#changed.waitFor(() => signal.aborted);
     await this.#changed.waitFor(() => !this.#runningCount && !this.#overdueCount, this.#drainTimeoutMs);
+    for (const consumer of consumers) consumer.interrupt();
+    await this.#changed.waitFor(() => !this.#runningCount, ABORT_WAIT_MS);
     for (const consumer of consumers) consumer.close();
     await this.#changed.waitFor(() => !this.#requestsCount, SHUTDOWN_MS);
     if (this.#failure) throw this.#failure.error;
