@@ -102,7 +102,21 @@ def test_a_users_transaction_key_matches_only_resends_without_a_window(cluster):
     until(lambda: commit("mine", "a", Prefer="resend=1") == 201)
     # A digest has the form of a generated key.
     assert [commit("9e" * 16, payload) for payload in "cd"] == [201, 201]
-    assert payloads(node, "reused") == list("aabacd")
+    # Each later use of a key is protected too.
+    assert [commit("mine", "e"), commit("mine", "e", Prefer="resend=60")] == [201, 200]
+    assert payloads(node, "reused") == list("aabacde")
+
+
+def test_a_transaction_without_a_window_leaves_the_key_of_one_with_a_window(cluster):
+    node = cluster[-1]
+    call(node, "PUT", "topics/no-window", dedup_window_s=0)
+    call(node, "PUT", "topics/window", dedup_window_s=120)
+
+    def commit(topic):
+        body, url = {"messages": [{"topic": topic, "payload": "a"}]}, f"{node.url}/v1/transactions"
+        return httpx.post(url, json=body, headers={"Idempotency-Key": "both"}, timeout=60)
+
+    assert [commit(one).status_code for one in ("window", "no-window", "window")] == [201, 201, 200]
 
 
 def test_a_long_number_is_not_a_generated_key(cluster):

@@ -166,8 +166,17 @@ class GroupCommit:
             if found.receipts is not None and not request.reuses_key(found.receipts):
                 request.replay(found.receipts)
             elif request.is_resend_only and (found.receipts is not None or error is not None):
-                # The key cannot be claimed, and topics without a window must not reject it.
-                request.window_s = 0
+                is_first_try = error is None and not request.replaced_claims
+                if (
+                    is_first_try
+                    and found.producer_ids
+                    and request.may_replace(found.receipts or b"")
+                ):
+                    # Take the key over, so that a resend of this call is recognized too.
+                    request.replaced_claims = found.producer_ids
+                else:
+                    # The key cannot be claimed, and topics without a window must not reject it.
+                    request.window_s = 0
                 self.add(request)
             elif error is not None:
                 request.fail(error)

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
-from sprawl._native import may_be_generated_key
+from sprawl._native import may_be_generated_key, topic_id_parse
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.topics import TopicDescription
 from sprawl.broker.operations.requests.transactions import BatchReceipt
@@ -28,6 +28,8 @@ from sprawl.errors import Conflict
 
 # A client needs some time for a retry, however short the window of the topics is.
 _WINDOW_S_MIN: Final = 30
+# Without a window, a key is remembered for this long, as that of a publish is.
+_RESEND_WINDOW_S: Final = 120
 # A resend may take this much longer to arrive than its first attempt.
 _RESEND_SLACK_S: Final = 1
 _RESEND_PREFERENCE: Final = re.compile(r"(?:^|,)\s*resend=([0-9]{1,9})\s*(?:,|$)")
@@ -108,7 +110,8 @@ class TransactionRequest:
         self.topics = topics
         if self.key_id:
             window_s = max([topic.config["dedup_window_s"] for topic in topics.values()])
-            self.window_s, self.is_resend_only = max(_WINDOW_S_MIN, window_s), not window_s
+            self.window_s = max(_WINDOW_S_MIN, window_s) if window_s else _RESEND_WINDOW_S
+            self.is_resend_only = not window_s
 
     def apply_preferences(self, prefer: str, now_ns: int) -> None:
         """Mark the request as a resend if its ``Prefer`` header has ``resend=N``."""
@@ -126,6 +129,12 @@ class TransactionRequest:
             return False
         stored_s = max(datetime.fromisoformat(one.timestamp).timestamp() for one in stored.batches)
         return self.first_attempt_ns is None or stored_s * SECOND_NS < self.first_attempt_ns
+
+    def may_replace(self, encoded: bytes) -> bool:
+        """Return whether another call's ``RequestReceipts`` are only of topics without a window."""
+        stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
+        topic_ids = {topic_id_parse(one.topic_id) for one in self.topics.values()}
+        return topic_ids.issuperset(one.topic_id for one in stored.batches)
 
     def _has_messages_of(self, stored: RequestReceipts) -> bool:
         return stored.fingerprint in {self.fingerprint(), self.fingerprint(includes_tracing=True)}

@@ -3,7 +3,8 @@
 Invariants:
 
 - A shared transaction commits a key only after its claim is durable.
-- A key is claimed again only if its earlier claims cannot commit it, or if they have expired.
+- A key is claimed again only if its earlier claims cannot commit it, if they have expired, or if
+  they were for topics without a deduplication window.
 - A key is never in use by both a shared transaction and an unshared one of version 0.3.0. The
   latter has the key's id as its transactional id, so this node coordinates it.
 """
@@ -111,7 +112,7 @@ class IdempotencyKeys:
         producer_ids = self._table.keys.find_claims(slot, owner, hash_key(key_id))
         for producer_id in producer_ids:
             if receipts := await self._router.run(ReadReceipts(producer_id, key_id, owner)):
-                return KeyLookup(receipts, ())
+                return KeyLookup(receipts, tuple(producer_ids))
         return KeyLookup(None, tuple(producer_ids))
 
     async def read_receipts(self, request: ReadReceipts) -> bytes | None:
