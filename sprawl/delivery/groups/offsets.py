@@ -374,7 +374,7 @@ class Groups:
         """
         stored = self.memberships.stored(name)
         is_subscribed = topic in self.memberships.topics(name) or topic in stored.topics
-        if is_subscribed or self._never_expires(name):
+        if is_subscribed or name in self.pending.names:
             return None
         # The subscriptions of other protocols, such as Kafka Connect's, are unknown.
         if stored.members and stored.protocol_type not in ("", "consumer"):

@@ -164,11 +164,16 @@ async def test_offsets_in_a_subscribed_topic_expire_seven_days_after_the_group_b
     assert await topics_after(node, 1) == set()
 
 
-async def test_a_group_with_a_config_keeps_its_offsets():
+async def test_neither_a_config_nor_a_definition_keeps_offsets_that_keep_messages():
     node = Node()
-    node.commit("billing", "jobs")
     node.groups.configure("billing", GroupConfig(session_timeout_ms=9_000))
-    assert await topics_after(node, 30) == {"jobs"}
+    node.groups.put("reports", [], ["a"], None)
+    for name in ("billing", "reports"):
+        node.commit(name, "jobs")
+        node.commit(name, "clicks")
+    assert await topics_after(node, 6) == {"jobs", "clicks"}
+    assert await topics_after(node, 1) == await topics_after(node, 0, "reports") == {"clicks"}
+    assert node.groups.exists("reports")
 
 
 async def test_each_round_checks_the_offsets_of_a_bounded_number_of_groups(monkeypatch):
