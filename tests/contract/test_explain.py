@@ -61,6 +61,27 @@ def test_states_follow_a_message_through_its_life(node, client, topic):
     assert state_of(client, first, topic).state == "acknowledged"
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("outcome", ["cancelled", "skipped"])
+def test_the_outcome_of_a_copy_outlasts_its_removal(node, client, topic, outcome):
+    queue = Queue(node, topic, order="none")
+    finished, withdrawn = (client.publish(topic, "job").id for _ in range(2))
+    fail(queue, queue.take(2))
+    client.dead_letters(topic).redrive()
+    first, second = queue.take(2)
+    queue.respond("ack", [first])
+    queue.respond("nack", [second], delay_s=600)
+    if outcome == "cancelled":
+        httpx.post(f"{node.url}/v1/messages/{second['id']}:cancel", json={}).raise_for_status()
+    else:
+        queue.call("seek", **{"from": "latest"})
+    until(lambda: httpx.get(f"{node.url}/v1/messages/{second['id']}").status_code == 410)
+    # An edit reloads the ledger.
+    queue.edit(lease_s=7)
+    states = [state_of(client, one, topic).state for one in (finished, withdrawn)]
+    assert states == ["acknowledged", outcome]
+
+
 def test_a_pending_copy_is_found_after_its_dead_letter_is_removed(node, client, topic):
     queue = Queue(node, topic)
     sent = client.publish(topic, "job").id

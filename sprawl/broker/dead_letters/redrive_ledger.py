@@ -1,7 +1,7 @@
 """A subscription's latest job, and the dead letters that its jobs have handled. No I/O."""
 
 from bisect import bisect_left, bisect_right
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -10,6 +10,9 @@ from sprawl.client.message import Message
 
 Action = Literal["redrive", "purge"]
 State = Literal["running", "done", "cancelled", "failed"]
+
+# Ranges per outcome and partition. Beyond that, the outcomes in between become unknown.
+_OUTCOME_RANGES_MAX: Final = 1_024
 
 
 class OffsetSet(Struct, array_like=True):
@@ -146,11 +149,16 @@ class HandledOffsets(Struct, array_like=True):
 
 
 class Ledger(Struct):
-    """The state of a checkpoint. It accounts for the redriven copies below ``copies_end``."""
+    """The state of a checkpoint. It accounts for the redriven copies below ``copies_end``.
+
+    ``outcomes`` has the dead letters whose removed copies were not acknowledged, by partition and
+    by the name of the outcome.
+    """
 
     job: Job | None = None
     partitions: dict[str, HandledOffsets] = {}
     copies_end: int = 0
+    outcomes: dict[str, dict[str, OffsetSet]] = {}
 
     @property
     def running(self) -> Job | None:
@@ -180,6 +188,23 @@ class Ledger(Struct):
         if marks is None or int(offset) not in marks.handled:
             return None
         return "purge" if int(offset) in marks.purged else "redrive"
+
+    def record_outcome(self, letter_id: str, outcome: str) -> None:
+        """Remember that a dead letter's copy was ``cancelled``, ``skipped`` or ``dropped``."""
+        partition, _, offset = letter_id.rpartition("-")
+        by_outcome = self.outcomes.setdefault(partition, {})
+        offsets = by_outcome.setdefault(outcome, OffsetSet())
+        offsets.add(int(offset), int(offset) + 1)
+        if len(offsets.bounds) > 2 * _OUTCOME_RANGES_MAX:
+            del by_outcome[outcome]
+            bounds = [*offsets.bounds, *by_outcome.get("unknown", OffsetSet()).bounds]
+            by_outcome["unknown"] = OffsetSet([min(bounds), max(bounds)])
+
+    def outcome_of(self, letter_id: str) -> str:
+        """Return how the removed copy of a dead letter was settled, which may be ``unknown``."""
+        partition, _, offset = letter_id.rpartition("-")
+        found = [name for name, it in self.outcomes.get(partition, {}).items() if int(offset) in it]
+        return min(found, key="unknown".__eq__, default="acknowledged")
 
     def replay(self, letter_id: str) -> None:
         """Account for a dead letter that was copied after the last checkpoint."""

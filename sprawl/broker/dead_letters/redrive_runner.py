@@ -152,7 +152,12 @@ class JobRunner:
     async def _run_next_step(self, ledger: Ledger) -> float | None:
         """Do a bounded amount of work. Return the pause in seconds, or None if there is no more."""
         if (job := ledger.running) is None:
-            return None if await self._store.trim() else _RETRY_S
+            if self._store.backlog:
+                return _RETRY_S
+            if await self._store.record_outcomes(ledger):
+                await self._save_checkpoint(ledger)
+            await self._store.trim()
+            return None
         job.error = None
         try:
             if (found := job.next_span()) is not None:

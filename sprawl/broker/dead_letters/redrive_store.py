@@ -17,6 +17,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.pacing import paced
 from sprawl.client.message import Message
 from sprawl.decoding import prepared
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -24,7 +25,9 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InternalError, error_for
+from sprawl.features import Feature
 
+_UNFINISHED: Final = frozenset({"cancelled", "skipped", "dropped"})
 _COPIES_CONFIG: Final[dict[str, object]] = {"discard": "new", "dedup_window_s": 0}
 _CHECKPOINTS_CONFIG: Final[dict[str, object]] = {**_COPIES_CONFIG, "retention": {"count": 2}}
 
@@ -93,15 +96,31 @@ class RedriveStore:
         """Wait until all writes so far are durable. Raises Timeout."""
         await self._disk_waits.synced(self._engine.mark())
 
-    async def trim(self) -> bool:
-        """Remove the copies if all are settled, else return False. They must be checkpointed."""
-        if self.backlog:
+    async def record_outcomes(self, ledger: Ledger) -> bool:
+        """Add the settled copies that no consumer finished to the ledger. Return True if any."""
+        topic, live = self._redrive_topics.copies, self._live
+        known = self._engine.topic_id_and_partitions(topic)
+        if known is None or not self._engine.supports(Feature.JOB_STATE):
             return False
+        outcomes = {}
+        async for offset in paced(self._offset_range(topic)):
+            found = live.native.message_state((known[0], 0, offset), None, None, live.now_ns())
+            if found is not None and (outcome := found[0].cause or found[0].name) in _UNFINISHED:
+                outcomes[offset] = outcome
+        if outcomes:
+            async for copy in self._read(topic, min(outcomes)):
+                if copy.offset in outcomes:
+                    ledger.record_outcome(
+                        copy.headers[DEAD_LETTER_ID_HEADER], outcomes[copy.offset]
+                    )
+        return bool(outcomes)
+
+    async def trim(self) -> None:
+        """Remove the copies, which must be settled and checkpointed."""
         if offsets := self._offset_range(self._redrive_topics.copies):
             await self.sync()
             self._check_owner()
             self._engine.topic_purge(self._redrive_topics.copies, [offsets.stop])
-        return True
 
     def _append(self, record: Record, what: str) -> None:
         now_ns = self._delivery.now_ns()

@@ -142,8 +142,17 @@ class DeliveryExplainer(Struct, frozen=True):
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
         if ledger.action_taken_on(letters[0].id) == "purge":
             return _describe_letter(letters[0], is_purged=True)
-        # A settled copy is removed with its cause. Nearly all are acknowledged.
-        state = MessageState("settled", append_ns=letters[0].timestamp_ms * _MS_NS, cause="")
+        # The copy was settled, and may have been removed.
+        outcome = ledger.outcome_of(letters[0].id)
+        if outcome == "unknown":
+            reason = "after a redrive, it was acknowledged, cancelled or skipped"
+            return DeliveryStatus("unknown", reason, dead_letter=letters[0].id, redriven=True)
+        state = MessageState(
+            "cancelled" if outcome == "cancelled" else "settled",
+            append_ns=letters[0].timestamp_ms * _MS_NS,
+            # Below feature level 12, the ledger records no outcomes.
+            cause="" if outcome == "acknowledged" else outcome,
+        )
         return self._describe_copy(state, letters[0].id)
 
     async def _explain_pending_copy(self, original: MessageState) -> DeliveryStatus | None:
