@@ -104,7 +104,7 @@ class TopicClient:
         config = decode_fields(msgspec.json.encode(config), TopicConfig)
         if getattr(self._call.request, "validate_only", False):
             # The caller has asked the leader whether the topic exists.
-            self._call.node.topics.check_put(self._name, config, "any")
+            await self._call.node.topics.check_put(self._name, config, "any")
             return None
         stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
         count = len(stored.partitions)

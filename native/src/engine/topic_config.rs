@@ -40,68 +40,7 @@ impl Engine {
     fn topic_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<&'static str> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
-        let index = log.topic(name.as_bytes());
-        let mut old = index.map_or_else(Config::default, |t| log.topics().get(t).config());
-        let retention = match config.get_item("retention")? {
-            Some(value) if !value.is_none() => value.cast_into::<PyDict>()?,
-            _ => PyDict::new(config.py()),
-        };
-        let kept = discard(&old, log);
-        let asked: String = member(config, "discard", kept.to_owned())?;
-        let (discard_new, discard_old) = match &*asked {
-            same if same == kept => (old.discard_new, old.discard_old),
-            "new" => (true, false),
-            _ => (false, true),
-        };
-        // A topic may keep its current level even if the node no longer offers it.
-        let kept_level = durability(&old, log);
-        let asked_level: String = member(config, "durability", kept_level.to_owned())?;
-        let compacts = old.cleanup_policy.compacts();
-        let implied_policy = match member(config, "compaction", compacts)? {
-            same if same == compacts => old.cleanup_policy,
-            true => CleanupPolicy::Compact,
-            false => CleanupPolicy::Delete,
-        };
-        let cleanup_policy =
-            choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
-        if index.is_none() {
-            old = log.topic_defaults.config_for(name.as_bytes(), cleanup_policy);
-        }
-        let mirror = super::mirrors::from_config(config)?;
-        let uses_record_time = old.uses_record_time || (index.is_none() && mirror.is_some());
-        let mut new = Config {
-            uses_record_time: choice(config, "time_basis", &[false, true], time_basis, uses_record_time)?,
-            mirror: mirror.map(Into::into).or_else(|| old.mirror.clone()),
-            partitions: member(config, "partitions", old.partitions)?,
-            level: if asked_level == kept_level {
-                old.level
-            } else {
-                level(&asked_level, log.storage.levels(&log.replication))?
-            },
-            ttl_s: member(config, "ttl_s", old.ttl_s)?,
-            retention_age_s: member(&retention, "age_s", old.retention_age_s)?,
-            retention_bytes: member(&retention, "bytes", old.retention_bytes)?,
-            retention_count: member(&retention, "count", old.retention_count)?,
-            retention_acknowledged: member(&retention, "acknowledged", old.retention_acknowledged)?,
-            discard_new,
-            discard_old,
-            dedup_window_s: member(config, "dedup_window_s", old.dedup_window_s)?,
-            message_bytes_max: member(config, "max_message_bytes", old.message_bytes_max)?,
-            partitioner: choice(
-                config,
-                "partitioner",
-                &Partitioner::ALL,
-                Partitioner::as_str,
-                old.partitioner,
-            )?,
-            cleanup_policy,
-            was_compacted: old.may_have_compacted() && !cleanup_policy.compacts(),
-            tombstone_retention_s: member(config, "tombstone_retention_s", old.tombstone_retention_s)?,
-            min_compaction_lag_s: member(config, "min_compaction_lag_s", old.min_compaction_lag_s)?,
-            tagged: updated_tagged(config, &old)?,
-            ..old.clone()
-        };
-        new.kafka = super::kafka_config::updated(config, &old, &new)?;
+        let new = updated_config(log, name, config)?;
         let now_ns = log.now_ns();
         match log.put_topic(name.as_bytes(), &new, now_ns).map_err(to_py)? {
             PutOutcome::Created => Ok("created"),
@@ -109,6 +48,73 @@ impl Engine {
             PutOutcome::Same => Ok("same"),
         }
     }
+
+    fn topic_check_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<()> {
+        let log = &mut self.lock().edge.log;
+        let new = updated_config(log, name, config)?;
+        log.check_put_topic(name.as_bytes(), &new, log.now_ns()).map_err(to_py)
+    }
+}
+
+/// Returns a topic's settings after an update, or those of a new topic.
+fn updated_config(log: &mut Log, name: &str, config: &Bound<'_, PyDict>) -> PyResult<Config> {
+    let index = log.topic(name.as_bytes());
+    let mut old = index.map_or_else(Config::default, |t| log.topics().get(t).config());
+    let retention = match config.get_item("retention")? {
+        Some(value) if !value.is_none() => value.cast_into::<PyDict>()?,
+        _ => PyDict::new(config.py()),
+    };
+    let kept = discard(&old, log);
+    let asked: String = member(config, "discard", kept.to_owned())?;
+    let (discard_new, discard_old) = match &*asked {
+        same if same == kept => (old.discard_new, old.discard_old),
+        "new" => (true, false),
+        _ => (false, true),
+    };
+    // A topic may keep its current level even if the node no longer offers it.
+    let kept_level = durability(&old, log);
+    let asked_level: String = member(config, "durability", kept_level.to_owned())?;
+    let compacts = old.cleanup_policy.compacts();
+    let implied_policy = match member(config, "compaction", compacts)? {
+        same if same == compacts => old.cleanup_policy,
+        true => CleanupPolicy::Compact,
+        false => CleanupPolicy::Delete,
+    };
+    let cleanup_policy =
+        choice(config, "cleanup_policy", &CleanupPolicy::ALL, CleanupPolicy::as_str, implied_policy)?;
+    if index.is_none() {
+        old = log.topic_defaults.config_for(name.as_bytes(), cleanup_policy);
+    }
+    let mirror = super::mirrors::from_config(config)?;
+    let uses_record_time = old.uses_record_time || (index.is_none() && mirror.is_some());
+    let mut new = Config {
+        uses_record_time: choice(config, "time_basis", &[false, true], time_basis, uses_record_time)?,
+        mirror: mirror.map(Into::into).or_else(|| old.mirror.clone()),
+        partitions: member(config, "partitions", old.partitions)?,
+        level: if asked_level == kept_level {
+            old.level
+        } else {
+            level(&asked_level, log.storage.levels(&log.replication))?
+        },
+        ttl_s: member(config, "ttl_s", old.ttl_s)?,
+        retention_age_s: member(&retention, "age_s", old.retention_age_s)?,
+        retention_bytes: member(&retention, "bytes", old.retention_bytes)?,
+        retention_count: member(&retention, "count", old.retention_count)?,
+        retention_acknowledged: member(&retention, "acknowledged", old.retention_acknowledged)?,
+        discard_new,
+        discard_old,
+        dedup_window_s: member(config, "dedup_window_s", old.dedup_window_s)?,
+        message_bytes_max: member(config, "max_message_bytes", old.message_bytes_max)?,
+        partitioner: choice(config, "partitioner", &Partitioner::ALL, Partitioner::as_str, old.partitioner)?,
+        cleanup_policy,
+        was_compacted: old.may_have_compacted() && !cleanup_policy.compacts(),
+        tombstone_retention_s: member(config, "tombstone_retention_s", old.tombstone_retention_s)?,
+        min_compaction_lag_s: member(config, "min_compaction_lag_s", old.min_compaction_lag_s)?,
+        tagged: updated_tagged(config, &old)?,
+        ..old.clone()
+    };
+    new.kafka = super::kafka_config::updated(config, &old, &new)?;
+    Ok(new)
 }
 
 /// Applies the `tagged` member of an update, in which `None` removes a setting.

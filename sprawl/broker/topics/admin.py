@@ -16,8 +16,8 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.tiers import Disk
 from sprawl.broker.topics.config import (
+    check_put_topic,
     check_remote_ttls,
-    check_topic_config,
     put_topic,
     requests_compaction,
 )
@@ -69,10 +69,12 @@ class TopicAdmin:
         self._peers: Final = peers
         self.quotas: Final = TopicQuotas(engine, view, router)
 
-    def check_put(self, name: str, config: Mapping[str, object], mode: PutMode) -> None:
+    async def check_put(self, name: str, config: Mapping[str, object], mode: PutMode) -> None:
         """Validate the mode, the settings and the partition count of a ``put``, and change nothing."""
+        if requests_compaction(config) and mode != "create":
+            await check_remote_ttls(self._engine, self._remote_partitions, name)
         self._check_mode(name, mode)
-        check_topic_config(self._engine, name, config)
+        check_put_topic(self._engine, name, config)
         if isinstance(count := config.get("partitions"), int):
             _, current = self._engine.topic_id_and_partitions(name) or (0, 0)
             if count < current:

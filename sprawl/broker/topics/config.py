@@ -44,6 +44,12 @@ def put_topic(
     return engine.topic_put(name, _engine_config(engine, name, config))
 
 
+def check_put_topic(engine: Engine, name: str, config: Mapping[str, object]) -> None:
+    """Raise as ``put_topic`` would for these settings, and change nothing."""
+    check_topic_config(engine, name, config)
+    engine.topic_check_put(name, _engine_config(engine, name, config))
+
+
 def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) -> None:
     """Raise InvalidRequest or Conflict for settings that the engine does not validate itself."""
     reject_redrive_topic(check_topic_name(name))

@@ -47,7 +47,7 @@ async def put(call: Call) -> Response:
     # The topic may have been created or deleted during the preview.
     authorize(execution, operation)
     if is_dry:
-        call.broker.topics.check_put(name, config, mode)
+        await call.broker.topics.check_put(name, config, mode)
         found = find_topic(call.engine, name)
     else:
         found = await put_topic(execution, operation, effects)

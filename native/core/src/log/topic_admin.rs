@@ -110,22 +110,14 @@ impl Log {
 
     fn create(&mut self, name: &[u8], config: Option<Box<Config>>, now_ns: i64) -> Result<u32, Problem> {
         self.replication.check_topic_leader(name)?;
-        let bound = self.storage.setup.topics_max;
-        if self.storage.topics.known() >= bound {
-            return Err(Problem::new(
-                Code::TooManyRequests,
-                format!("the node has reached its limit of topics_max {bound} topics; {LIMIT_ADVICE}"),
-            ));
-        }
+        let count = config.as_ref().map_or(1, |c| c.partitions);
+        self.admit_topic(name, count)?;
         let id = loop {
             let id = ids::topic_id(name, self.next_random());
             if id > INTERNAL_ID_MAX && self.storage.topics.find_id(id).is_none() {
                 break id;
             }
         };
-        let count = config.as_ref().map_or(1, |c| c.partitions);
-        self.check_partition_limit(count)?;
-        self.admit_partitions(name, count, &[])?;
         let at = self.storage.topics.next_index();
         let handles = self.storage.add_partitions(at, name, 0..count);
         let handles = if let [one] = handles[..] {
@@ -165,18 +157,7 @@ impl Log {
         ids::valid_topic(name)?;
         check_config(config)?;
         self.replication.check_topic_leader(name)?;
-        if config.kafka.is_some() {
-            self.replication.features.require(Feature::KAFKA_CONFIGS, "a topic's Kafka settings")?;
-        }
-        if config.retention_acknowledged {
-            self.replication.features.require(Feature::ACKNOWLEDGED_RETENTION, "acknowledged retention")?;
-        }
-        if config.mirror.is_some() || config.uses_record_time {
-            self.replication.features.require(Feature::MIRRORS, "a topic with mirror or time_basis")?;
-        }
-        if config.tagged.is_some() {
-            self.replication.features.require(Feature::TAGGED_SETTINGS, "this topic setting")?;
-        }
+        self.require_features(config)?;
         let config = &self.with_earlier_layouts(name, config, now_ns);
         self.storage.dedup.record_topic_config(config);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
@@ -189,32 +170,9 @@ impl Log {
         if old == *config {
             return Ok(PutOutcome::Same);
         }
-        super::Mirror::check_change(old.mirror.as_deref(), config.mirror.as_deref())?;
-        if config.partitions < old.partitions {
-            let detail =
-                format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);
-            return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
-        }
-        self.check_partition_limit(config.partitions - old.partitions)?;
-        self.admit_partitions(name, config.partitions, &[])?;
-        if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
-            self.admit_compaction(index, config, now_ns)?;
-        }
-        if old.ttl_s != config.ttl_s {
-            self.seal(self.storage.clock.now_ns());
-            self.storage.topics.admit_ttl(index, self.storage.oldest_append_ns(index, &self.replication))?;
-        }
+        self.admit_change(index, &old, config, now_ns)?;
         if old.discard_new != config.discard_new && !self.storage.disk.has_disk() {
-            self.seal(now_ns);
             let held = self.storage.partitions.topic_bytes(index, &self.storage.topics);
-            let bound = self.storage.memory.unevictable_bytes_max();
-            if config.discard_new && self.storage.memory.unevictable_bytes() + held > bound {
-                let pinned = self.storage.memory.unevictable_bytes();
-                let detail = format!(
-                    "topic holds {held} bytes and topics with discard=new hold {pinned}; the limit is {bound}, half of the memory tier"
-                );
-                return Err(Problem::new(Code::TopicConflict, detail).at("/discard"));
-            }
             if config.discard_new {
                 self.storage.memory.add_unevictable(held);
             } else {
@@ -242,6 +200,90 @@ impl Log {
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.apply_retention(index, now_ns);
         Ok(PutOutcome::Updated)
+    }
+
+    /// Rejects `config` as [`Log::put_topic`] would, without applying it. The checks that depend on the
+    /// topic's messages need the leader of its first partition.
+    ///
+    /// # Errors
+    /// Those of [`Log::put_topic`].
+    pub fn check_put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<(), Problem> {
+        ids::valid_topic(name)?;
+        check_config(config)?;
+        self.require_features(config)?;
+        let Some(index) = self.topic(name) else { return self.admit_topic(name, config.partitions) };
+        let old = self.storage.topics.get(index).config();
+        if old == *config || self.replication.check_topic_leader(name).is_err() {
+            return Ok(());
+        }
+        self.admit_change(index, &old, config, now_ns)
+    }
+
+    /// Checks that the limits allow a new topic with `count` partitions.
+    fn admit_topic(&mut self, name: &[u8], count: u32) -> Result<(), Problem> {
+        let bound = self.storage.setup.topics_max;
+        if self.storage.topics.known() >= bound {
+            return Err(Problem::new(
+                Code::TooManyRequests,
+                format!("the node has reached its limit of topics_max {bound} topics; {LIMIT_ADVICE}"),
+            ));
+        }
+        self.check_partition_limit(count)?;
+        self.admit_partitions(name, count, &[])
+    }
+
+    fn require_features(&self, config: &Config) -> Result<(), Problem> {
+        if config.kafka.is_some() {
+            self.replication.features.require(Feature::KAFKA_CONFIGS, "a topic's Kafka settings")?;
+        }
+        if config.retention_acknowledged {
+            self.replication.features.require(Feature::ACKNOWLEDGED_RETENTION, "acknowledged retention")?;
+        }
+        if config.mirror.is_some() || config.uses_record_time {
+            self.replication.features.require(Feature::MIRRORS, "a topic with mirror or time_basis")?;
+        }
+        if config.tagged.is_some() {
+            self.replication.features.require(Feature::TAGGED_SETTINGS, "this topic setting")?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a topic's settings may change from `old` to `config`.
+    fn admit_change(
+        &mut self,
+        index: u32,
+        old: &Config,
+        config: &Config,
+        now_ns: i64,
+    ) -> Result<(), Problem> {
+        super::Mirror::check_change(old.mirror.as_deref(), config.mirror.as_deref())?;
+        if config.partitions < old.partitions {
+            let detail =
+                format!("topic has {} partitions and cannot shrink to {}", old.partitions, config.partitions);
+            return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
+        }
+        self.check_partition_limit(config.partitions - old.partitions)?;
+        self.admit_partitions(&self.storage.topics.get(index).name.clone(), config.partitions, &[])?;
+        if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
+            self.admit_compaction(index, config, now_ns)?;
+        }
+        if old.ttl_s != config.ttl_s {
+            self.seal(self.storage.clock.now_ns());
+            self.storage.topics.admit_ttl(index, self.storage.oldest_append_ns(index, &self.replication))?;
+        }
+        if old.discard_new != config.discard_new && !self.storage.disk.has_disk() {
+            self.seal(now_ns);
+            let held = self.storage.partitions.topic_bytes(index, &self.storage.topics);
+            let bound = self.storage.memory.unevictable_bytes_max();
+            if config.discard_new && self.storage.memory.unevictable_bytes() + held > bound {
+                let pinned = self.storage.memory.unevictable_bytes();
+                let detail = format!(
+                    "topic holds {held} bytes and topics with discard=new hold {pinned}; the limit is {bound}, half of the memory tier"
+                );
+                return Err(Problem::new(Code::TopicConflict, detail).at("/discard"));
+            }
+        }
+        Ok(())
     }
 
     /// Returns `config` with the layouts that the topic has had before it.
