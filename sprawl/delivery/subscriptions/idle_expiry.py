@@ -2,8 +2,13 @@
 
 A subscription is in use while a consumer is connected, waits for messages or holds a lease on any
 node. Downtime and clock jumps do not count as idle time.
+
+A queue whose workers start on demand has no consumer while its jobs wait for a delay or a retry. With
+explicit acks, such jobs keep it until one job has been due for the whole idle period.
 """
 
+import asyncio
+import logging
 from collections import OrderedDict
 from dataclasses import dataclass
 from itertools import islice
@@ -11,7 +16,12 @@ from typing import Final
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
+from sprawl.errors import SprawlError
+
+_log: Final = logging.getLogger("sprawl.delivery")
 
 
 @dataclass(slots=True)
@@ -19,12 +29,13 @@ class _LeaseCheck:
     """Until when a subscription is known to be in use (``until_ns``), or 0 if it has no lease.
 
     Valid while its last consumer request is the one at ``touched_ns``. ``is_pending`` means that
-    other partition leaders have yet to respond.
+    other partition leaders have yet to respond. ``stats`` is the request for their backlog.
     """
 
     touched_ns: int
     until_ns: int
     is_pending: bool = False
+    stats: "asyncio.Task[SubscriptionStats | None] | None" = None
 
     def finish(self, remote_until_ns: int) -> None:
         self.until_ns = max(self.until_ns, remote_until_ns)
@@ -67,11 +78,54 @@ class IdleExpiry:
             or (check.until_ns and self._has_elapsed(live, check.until_ns, now_ns))
         ):
             check = self._checks[live] = _check_leases(live, now_ns)
-        return not check.is_pending and not check.until_ns
+        if check.is_pending or check.until_ns:
+            return False
+        return not live.config.consumers_settle or self._has_no_awaited_jobs(live, check, now_ns)
+
+    def _has_no_awaited_jobs(self, live: LiveSubscription, check: _LeaseCheck, now_ns: int) -> bool:
+        """Return True unless jobs that are not due keep a subscription, or that is not known yet."""
+        if remote_shards_of(live) is None:
+            not_due, due_ns = _measure_local_jobs(live, now_ns)
+        else:
+            check.stats = check.stats or asyncio.create_task(_request_stats(live))
+            if not check.stats.done():
+                return False
+            stats, check.stats = check.stats.result(), None
+            if stats is None or not stats.is_whole:
+                check.until_ns = now_ns
+                return False
+            not_due = stats.backlog - stats.due
+            due_ns = NEVER_NS if stats.health is None else stats.health.due_ns
+        if not_due and due_ns != NEVER_NS and not self._has_elapsed(live, due_ns, now_ns):
+            check.until_ns = due_ns
+            return False
+        if not_due:
+            _log.warning(
+                "subscription %s expires with %d messages that are not due yet", live.name, not_due
+            )
+        return True
 
     def _has_elapsed(self, live: LiveSubscription, since_ns: int, now_ns: int) -> bool:
         end_ns = since_ns + int(live.config.idle_expiry_s * SECOND_NS)
         return end_ns <= now_ns and self._engine.kept_until(since_ns, end_ns) <= now_ns
+
+
+def _measure_local_jobs(live: LiveSubscription, now_ns: int) -> tuple[int, int]:
+    """Return the number of jobs that are not due, and the earliest due time of all jobs."""
+    native, first, due_ns = live.native, 0, NEVER_NS
+    count = native.partitions_count
+    while first < count:
+        _, earliest_ns, first, _ = native.measure_lag(first, count)
+        due_ns = min(due_ns, earliest_ns)
+    return native.backlog(0, count) - native.due_count(0, count, now_ns), due_ns
+
+
+async def _request_stats(live: LiveSubscription) -> SubscriptionStats | None:
+    shards = remote_shards_of(live)
+    try:
+        return None if shards is None else await shards.stats()
+    except SprawlError:
+        return None
 
 
 def _check_leases(live: LiveSubscription, now_ns: int) -> _LeaseCheck:
