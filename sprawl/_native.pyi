@@ -1827,6 +1827,9 @@ class Engine:
     def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
         """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
 
+    def topic_check_put(self, name: str, config: dict[str, object]) -> None:
+        """Raise as ``topic_put`` would, and change nothing."""
+
     def topic_put(
         self, name: str, config: dict[str, object]
     ) -> Literal["created", "updated", "same"]:
@@ -1983,11 +1986,28 @@ class Engine:
     def partitions_held_by_delays(self, count_max: int) -> list[tuple[int, int]]:
         """List the led partitions whose limits stop at a delay hold, among the next ``count_max``."""
 
-    def release_delay_holds(self, partition_id: tuple[int, int], offset: int) -> None:
-        """Release a partition's delay holds below ``offset``, which must be durably settled."""
+    def failure_hold(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the offset from which failed messages suspend a partition's limits, if any."""
 
-    def limit_offset(self, partition_id: tuple[int, int]) -> int:
-        """Estimate the log start offset that the size and count limits call for without delays."""
+    def hold_failed(self, partition_id: tuple[int, int], offset: int, due_ns: int) -> None:
+        """Suspend a led partition's limits from ``offset``, until ten minutes after ``due_ns``."""
+
+    def release_holds(
+        self, partition_id: tuple[int, int], delay_offset: int, failure_offset: int
+    ) -> None:
+        """Release each kind of hold below its offset. The progress that allows it must be durable."""
+
+    def partition_limits(self, partition_id: tuple[int, int]) -> tuple[int, int, int, int] | None:
+        """Describe the limits that this node applies to a partition, ignoring delays and failures.
+
+        Returns the start offset for the count limit, the size limit, the append time for the age
+        limit (each 0 without that limit), and the offset from which no limit applies.
+        """
+
+    def batch_sizes(
+        self, partition_id: tuple[int, int], offset: int, count_max: int
+    ) -> list[tuple[int, int, int]] | None:
+        """Return the end, size and append time of the next batches, or None if they were evicted."""
 
     def remove_acknowledged(
         self, partition_id: tuple[int, int], offset: int, ranges: Sequence[tuple[int, int]] = ...
@@ -2905,6 +2925,12 @@ class Subscription:
     def kept_from(self, partition_id: tuple[int, int]) -> int | None:
         """Return the first offset that is still needed, or None if the partition is remote."""
 
+    def take_failures(self, now_ns: int) -> list[tuple[tuple[int, int], int, int]]:
+        """List the partitions with dead messages or new retries, with a first offset and a due time."""
+
+    def first_failure(self, partition_id: tuple[int, int]) -> int | None:
+        """Return a lower bound for a local partition's unsettled messages that have failed, if any."""
+
     def mark_start_positions(self) -> None:
         """Mark the current position of each partition as its start position, after the first seek."""
 
@@ -2987,7 +3013,7 @@ class Subscription:
     def due_count(self, first: int, count: int, now_ns: int) -> int:
         """Count the unsettled messages that are due, in ``count`` partitions from index ``first``.
 
-        Unread messages count as due, unless all of them are known to be delayed.
+        Unread messages count as due until ``measure_lag`` has examined them.
         """
 
     def credit(self, consumer: int, messages_max: int, bytes_max: int) -> tuple[int, int]:

@@ -122,6 +122,8 @@ class Message:
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
     published_s: float = field(default_factory=time.time, repr=False)
     was_dead_lettered: bool = False
+    has_failed: bool = False
+    """Whether a consumer has nacked or terminated it, which can make limits wait."""
     is_released: bool = False
     """Whether it may be in a settled range, which subscriptions skip and each replica cleans."""
     is_placed_by_key: bool = False
@@ -374,6 +376,7 @@ class Subscription:
         """Apply an ack, nack or term that the broker accepted."""
         lease, delivery.lease = delivery.lease, None
         assert lease is not None
+        delivery.message.has_failed |= verb != "ack"
         if verb == "ack":
             delivery.state = "acknowledged"
         elif not delivery.is_copy and delivery.message.removed_by is not None:

@@ -114,6 +114,10 @@ def test_due_excludes_delays_and_retries(cluster):
         return sum(int(line.split()[-1]) for line in lines)
 
     until(lambda: gauge() == len(KEYS) - 2, "the gauge is updated")
+    # No pull reaches these.
+    queue.publish("unread", "uvw", delay_s=3_600)
+    queue.publish("unread", "uv")
+    until(lambda: gauge() == len(KEYS), "the gauge omits the unread delays")
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(4, marks=pytest.mark.long)])

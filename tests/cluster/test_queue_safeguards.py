@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 import urllib.request
 from contextlib import closing
 from pathlib import Path
@@ -197,8 +198,66 @@ def test_every_limit_warns_only_while_it_threatens_a_backlog(node):
     assert not any(preview(node, "limits", **change) for change in changes)
 
 
+@pytest.mark.parametrize(
+    ("topic", "change"),
+    [
+        ({"ttl_s": DAY_S}, {"cleanup_policy": "compact"}),
+        ({}, {"cleanup_policy": "compact", "ttl_s": 0}),
+    ],
+    ids=["topic", "message"],
+)
+def test_a_dry_run_rejects_compaction_with_a_ttl(node, topic, change):
+    name = f"expiring-{len(topic)}"
+    call(node, "PUT", f"topics/{name}", partitions=8, **topic)
+    store(node, name, "job", params={"partition": 7}, headers={"Sprawl-TTL": "1d"})
+    for query in ("?dry_run=true", ""):
+        response = httpx.put(f"{node.url}/v1/topics/{name}{query}", json=change, timeout=60)
+        assert (response.status_code, response.json()["code"]) == (409, "topic_conflict")
+
+
+def test_a_seek_reports_the_jobs_that_are_not_due(node):
+    queue = make_queue(node, "passed")
+    add(node, "passed", 3)
+    add(node, "passed", 2, delay_s=DAY_S)
+    (effect,) = queue.call("seek", **{"from": "latest"})["effects"]
+    assert effect["text"].endswith(
+        f"5 unread messages of subscription {queue.name} including 2 not due yet"
+    )
+
+
+def test_a_filter_on_a_job_queue_warns_that_other_jobs_are_deleted(node):
+    call(node, "PUT", "topics/routed", retention={"acknowledged": True})
+
+    def warnings(name, **config):
+        response = call(node, "PUT", f"subscriptions/{name}", topics=["routed"], **config)
+        return response.headers.get("sprawl-warning", "")
+
+    assert "match no subscription's filter" in warnings("routed-a", filter=TENANT)
+    assert not warnings("routed-a", filter=TENANT)
+    assert not warnings("routed-all")
+    assert not warnings("routed-b", filter=TENANT)
+
+
+@pytest.mark.long
+def test_idle_expiry_waits_for_jobs_that_are_not_due(node):
+    call(node, "PUT", "topics/on-demand", partitions=8)
+    add(node, "on-demand", 8, delay_s=DAY_S)
+    call(node, "PUT", "topics/abandoned", partitions=8)
+    add(node, "abandoned", 8, delay_s=DAY_S)
+    add(node, "abandoned", 1)
+    kept, *expired = (
+        Queue(node, f"idle-{number}", topics=[topic], idle_expiry_s=1, ack=ack)
+        for number, (topic, ack) in enumerate(
+            [("on-demand", "explicit"), ("on-demand", "auto"), ("abandoned", "explicit")]
+        )
+    )
+    until(lambda: all(httpx.get(node.url + one.path).status_code == 404 for one in expired))
+    time.sleep(1)
+    assert kept.stat("backlog") == 8
+
+
 def test_a_retry_beyond_the_retention_is_diagnosed(node):
-    queue = make_queue(node, "retried", {"retention": {"age_s": DAY_S}})
+    queue = make_queue(node, "retried", {"retention": {"age_s": DAY_S}}, max_attempts=0)
     add(node, "retried", 1)
     queue.respond("nack", queue.take(1), delay_s=2 * DAY_S)
     assert diagnosis_of(queue) == "delay_exceeds_retention"

@@ -1,6 +1,7 @@
 //! The claims on a partition that the log itself knows.
 use super::Engine;
 use pyo3::prelude::*;
+use sprawl_core::log::HoldCause;
 
 #[pymethods]
 impl Engine {
@@ -11,24 +12,53 @@ impl Engine {
     }
 
     fn delay_hold(&self, partition_id: (u64, u16)) -> Option<u64> {
-        let log = &self.lock().edge.log;
-        let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
-        Some(log.delay_hold(handle)).filter(|offset| *offset != u64::MAX)
+        self.held_from(partition_id, HoldCause::Delay)
+    }
+
+    fn failure_hold(&self, partition_id: (u64, u16)) -> Option<u64> {
+        self.held_from(partition_id, HoldCause::Failure)
+    }
+
+    fn hold_failed(&self, partition_id: (u64, u16), offset: u64, due_ns: i64) {
+        let log = &mut self.lock().edge.log;
+        if let Some(handle) = log.topics().find_partition(partition_id.0, partition_id.1) {
+            log.hold_failed(handle, offset, due_ns);
+        }
     }
 
     fn partitions_held_by_delays(&self, count_max: usize) -> Vec<(u64, u16)> {
         self.lock().edge.log.partitions_held_by_delays(count_max)
     }
 
-    fn release_delay_holds(&self, partition_id: (u64, u16), offset: u64) {
+    fn release_holds(&self, partition_id: (u64, u16), delay_offset: u64, failure_offset: u64) {
         let log = &mut self.lock().edge.log;
         if let Some(handle) = log.topics().find_partition(partition_id.0, partition_id.1) {
-            log.release_delay_holds(handle, offset);
+            log.release_holds(handle, HoldCause::Delay, delay_offset);
+            log.release_holds(handle, HoldCause::Failure, failure_offset);
         }
     }
 
-    fn limit_offset(&self, partition_id: (u64, u16)) -> u64 {
+    fn partition_limits(&self, partition_id: (u64, u16)) -> Option<(u64, u64, i64, u64)> {
         let log = &self.lock().edge.log;
-        log.topics().find_partition(partition_id.0, partition_id.1).map_or(0, |it| log.limit_offset(it))
+        let limits = log.partition_limits(log.topics().find_partition(partition_id.0, partition_id.1)?)?;
+        Some((limits.count_offset, limits.bytes_max, limits.cutoff_ns, limits.end))
+    }
+
+    fn batch_sizes(
+        &self,
+        partition_id: (u64, u16),
+        offset: u64,
+        count_max: usize,
+    ) -> Option<Vec<(u64, u64, i64)>> {
+        let log = &self.lock().edge.log;
+        log.batch_sizes(log.topics().find_partition(partition_id.0, partition_id.1)?, offset, count_max)
+    }
+}
+
+impl Engine {
+    fn held_from(&self, partition_id: (u64, u16), cause: HoldCause) -> Option<u64> {
+        let log = &self.lock().edge.log;
+        let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
+        Some(log.held_from(handle, cause)).filter(|offset| *offset != u64::MAX)
     }
 }

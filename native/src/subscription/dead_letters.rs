@@ -128,6 +128,18 @@ impl DeadLetterCopier {
 type PyRecordFailure = (&'static str, String, bool, Vec<usize>);
 
 #[pymethods]
+impl Subscription {
+    fn take_failures(&self, now_ns: i64) -> Vec<((u64, u16), u64, i64)> {
+        self.lock().subscription.take_failures(now_ns)
+    }
+
+    fn first_failure(&self, partition_id: (u64, u16)) -> Option<u64> {
+        let offset = self.lock().subscription.progress_in(partition_id)?.first_failure();
+        (offset != u64::MAX).then_some(offset)
+    }
+}
+
+#[pymethods]
 impl Engine {
     fn publish_records(
         &self,

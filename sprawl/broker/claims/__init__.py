@@ -1,9 +1,10 @@
 """Compute who still needs the messages of a partition.
 
-A *claim* is the first offset that a subscription, a consumer group, a pending delay or an open
-transaction needs. Acknowledged retention, job ids, previews and ``doctor`` all use these claims.
+A *claim* is the first offset that a subscription, a consumer group, a pending delay, a retry or
+an open transaction needs. Acknowledged retention, job ids, previews and ``doctor`` all use these claims.
 
 Start with ``model``. ``service`` collects the claims on a partition's leader, ``groups`` has those
 of a group coordinator, and ``release`` decides whose acknowledgements can cause a removal.
-``acknowledged`` and ``delays`` are the jobs that remove what no claim needs.
+``acknowledged`` and ``delays`` are the jobs that remove what no claim needs. ``excess`` finds
+the messages behind a hold that exceed a limit.
 """

@@ -1,6 +1,6 @@
-"""Keep a partition's retention limits working while they stop at a delayed message.
+"""Keep a partition's retention limits working while they stop at a delayed or failed message.
 
-The engine holds a delayed message, and everything after it, until some minutes after it is due. It does
+The engine holds such a message, and everything after it, until some minutes after it is due. It does
 not know what the subscriptions have settled, so the leader tells it from the claims.
 """
 
@@ -21,13 +21,23 @@ _PARTITIONS_PER_ROUND: Final = 1_024
 _STEP_MESSAGES_MAX: Final = 4_096
 # Longer than the registry takes to apply a committed subscription.
 _CONFIRM_DELAY_S: Final = 0.25
+_NO_OFFSET: Final = (1 << 64) - 1
+
+
+class _Release(NamedTuple):
+    """The offsets below which no delayed message, and no failed one, needs a partition's holds."""
+
+    delay_offset: int
+    failure_offset: int
 
 
 class _Step(NamedTuple):
-    """The settled ranges from ``first`` on that exceed a partition's size or count limit."""
+    """The settled ranges from ``first`` up to ``end``, below which a partition exceeds a limit."""
 
     found: PartitionClaims
+    release: _Release
     first: int
+    end: int
     ranges: list[Range]
     next_offset: int | None
 
@@ -51,11 +61,13 @@ class DelayHolds:
         self._delete_passed_ranges()
         engine, steps = self._engine, []
         async for partition in paced(engine.partitions_held_by_delays(_PARTITIONS_PER_ROUND)):
-            step = self._find_settled(partition, self._next_offsets.pop(partition, 0))
+            step = self._find_settled(partition, 0, 0)
+            if not self._resumes_limits(step):
+                end = await self._claims.excess.find_end(partition, step.found.start)
+                step = self._find_settled(partition, self._next_offsets.pop(partition, 0), end)
             if step.next_offset is not None:
                 self._next_offsets[partition] = step.next_offset
-            is_released = step.found.settled_end > step.found.start
-            if is_released or engine.has_unrecorded_offsets(partition, step.ranges):
+            if self._releases_any(step) or engine.has_unrecorded_offsets(partition, step.ranges):
                 steps.append(step)
         while len(self._next_offsets) > _PARTITIONS_PER_ROUND:
             del self._next_offsets[next(iter(self._next_offsets))]
@@ -66,9 +78,8 @@ class DelayHolds:
         # A seek or a new subscription may need the messages again.
         async for durable in paced(steps):
             partition = durable.found.partition
-            current = self._find_settled(partition, durable.first)
-            offset = min(durable.found.settled_end, current.found.settled_end)
-            engine.release_delay_holds(partition, offset)
+            current = self._find_settled(partition, durable.first, durable.end)
+            engine.release_holds(partition, *map(min, durable.release, current.release))
             if ranges := intersect_ranges(durable.ranges, current.ranges):
                 engine.remove_settled(partition, ranges)
                 recorded_end = self._recorded_ends.get(partition, 0)
@@ -85,12 +96,28 @@ class DelayHolds:
             else:
                 self._engine.remove_settled(partition, [])
 
-    def _find_settled(self, partition: Partition, first: int) -> _Step:
-        found, end = self._claims.local(partition), self._engine.limit_offset(partition)
-        if found.release_start is None:
+    def _releases_any(self, step: _Step) -> bool:
+        return any(held < released for held, released in self._holds_with_releases(step))
+
+    def _resumes_limits(self, step: _Step) -> bool:
+        """Return True if no hold stays at the log start offset."""
+        return all(max(pair) > step.found.start for pair in self._holds_with_releases(step))
+
+    def _holds_with_releases(self, step: _Step) -> list[tuple[int, int]]:
+        partition = step.found.partition
+        holds = self._engine.delay_hold(partition), self._engine.failure_hold(partition)
+        pairs = zip(holds, step.release, strict=True)
+        return [(held, released) for held, released in pairs if held is not None]
+
+    def _find_settled(self, partition: Partition, first: int, end: int) -> _Step:
+        found = self._claims.local(partition)
+        failure = next((one.offset for one in found.claims if one.kind == "failure"), _NO_OFFSET)
+        release = _Release(found.settled_end, failure or 0)
+        has_delays = self._engine.delay_hold(partition) is not None
+        if has_delays and found.release_start is None:
             # A reader may have skipped a delayed message that a later worker needs.
-            return _Step(found, first, [], None)
+            return _Step(found, release, first, end, [], None)
         # The limit itself removes the settled prefix, once its hold is released.
-        start = max(first, found.release_start, found.settled_end)
+        start = max(first, found.settled_end, (found.release_start or 0) if has_delays else 0)
         ranges, next_offset = self._claims.settled_ranges(partition, start, end, _STEP_MESSAGES_MAX)
-        return _Step(found, first, ranges, next_offset)
+        return _Step(found, release, first, end, ranges, next_offset)

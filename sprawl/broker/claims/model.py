@@ -12,7 +12,9 @@ Range = tuple[int, int]
 
 
 class Claim(Struct, frozen=True, array_like=True):
-    """The messages of a partition that one consumer, its delays or its open transactions need.
+    """The messages of a partition that one consumer, or its delays, failures or transactions need.
+
+    A ``failure`` is a message that waits for a retry or for its dead letter.
 
     - ``name``: the subscription or the group; empty for the other kinds.
     - ``offset``: the first offset that it needs. None means unknown, which keeps every message.
@@ -23,7 +25,7 @@ class Claim(Struct, frozen=True, array_like=True):
     - ``is_bound``: whether ``count`` may include messages that a subscription has settled.
     """
 
-    kind: Literal["subscription", "group", "delay", "transaction"]
+    kind: Literal["subscription", "group", "delay", "failure", "transaction"]
     name: str
     offset: int | None
     count: int = 0

@@ -6,6 +6,7 @@ Anything that is unknown keeps the partition's messages.
 """
 
 import asyncio
+import dataclasses
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, TypeVar
@@ -13,6 +14,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from sprawl._native import slot_of
+from sprawl.broker.claims.excess import Excess
 from sprawl.broker.claims.groups import GroupOffsets, slowest_groups
 from sprawl.broker.claims.model import Claim, PartitionClaims, Range, intersect_ranges
 from sprawl.broker.claims.release import releases_messages
@@ -60,12 +62,14 @@ class Claims:
         disk: DiskWaits,
         rules: RuleAuthenticator | None,
     ) -> None:
+        self.excess: Final = Excess(engine)
         self._engine: Final = engine
         self._view: Final = view
         self._delivery: Final = delivery
         self._groups: Final = groups
         self._disk_waits: Final = disk
         self._rules: Final = rules
+        delivery.scheduler.failure_holds = self
 
     def local(self, partition: Partition) -> PartitionClaims:
         """Return all claims on a led partition except those of groups."""
@@ -88,7 +92,37 @@ class Claims:
         held = self._engine.delay_hold(partition)
         if held is not None and (offset := max(held, found.settled_end)) < end:
             claims.append(Claim("delay", "", offset, holds_retention=True))
+        held = self._engine.failure_hold(partition)
+        if held is not None and (offset := self._first_failure(partition, topic)) is not None:
+            claims.append(Claim("failure", "", max(held, offset), holds_retention=True))
         return found
+
+    def _first_failure(self, partition: Partition, topic: str) -> int | None:
+        """Return a lower bound for the messages that limits must keep for a retry or a dead letter."""
+        offsets = []
+        for number, one in subscribers_by_id(self._delivery, topic).items():
+            live = self._delivery.table.find(number)
+            if not self.holds_failures(one, topic):
+                continue
+            if live is None or not live.native.serves(partition):
+                return 0
+            if (offset := live.native.first_failure(partition)) is not None:
+                offsets.append(offset)
+        return min(offsets, default=None)
+
+    def hold_failures(self, live: LiveSubscription) -> None:
+        """Keep the limits from removing a subscription's new retries and its dead messages."""
+        for partition, offset, due_ns in live.native.take_failures(live.now_ns()):
+            topic = topic_name(self._engine, partition[0])
+            if topic is not None and self.holds_failures(live, topic):
+                self._engine.hold_failed(partition, offset, due_ns)
+
+    def holds_failures(self, subscription: SubscriptionInfo | LiveSubscription, topic: str) -> bool:
+        """Return True if a topic's limits wait for a subscription's retries and dead letters."""
+        # It needs the rights of a worker, but may read the topic through a pattern.
+        config = dataclasses.replace(subscription.config, topics=(topic,))
+        named = SubscriptionInfo(subscription.name, config, 0, creator=subscription.creator)
+        return self.releases(named, topic)
 
     def releases(self, subscription: SubscriptionInfo, topic: str) -> bool:
         """Return True if a subscription's acknowledgements can cause a removal from a topic."""

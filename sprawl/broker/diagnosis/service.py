@@ -215,7 +215,8 @@ class Diagnoses:
         states = stats.states
         if live.config.hold_retention or not states.last_due:
             return None
-        if not states.retrying and self._engine.supports(Feature.CLAIMS):
+        has_holds = self._engine.supports(Feature.CLAIMS)
+        if has_holds and not states.retrying:
             # The log keeps a message that was published with a delay.
             return None
         # If nothing else is unsettled, the oldest message waits at least until this time.
@@ -227,7 +228,9 @@ class Diagnoses:
                 continue
             if one.topic not in ages_ns:
                 topic = self._engine.topic_get(one.topic)
-                ages_ns[one.topic] = Retention.of(topic["config"]).age_s * SECOND_NS if topic else 0
+                age_s = Retention.of(topic["config"]).age_s if topic else 0
+                is_held = has_holds and live.config.max_attempts and self._is_held(live, one.topic)
+                ages_ns[one.topic] = 0 if is_held else age_s * SECOND_NS
             if (
                 0
                 < ages_ns[one.topic]
@@ -235,6 +238,10 @@ class Diagnoses:
             ):
                 return one.topic
         return None
+
+    def _is_held(self, live: LiveSubscription, topic: str) -> bool:
+        holds = self._delivery.scheduler.failure_holds
+        return holds is not None and holds.holds_failures(live, topic)
 
     async def _find_open_transaction(self, stats: SubscriptionStats) -> str | None:
         """Return the topic of a partition that has no backlog only because a transaction is open."""

@@ -118,13 +118,13 @@ def _messages_before_start(seen: TopicObservation) -> Diagnosis | None:
 def _delay_holds_retention(seen: TopicObservation) -> Diagnosis | None:
     if not exceeds_limits(seen.retention, seen.records, seen.size_bytes, len(seen.partitions)):
         return None
-    if not seen.counts("delay"):
+    if not seen.counts("delay", "failure"):
         return None
     return finding(
         "delay_holds_retention",
-        f"It exceeds its retention limit with {seen.size}, because a delayed message keeps the "
-        "unsettled messages after it.",
-        "Start the topic's workers, cancel the delayed message, or give long delays their own topic.",
+        f"It exceeds its retention limit with {seen.size}, because a delayed or failed message "
+        "keeps the unsettled messages after it.",
+        "Start the topic's workers, cancel that message, or give long delays their own topic.",
         warns=True,
     )
 

@@ -37,7 +37,7 @@ async def add_retention_effects(
         backlogs,
         lambda it: it.kind == "subscription" and it.holds_retention and it.name != released_hold,
     )
-    postponed = _first_offsets(backlogs, lambda it: it.kind in ("delay", "transaction"))
+    postponed = _first_offsets(backlogs, lambda it: it.kind in ("delay", "failure", "transaction"))
 
     async def add_removal(
         limit: str, below: Mapping[int, int], when: str = "now", *, is_estimate: bool = False

@@ -173,9 +173,12 @@ class LossMonitor:
         limits = self._limits_of(one.topic)
         count = one.behind
         place = (one.topic_id, one.partition)
-        delayed_from = self._engine.delay_hold(place)
-        is_held = live.config.hold_retention or (
-            delayed_from is not None and delayed_from <= one.floor
+        holds = [self._engine.delay_hold(place)]
+        failed_from = self._engine.failure_hold(place)
+        if failed_from is not None and live.native.first_failure(place) == one.floor:
+            holds.append(failed_from)
+        is_held = live.config.hold_retention or any(
+            offset is not None and offset <= one.floor for offset in holds
         )
         if not is_held and (limits.count_max or limits.bytes_max):
             mean_per_s = average_rate(count, since_ns, now_ns)

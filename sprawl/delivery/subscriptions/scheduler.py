@@ -30,6 +30,16 @@ class DeadLetterSink(Protocol):
         """Return a shared future for the end of the attempt at new dead letters, if one runs."""
 
 
+class FailureHolds(Protocol):
+    """Makes retention limits wait for failed messages. Implemented by ``broker.claims``."""
+
+    def hold_failures(self, live: LiveSubscription) -> None:
+        """Keep the limits from removing a subscription's new retries and its dead messages."""
+
+    def holds_failures(self, subscription: LiveSubscription, topic: str) -> bool:
+        """Return True if a topic's limits wait for a subscription's retries and dead letters."""
+
+
 class Scheduler:
     """Tracks which subscriptions need attention and when."""
 
@@ -45,6 +55,8 @@ class Scheduler:
         """Subscriptions to visit in the next tick. They add themselves when used."""
         self.dead_letters: DeadLetterSink | None = None
         """Set by the broker before the node starts serving."""
+        self.failure_holds: FailureHolds | None = None
+        """Also set by the broker."""
         # Lease and retry deadlines with subscription ids, as a heap and as a set.
         self._deadline_heap: Final[list[tuple[int, int]]] = []
         self._scheduled_deadlines: Final[set[tuple[int, int]]] = set()
@@ -70,7 +82,9 @@ class Scheduler:
         self.busy.discard(live)
 
     def store_dead_letters(self, live: LiveSubscription) -> None:
-        """Wake the dead-letter writer if the subscription has dead messages on this node."""
+        """Hold a subscription's failed messages, and wake the dead-letter writer for dead ones."""
+        if self.failure_holds is not None:
+            self.failure_holds.hold_failures(live)
         if self.dead_letters is not None and live.native.dead(1):
             self.dead_letters.wake(live)
 

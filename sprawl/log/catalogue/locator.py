@@ -15,6 +15,11 @@ class PartitionLocator:
         self._engine = engine
         self._catalogue = catalogue
 
+    @property
+    def has_cloud(self) -> bool:
+        """Whether the cloud lookups are available."""
+        return self._catalogue is not None
+
     def slot(self, topic_id: int, partition: int) -> int | None:
         """Return the slot of a partition, or None if its topic has been purged."""
         ((_, name, _),) = self._engine.topics_for_segment([topic_id])

@@ -22,6 +22,9 @@ from sprawl.log.store.payloads import Pruned
 _SKIPPED_BATCHES_MAX: Final = 16
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
+BatchSize = tuple[int, int, int]
+"""The offset after some records, their size, and their latest append time."""
+
 
 class MessageTimes(NamedTuple):
     """When a message was appended, and when its TTL ends (0 for never)."""
@@ -125,6 +128,26 @@ class LogLookups:
         """
         find = partial(self._find_message_times, topic_id, partition, offset)
         return await self._index_repair.run(find)
+
+    async def batch_sizes(
+        self, topic_id: int, partition: int, offset: int, count_max: int
+    ) -> list[BatchSize]:
+        """Describe the next sealed batches that end after ``offset``, from indexes and manifests.
+
+        An uploaded range whose batches are not on disk counts as one batch.
+        """
+        find = partial(self._find_batch_sizes, topic_id, partition, offset, count_max)
+        return await self._index_repair.run(find)
+
+    def _find_batch_sizes(
+        self, topic_id: int, partition: int, offset: int, count_max: int
+    ) -> list[BatchSize]:
+        batches = list(islice(self._windows.batches(topic_id, partition, offset), count_max))
+        if self._locator.has_cloud and not (batches and batches[0].base <= offset):
+            spans = self._locator.cloud_spans(topic_id, partition, offset, count_max)
+            if spans := [one for one in spans if not batches or one.last < batches[0].base]:
+                return [(one.last + 1, one.log_bytes, one.newest_ns) for one in spans]
+        return [(one.end, one.length, one.append_ns) for one in batches]
 
     def _find_message_times(
         self, topic_id: int, partition: int, offset: int

@@ -189,6 +189,7 @@ def _wire_components(
     )
     if disk is not None:
         disk.reader.use_time_index(broker.timestamps.resolve_start)
+        broker.claims.excess.use_disk(disk.lookups)
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
     cluster.invalid_subscription = broker.delivery.table.invalid.first_name

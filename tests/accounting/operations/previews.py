@@ -83,9 +83,9 @@ def _seek_to_latest(subscription: Subscription) -> _Change:
 
 def _lower_count(context: Context, topic: Topic) -> _Change:
     losses = _losses(context, topic, lambda one: any(it.follows(one) for it in topic.readable))
-    # A hold or a pending delay suspends the limit.
+    # A hold, a pending delay or a failure suspends the limit.
     is_held = any(one.config.get("hold_retention") for one in losses)
-    is_delayed = any(one.delay_s for one in topic.readable)
+    is_delayed = any(one.delay_s or one.has_failed for one in topic.readable)
     body = {"retention": {"count": 1}}
     return _Change("PUT", topic.path, body, {} if is_held or is_delayed else losses)
 

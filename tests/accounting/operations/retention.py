@@ -56,7 +56,8 @@ def lower_retention(context: Context) -> None:
     if topic.imported_ends is None:
         publish_burst(context, topic)
     _use_subscriptions(context, topic, lease_some, edit)
-    _await_dead_letters(context)
+    if not context.has_job_state:
+        _await_dead_letters(context)
     # Both limits are 1, so a count keeps the newest message of each partition.
     excess = [
         one
@@ -77,6 +78,13 @@ def lower_retention(context: Context) -> None:
     else:
         # A delay also keeps the pending messages behind it once its own message is gone.
         delayed = [one for one in topic.messages if one.delay_s and context.has_job_state]
+        # A failure keeps the messages from the first pending one that may have been delivered.
+        failed = [one for one in topic.messages if one.has_failed and context.has_job_state]
+        delayed += [
+            one
+            for one in topic.readable
+            if _is_pending(context, one) and any(one is it or one.follows(it) for it in failed)
+        ]
         # Settled delays stop protecting later messages only once restored progress is read again.
         _await_removal(
             context,
@@ -88,7 +96,7 @@ def lower_retention(context: Context) -> None:
 
 
 def _await_dead_letters(context: Context) -> None:
-    """Wait for the pending dead letters, which are copied from messages that a limit would remove."""
+    """Wait for the pending dead letters, which a limit can overtake below feature level 12."""
     counts = {
         one.path: len(one.dead_letters) - one.uncounted_dead_letters
         for one in context.model.subscriptions
@@ -237,22 +245,22 @@ def _is_released(context: Context, message: Message) -> bool:
 
 def _is_kept_for_delay(context: Context, message: Message) -> bool:
     """Return True if limits must keep a pending message, which is delayed or follows one that is."""
-
-    def is_pending(one: Message) -> bool:
-        return any(it.state == "pending" for _, it in context.model.deliveries_of(one))
-
     return (
         context.has_job_state
-        and is_pending(message)
+        and _is_pending(context, message)
         and any(
             (one is message or message.follows(one))
             and one.delay_s
             and time.time() < one.published_s + one.delay_s + _DELAY_GRACE_S
-            and is_pending(one)
+            and _is_pending(context, one)
             and not one.removable_by
             for one in message.topic.readable
         )
     )
+
+
+def _is_pending(context: Context, message: Message) -> bool:
+    return any(one.state == "pending" for _, one in context.model.deliveries_of(message))
 
 
 def _is_held(context: Context, message: Message) -> bool:

@@ -32,6 +32,7 @@ mod cross_partition_waits;
 mod delayed;
 mod encoding;
 mod expired_leases;
+mod failures;
 mod held_ranges;
 mod inspect;
 mod invalid;
@@ -55,6 +56,7 @@ mod rescan;
 mod settled_ranges;
 mod settlements;
 mod turns;
+mod unread_delays;
 mod upcoming;
 
 pub use attempt_counts::Attempts;
@@ -67,6 +69,7 @@ pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
 pub use policy::Policy;
 pub use settlements::Settlement;
+pub(super) use unread_delays::UnreadDelays;
 
 use super::delay_schedule::Schedule;
 use super::due_index::DueIndex;
@@ -134,6 +137,9 @@ pub struct Progress {
     promoted: BTreeSet<u64>,
     last_errors: LastErrors,
     settlements: Settlements,
+    /// The lowest offset and the latest due time of the retries that no retention hold covers yet.
+    new_retries: Option<(u64, i64)>,
+    pub(super) unread_delays: Option<Box<UnreadDelays>>,
     /// Set for one lease after a crash or failover.
     recovery: Option<Box<Recovery>>,
     /// Whether the state was restored from a format of feature level 12. A node that has just started may
@@ -195,6 +201,8 @@ impl Progress {
             promoted: BTreeSet::new(),
             last_errors: LastErrors::default(),
             settlements: Settlements::default(),
+            new_retries: None,
+            unread_delays: None,
             recovery: None,
             has_job_state: false,
             invalid: None,

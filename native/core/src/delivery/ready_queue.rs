@@ -14,6 +14,10 @@ impl ReadyQueue {
         self.order.len()
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
+        self.order.iter().copied()
+    }
+
     pub fn push(&mut self, number: u32) {
         if self.enter(number) {
             self.order.push_back(number);

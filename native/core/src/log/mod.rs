@@ -100,6 +100,7 @@ pub use replication::snapshot::{PartitionOffsets, SlotEnd};
 pub use replication::subscription_records::WritePosition;
 pub use replication::Replication;
 pub use retention::compaction::CompactedPartition;
+pub use retention::holds::delays::HoldCause;
 pub use retention::limits::OverLimitPartition;
 pub use retention::record_time::TimestampCutoff;
 pub use retention::Retention;

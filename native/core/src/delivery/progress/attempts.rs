@@ -100,6 +100,7 @@ impl Progress {
         }
         self.resumed.ack(offset, attempt, until_ns, now_ns)?;
         self.forget_last_error(offset);
+        self.skip_settled_prefix();
         Ok(())
     }
 
@@ -197,6 +198,10 @@ impl Progress {
         } else if until_ns <= now_ns {
             Status::Ready
         } else {
+            if policy.attempts_max != 0 {
+                // Without a last attempt, the retention limits are the only bound on a failing record.
+                self.note_retry(offset, until_ns);
+            }
             Status::Waiting { until_ns }
         };
         self.keys.end_turn(&mut self.open, offset);
@@ -303,6 +308,7 @@ impl Progress {
             self.resumed.listed.insert(offset, Saved::Settled);
             self.resumed.dead.remove(&offset);
             self.forget_last_error(offset);
+            self.skip_settled_prefix();
             return true;
         }
         let is_dead = self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));

@@ -96,6 +96,8 @@ pub(crate) struct Resumed {
     /// [`Progress::infers_keys`] and an earlier record of its key is listed.
     pub(super) end: u64,
     pub(super) held: HeldRanges,
+    /// A lower bound for the records in `held`, once it was needed.
+    pub(super) first_held: Option<u64>,
     /// Whether key order and fair delivery apply.
     pub(super) is_ordered: bool,
     pub(super) is_fair: bool,
@@ -235,6 +237,23 @@ impl Progress {
     /// the case for progress from before feature level 11.
     pub(super) fn infers_keys(&self) -> bool {
         self.next.max(self.keyed_from) < self.resumed.end
+    }
+
+    /// Starts the replay after the restored records that have been settled since, so that retention does not
+    /// wait for a pull.
+    pub(crate) fn skip_settled_prefix(&mut self) {
+        if !self.is_replaying() || self.infers_keys() {
+            return;
+        }
+        let resumed = &mut self.resumed;
+        let end = resumed.end.min(*resumed.first_held.get_or_insert_with(|| resumed.held.first()));
+        while let Some(first) =
+            resumed.listed.first_entry().filter(|it| *it.key() < end && *it.get() == Saved::Settled)
+        {
+            first.remove();
+        }
+        let first = resumed.listed.first_key_value().map_or(end, |(offset, _)| end.min(*offset));
+        self.advance(first);
     }
 
     /// Returns `true` if a record that awaits the replay is in the held range of its key.

@@ -123,6 +123,8 @@ impl Subscription {
             let source = &mut self.sources[at as usize];
             source.checked.unread = None;
             source.unread = UnreadScan::new(source.unread.from);
+            source.progress.unread_delays = None;
+            source.progress.skip_settled_prefix();
             self.has_freed = true;
             self.forget_ended_trial();
             self.changed(at, Unwritten::Settled);
@@ -144,6 +146,7 @@ impl Subscription {
         if is_promoted {
             if offset >= source.progress.unread_from() {
                 source.unread.due_ns = source.unread.due_ns.min(now_ns);
+                source.progress.unread_delays = None;
             }
             self.has_freed = true;
             self.changed(at, Unwritten::Settled);
@@ -256,6 +259,18 @@ impl Subscription {
     /// Takes the consumer id of each lease that the last expiry check ended in a full partition.
     pub fn take_stalled(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.stalled)
+    }
+
+    /// Returns what retention limits should keep in the partitions that have dead records, or retries that
+    /// are not written yet: the first offset, and the time until which it is needed.
+    pub fn take_failures(&mut self, now_ns: i64) -> Vec<(PartitionId, u64, i64)> {
+        let mut found = Vec::new();
+        for at in self.settled.iter().chain(self.dead.iter()) {
+            let source = &mut self.sources[at as usize];
+            let failures = source.progress.take_failures(now_ns).filter(|_| !source.is_redrive);
+            found.extend(failures.map(|(offset, due_ns)| (source.id(), offset, due_ns)));
+        }
+        found
     }
 
     /// Returns up to `count_max` records that are waiting to be dead-lettered.

@@ -4,7 +4,7 @@
 
 use super::local_partition::{Source, UnreadScan};
 use super::Subscription;
-use crate::delivery::progress::Progress;
+use crate::delivery::progress::{Progress, UnreadDelays};
 use crate::log::Log;
 use crate::{batch, delay};
 
@@ -71,13 +71,14 @@ impl Subscription {
             if backlog > 0 {
                 lag.backlog += backlog;
                 lag.due_ns = lag.due_ns.min(oldest_due_ns(source, log, &mut lag.cost));
+                lag.cost += find_unread_delays(source, log) / BYTES_PER_COST;
             }
         }
         lag
     }
 
     /// Counts the unsettled records whose delay or retry time has passed, in `count` partitions starting at
-    /// index `first`. Unread records count as due, unless all of them are known to be delayed.
+    /// index `first`. Unread records count as due until [`Subscription::measure_lag`] has examined them.
     pub fn due_count(&mut self, log: &Log, first: usize, count: usize, now_ns: i64) -> u64 {
         let sources = self.sources.iter_mut().skip(first).take(count);
         let known = sources.filter(|source| !log.topics().is_deleted(source.topic, source.topic_id));
@@ -86,11 +87,51 @@ impl Subscription {
 }
 
 fn due_count(source: &mut Source, log: &Log, now_ns: i64) -> u64 {
-    let due = source.backlog(log).saturating_sub(source.progress.not_due_count(now_ns));
+    let (from, progress) = (unread_from(source, log), &source.progress);
+    let unread = progress.unread_delays.as_ref().filter(|it| it.from == from);
+    let not_due = progress.not_due_count(now_ns) + unread.map_or(0, |it| it.count_after(now_ns));
+    let due = source.backlog(log).saturating_sub(not_due);
     if due == 0 || oldest_due_ns(source, log, &mut 0) > now_ns {
         return 0;
     }
     due
+}
+
+fn unread_from(source: &Source, log: &Log) -> u64 {
+    source.progress.unread_from().max(log.partition(source.handle).start_offset())
+}
+
+/// Continues the search for delayed records among the unread ones in memory. Returns the bytes scanned.
+fn find_unread_delays(source: &mut Source, log: &Log) -> usize {
+    let (partition, from, now_ns) = (log.partition(source.handle), unread_from(source, log), log.now_ns());
+    let progress = &mut source.progress;
+    let known = progress.unread_delays.take().filter(|it| it.from == from);
+    let held_from = log.delay_hold(source.handle);
+    if from.max(held_from) >= partition.last_stable_offset() {
+        return 0;
+    }
+    let mut unread = known.unwrap_or_else(|| Box::new(UnreadDelays::new(from)));
+    let first = unread.to.max(held_from).max(partition.memory_start());
+    let (room, mut found, mut bytes) = (unread.make_room(now_ns), Vec::new(), 0);
+    for batch in log.partitions().committed_batches(source.handle, first, &log.storage.memory) {
+        if bytes >= SCAN_BYTES_MAX || found.len() >= room {
+            break;
+        }
+        let (append_ns, mut inflated) = (batch.envelope.append_ns, Vec::new());
+        for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
+            bytes += RECORD_BYTES;
+            let offset = record.offset as u64;
+            if offset >= first && !progress.is_cancelled(offset) && !progress.is_promoted(offset) {
+                let due_ns = log.storage.clock.reported_due_ns(record.headers, append_ns);
+                found.extend(due_ns.filter(|ns| *ns > now_ns));
+            }
+        }
+        bytes += inflated.len();
+        unread.to = batch.end();
+    }
+    unread.extend(found);
+    progress.unread_delays = Some(unread);
+    bytes
 }
 
 fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {

@@ -5,7 +5,7 @@ use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
 use crate::edge::read::reader::Filter;
 use crate::ids::redrive_slot;
-use crate::log::{seconds, CleanupPolicy, Log};
+use crate::log::{seconds, CleanupPolicy, HoldCause, Log};
 use crate::problem::{Code, Problem};
 use std::sync::LazyLock;
 
@@ -274,7 +274,9 @@ impl Source {
         let limits = config.filter(|config| config.cleanup_policy != CleanupPolicy::Compact);
         let age_s = limits.map_or(0, |config| config.retention_age_s);
         let end_ns = |limit_s: u64| (limit_s > 0).then(|| stats.oldest_ns.saturating_add(seconds(limit_s)));
-        let is_held = is_held || log.delay_hold(self.handle) <= floor;
+        let is_held = is_held
+            || log.delay_hold(self.handle) <= floor
+            || log.held_from(self.handle, HoldCause::Failure) <= floor && progress.has_failed(floor);
         let retained_ns = end_ns(if is_held { 0 } else { age_s })
             .map(|until_ns| log.storage.clock.downtime.kept_until(stats.oldest_ns, until_ns));
         let ends = [end_ns(ttl_s), retained_ns, (expiry_ns > 0).then_some(expiry_ns)];

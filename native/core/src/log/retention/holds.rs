@@ -2,9 +2,10 @@
 //!
 //! Each holding subscription registers one floor offset per partition and must release it.
 //! Retention stops at the lowest floor. It is suspended while a new topic has not yet been
-//! announced to subscriptions. `delays` holds the records that are not due yet.
+//! announced to subscriptions. `delays` holds the records that are not due yet, or have failed.
 
 pub(in crate::log) mod delays;
+mod excess;
 
 use super::Retention;
 use crate::log::partitions::Partitions;

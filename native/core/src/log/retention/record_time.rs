@@ -39,7 +39,7 @@ impl Log {
             || config.is_in_promotion_grace(clock.now_ns())
             || config.retention_age_s == 0
             || config.cleanup_policy == CleanupPolicy::Compact
-            || partition.start_offset() >= self.removable_end(handle).min(self.delay_hold(handle))
+            || partition.start_offset() >= self.removable_end(handle).min(self.first_held(handle))
         {
             return None;
         }
@@ -60,7 +60,7 @@ impl Log {
     /// Removes the records below `offset`, which are older than `cutoff_ms`, if that still exceeds the limit.
     pub fn remove_older_than(&mut self, handle: u32, offset: u64, cutoff_ms: i64) {
         if self.timestamp_cutoff(handle).is_some_and(|current| cutoff_ms <= current.cutoff_ms) {
-            self.remove_prefix(handle, offset.min(self.delay_hold(handle)));
+            self.remove_prefix(handle, offset.min(self.first_held(handle)));
         }
     }
 }

@@ -1,0 +1,50 @@
+//! Finds the unsettled records that have failed, so that retention limits can wait for them.
+
+use super::{Attempts, Progress, Status};
+
+/// Parked records that one search visits.
+const PARKED_MAX: usize = 4_096;
+
+fn is_failed(status: Status, attempts: Attempts) -> bool {
+    let leased_count = u16::from(matches!(status, Status::InFlight { .. }));
+    attempts.delivered > leased_count || matches!(status, Status::Dead(_))
+}
+
+impl Progress {
+    /// Notes that a record waits for a retry until `until_ns`.
+    pub(super) fn note_retry(&mut self, offset: u64, until_ns: i64) {
+        let (first, last_ns) = self.new_retries.unwrap_or((offset, until_ns));
+        self.new_retries = Some((first.min(offset), last_ns.max(until_ns)));
+    }
+
+    /// Returns the lowest offset and the latest due time of the dead records, and of the retries that were
+    /// scheduled since the last call.
+    pub(crate) fn take_failures(&mut self, now_ns: i64) -> Option<(u64, i64)> {
+        let dead = self.dead().next().map(|(offset, ..)| (offset, now_ns));
+        let found = self.new_retries.take().into_iter().chain(dead);
+        found.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
+    }
+
+    /// Returns a lower bound for the unsettled records that have failed, or [`u64::MAX`] if there are none.
+    #[must_use]
+    pub fn first_failure(&self) -> u64 {
+        let mut restored =
+            self.resumed.listed.range(self.next..).filter_map(|(at, it)| Some((*at, it.status()?)));
+        let mut parked = self.parked.iter_from(0).enumerate();
+        let firsts = [
+            self.open.iter().find(|(_, it)| is_failed(it.status, it.attempts)).map(|(at, _)| *at),
+            self.keys.early.iter().find(|(_, it)| is_failed(it.status, it.attempts)).map(|(at, _)| *at),
+            restored.find(|(_, it)| is_failed(it.0, it.1)).map(|(at, _)| at),
+            parked
+                .find(|(count, (_, it))| it.attempts.delivered > 0 || *count >= PARKED_MAX)
+                .map(|it| it.1 .0.offset),
+        ];
+        firsts.into_iter().flatten().fold(u64::MAX, u64::min)
+    }
+
+    /// Returns `true` if the record at `offset` is unsettled and has failed.
+    #[must_use]
+    pub fn has_failed(&self, offset: u64) -> bool {
+        self.status_of(offset).is_some_and(|(status, attempts)| is_failed(status, attempts))
+    }
+}

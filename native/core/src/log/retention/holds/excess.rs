@@ -1,0 +1,63 @@
+//! Describes what a partition's limits would remove if no record were held.
+//!
+//! `sprawl/broker/claims/excess.py` finds the offsets for the age and size limits from the batch sizes.
+
+use crate::log::clock::seconds;
+use crate::log::Log;
+
+/// The limits of a led partition.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionLimits {
+    /// The count limit allows the removal of the records below this offset.
+    pub count_offset: u64,
+    /// The size limit, or 0.
+    pub bytes_max: u64,
+    /// The age limit allows the removal of batches that were appended before this time; 0 without one.
+    pub cutoff_ns: i64,
+    /// No limit applies from this offset on.
+    pub end: u64,
+}
+
+impl Log {
+    /// Returns `None` unless this node applies a limit to the partition.
+    #[must_use]
+    pub fn partition_limits(&self, handle: u32) -> Option<PartitionLimits> {
+        let (topic, clock) = (self.topics().get(self.partition(handle).topic), &self.storage.clock);
+        let config = topic.config.as_deref().filter(|_| self.applies_limits(handle))?;
+        let (count, age_s) = (config.retention_count, config.retention_age_s);
+        Some(PartitionLimits {
+            count_offset: if count > 0 { self.offset_of_newest(handle, count) } else { 0 },
+            bytes_max: config.retention_bytes,
+            cutoff_ns: if age_s > 0 { clock.downtime.kept_since(clock.now_ns(), seconds(age_s)) } else { 0 },
+            end: self.removable_end(handle),
+        })
+    }
+
+    /// Returns the highest offset from which a partition has `count` records, or 0 if it has fewer.
+    fn offset_of_newest(&self, handle: u32, count: u64) -> u64 {
+        let (partition, recovered) = (self.partition(handle), &self.storage.recovered);
+        let end = partition.last_stable_offset();
+        // Markers, aborted records and the offsets that recovery skipped do not count.
+        let has_enough = |from: u64| {
+            let empty = partition.hidden_count(from..end) + recovered.jumped_offsets(handle, from, end);
+            (end - from).saturating_sub(empty) >= count
+        };
+        let (mut low, mut high) = (0, end);
+        while low < high {
+            let middle = high - (high - low) / 2;
+            (low, high) = if has_enough(middle) { (middle, high) } else { (low, middle - 1) };
+        }
+        low
+    }
+
+    /// Returns the end offset, size and append time of up to `count_max` committed batches that end after
+    /// `offset`, or `None` if that offset was evicted from memory.
+    #[must_use]
+    pub fn batch_sizes(&self, handle: u32, offset: u64, count_max: usize) -> Option<Vec<(u64, u64, i64)>> {
+        (offset >= self.partition(handle).memory_start()).then(|| {
+            let batches = self.partitions().committed_batches(handle, offset, &self.storage.memory);
+            let size = |bytes: &[u8]| (crate::envelope::ENVELOPE_LEN + bytes.len()) as u64;
+            batches.take(count_max).map(|it| (it.end(), size(it.bytes), it.envelope.append_ns)).collect()
+        })
+    }
+}

@@ -1,0 +1,29 @@
+"""The batch boundaries never allow the removal of more than a limit requires."""
+
+import random
+from itertools import accumulate
+
+import pytest
+
+from sprawl.broker.claims import excess
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_size_limit_keeps_its_bytes_with_few_boundaries(monkeypatch, seed):
+    monkeypatch.setattr(excess, "_BOUNDARIES_MAX", 16)
+    rng, known, sizes, end = random.Random(seed), excess.BatchBoundaries(), [], 0
+    for _ in range(60):
+        more = [rng.choice([1, 10, 100]) for _ in range(rng.randrange(40))]
+        known.extend((len(sizes) + at + 1, size, 1) for at, size in enumerate(more))
+        sizes += more
+        end = max(end, known.take_excess(5_000, 0))
+        assert known.end == len(sizes)
+        assert len(known.boundaries) <= 16
+        assert end == 0 or sum(sizes[end:]) >= 5_000
+    assert sum(sizes[end:]) < 10_000
+
+
+def test_an_age_limit_stops_at_the_first_batch_that_is_too_young():
+    known = excess.BatchBoundaries()
+    known.extend(zip(accumulate([2, 3, 4, 5]), [1] * 4, [10, 30, 20, 40], strict=True))
+    assert [known.take_excess(0, cutoff_ns) for cutoff_ns in (10, 25, 31, 41)] == [0, 2, 9, 14]
