@@ -2397,6 +2397,9 @@ class Connection:
     def resume(self, now_ns: int) -> _Step:
         """Continue with the next request after the event loop has sent a response."""
 
+    def forward_request(self, request: bytes, node_id: str | None, now_ns: int) -> _Step:
+        """Replace a request that ``has_remote_owner``, and forward it to a node or else the owner."""
+
     def time_out(self, now_ns: int) -> bytes | None:
         """End the connection with a 408 because its request did not arrive in time."""
 
@@ -2428,6 +2431,9 @@ class Request:
     keep_alive: bool
     consumer_call: tuple[str, str] | None
     """The subscription and verb, if this is a plain JSON consumer request."""
+
+    has_remote_owner: bool
+    """Whether it is a pull or ack that the caller must serve or pass to ``forward_request``."""
 
 @final
 class Split:
@@ -2750,6 +2756,9 @@ class Subscription:
 
     want: ReadRequest | RecordRead | None
     """The disk read that the next pull needs, if any."""
+
+    has_ready: bool
+    """Whether a local partition has changed since a pull last found it exhausted."""
 
     has_unscanned: bool
     """Whether ``scan_ahead`` has work to do."""

@@ -17,12 +17,12 @@ from sprawl._native import Engine, Replicas
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.record_feed import Migration, RecordFeed, TimeSlice
-from sprawl.delivery.shards.delegate import Delegates
 from sprawl.delivery.shards.retention_gate import RetentionGate
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.shards.service import Leaders, LocalShards
 from sprawl.delivery.state.reader import ReadSealed, RecordReader
 from sprawl.delivery.state.records import Records, SlotRecords
+from sprawl.delivery.subscriptions.delegate import Delegates
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import InvalidRequest, SprawlError

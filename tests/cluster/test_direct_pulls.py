@@ -18,6 +18,7 @@ from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import slot_rows, start_sharded
 from tests.support.polling import until
+from tests.support.security.users import Admin
 
 pytestmark = pytest.mark.long
 
@@ -219,3 +220,31 @@ def test_any_node_repeats_a_pull(queue: Queue) -> None:
             messages = sender.pull(headers, max=3)
             assert len(messages) == 3
             assert ack_ids(repeater.pull(headers, max=3)) == ack_ids(messages)
+
+
+@pytest.mark.no_failover
+def test_a_delegate_checks_access_rules(nodes, tmp_path):
+    admin = Admin(tmp_path)
+    settings = admin.settings(SPRAWL_ENABLE_AI="false")
+    del settings["SPRAWL_KAFKA_PORT"]
+    as_admin = {"Authorization": f"Bearer {admin.token}"}
+    cluster = start_sharded(nodes, 3, headers=as_admin, **settings)
+    rows = slot_rows(cluster[0], as_admin)
+    leaders = [rows[slot_of("jobs", at)]["leader"] for at in range(PARTITIONS)]
+    node = next(one for one in cluster if one.name != leaders[0] and one.name in leaders)
+    admin.call(node, "PUT", "/v1/topics/jobs", partitions=PARTITIONS)
+    admin.call(node, "PUT", "/v1/subscriptions/jobs", topics=["jobs"], lease_s=600)
+    as_other = {"Authorization": f"Bearer {admin.create(node, 'other', read=['other'])}"}
+    with Wire(node.port) as wire:
+        path = f"/v1/topics/jobs/messages?partition={leaders.index(node.name)}"
+        lines, ndjson = b'{"payload":"job"}\n' * 200, "application/x-ndjson"
+        published = httpx.post(
+            node.url + path, content=lines, headers=as_admin | {"Content-Type": ndjson}, timeout=60
+        )
+        published.raise_for_status()
+        worker = Worker(node, wire, "jobs")
+        for _ in range(50):
+            ids = ack_ids(worker.pull(as_admin, wait_s=30))
+            for verb in ("pull", "ack"):
+                assert exchange(wire, worker.encode(verb, as_other, ack_ids=ids)).status == 403
+            assert worker.post("ack", as_admin, ack_ids=ids)["results"] == ["ok"]

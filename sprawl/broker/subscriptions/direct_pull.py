@@ -11,8 +11,8 @@ from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import Client
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.subscriptions.pull_ids import PullKey
-from sprawl.delivery.shards.delegate import Delegate
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.delegate import Delegate
 from sprawl.delivery.subscriptions.workers import Worker
 from sprawl.errors import SprawlError
 from sprawl.limits import SHARD_READ_WAIT_S

@@ -19,7 +19,7 @@ from sprawl.limits import LEASE_S_MAX, REASON_LENGTH_MAX
 
 
 class AckDelegate(Protocol):
-    """Stands in for the owner on another node. Implemented by ``shards.delegate.Delegate``."""
+    """Stands in for the owner on another node. Implemented by ``delegate.Delegate``."""
 
     @property
     def acks(self) -> AckForwarder:

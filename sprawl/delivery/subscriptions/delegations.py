@@ -1,6 +1,6 @@
 """Let other nodes serve a subscription's pulls and acks for a short time, without the owner.
 
-This is the owner's side; ``sprawl.delivery.shards.delegate`` is the other. A delegation is never
+This is the owner's side; ``delegate`` is the other. A delegation is never
 revoked. A change that must apply to all later requests waits until the granted ones have expired.
 """
 

@@ -121,7 +121,7 @@ class LiveSubscription:
         self.delegated_until_s = 0.0
         """On the owner: the monotonic time until which other nodes may serve pulls and acks."""
         self.delegate: object = None
-        """On another node: the ``shards.delegate.Delegate`` that does so."""
+        """On another node: the ``delegate.Delegate`` that does so."""
         self.directive: Directive | None = None
         """On another node: the constraints that the owner sent with its last pull."""
         self.rate_limiter: RateLimiter | None = None

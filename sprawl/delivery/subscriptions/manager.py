@@ -39,7 +39,6 @@ from sprawl.delivery.rpc.messages import (
 from sprawl.delivery.rpc.router import CommitConfirmation
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.schedules.table import ScheduleTable
-from sprawl.delivery.shards.delegate import Delegates
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.keyring import Keyring
 from sprawl.delivery.state.records import (
@@ -54,6 +53,7 @@ from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.state.users import UserTable
 from sprawl.delivery.subscriptions.acks import AckHandler
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
+from sprawl.delivery.subscriptions.delegate import Delegates
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
 from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions

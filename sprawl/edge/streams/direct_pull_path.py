@@ -13,7 +13,7 @@ from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.direct_pull import DirectPull
 from sprawl.broker.subscriptions.pull import Pulls, pull_bytes_max
 from sprawl.broker.subscriptions.pull_ids import pull_key
-from sprawl.delivery.shards.delegate import Delegate
+from sprawl.delivery.subscriptions.delegate import Delegate
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import encode_pull_response, identify_worker
 from sprawl.edge.request.pull_body import (
