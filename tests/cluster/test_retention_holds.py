@@ -4,11 +4,12 @@ import time
 from contextlib import closing
 from itertools import count
 
+import httpx
 import pytest
 
 from tests.support.api import jobs
 from tests.support.api.calls import ask, call, payloads
-from tests.support.api.queues import Queue
+from tests.support.api.queues import Queue, fail
 from tests.support.api.tiers import publish_lines, to_disk
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import start_sharded
@@ -179,3 +180,23 @@ def test_hold_retention_follows_acks_after_a_restart_without_a_pull(nodes):
     queue.respond("ack", leased)
     until(lambda: ask(node, "/v1/topics/held")["partitions"][0]["low_offset"] == 2)
     assert (queue.stat("lost"), queue.stat("backlog")) == (0, 0)
+
+
+def test_redriven_copies_are_removed_across_the_offsets_that_a_crash_skips(nodes):
+    node = nodes.start("alone")
+    queue = make_queue(node, "copied", {})
+
+    def redrive_one():
+        add(node, "copied", "job")
+        fail(queue, queue.take(1))
+        queue.call("redrive")
+        return queue.take(1)
+
+    (first,) = redrive_one()
+    queue.respond("nack", [first], delay_s=DAY_S)
+    node.kill()
+    node.start()
+    queue.respond("ack", redrive_one())
+    jobs.cancel(node, first["id"])
+    until(lambda: httpx.get(f"{node.url}/v1/messages/{first['id']}").status_code == 410)
+    assert jobs.states(node, first["headers"]["redrive-origin"]) == ["cancelled"]

@@ -17,7 +17,6 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.pacing import paced
 from sprawl.client.message import Message
 from sprawl.decoding import prepared
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -102,18 +101,14 @@ class RedriveStore:
         known = self._engine.topic_id_and_partitions(topic)
         if known is None or not self._engine.supports(Feature.JOB_STATE):
             return False
-        outcomes = {}
-        async for offset in paced(self._offset_range(topic)):
-            found = live.native.message_state((known[0], 0, offset), None, None, live.now_ns())
+        has_recorded = False
+        # Only a read tells the copies from the offsets that a crash has skipped.
+        async for copy in self._read(topic, 0):
+            found = live.native.message_state((known[0], 0, copy.offset), None, None, live.now_ns())
             if found is not None and (outcome := found[0].cause or found[0].name) in _UNFINISHED:
-                outcomes[offset] = outcome
-        if outcomes:
-            async for copy in self._read(topic, min(outcomes)):
-                if copy.offset in outcomes:
-                    ledger.record_outcome(
-                        copy.headers[DEAD_LETTER_ID_HEADER], outcomes[copy.offset]
-                    )
-        return bool(outcomes)
+                ledger.record_outcome(copy.headers[DEAD_LETTER_ID_HEADER], outcome)
+                has_recorded = True
+        return has_recorded
 
     async def trim(self) -> None:
         """Remove the copies, which must be settled and checkpointed."""
