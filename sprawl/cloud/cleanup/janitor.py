@@ -92,9 +92,7 @@ class Janitor:
         recorder, is_replica = self._recorder, self._disk.is_replica
         await recorder.require_all_leaders(epoch)
         async with recorder.maintenance(epoch):
-            # Open builds finish first, or a partly committed segment could appear fully expired.
-            async with recorder.commits_paused(epoch):
-                await self._delete_expired(epoch)
+            await self._delete_expired(epoch)
             days = await self._select_days(await self.trash.delete_expired())
             objects = await self._prefix.build_objects(days)
             objects += await self._prefix.objects(RECEIPTS_PREFIX)
@@ -108,6 +106,7 @@ class Janitor:
                 named = recorder.permits.names | await asyncio.to_thread(object_names_of, keys)
                 recorder.require_leading(epoch)
                 aborted = await self._sweep_unreferenced(objects, named)
+            await self._delete_expired_receipts(objects)
             await self._repair_references(keys, {info.key for info in objects}, epoch)
         recorder.inventory.stale_days.update(days or map(object_day, keys))
         self._ownership.is_newly_claimed &= days is not None
@@ -139,7 +138,7 @@ class Janitor:
     async def _sweep_unreferenced(
         self, objects: Sequence[ObjectInfo], named: set[str]
     ) -> tuple[ObjectInfo, ...]:
-        """Delete expired receipts, and return the objects that this cluster left unreferenced.
+        """Return the objects that this cluster left unreferenced.
 
         ``named`` has the object names still in use. Objects of unknown origin are only logged.
         """
@@ -166,16 +165,22 @@ class Janitor:
         # An intent outlives its objects, because a deposed leader's upload can arrive late.
         gone = disposable.keys() - unreferenced - named
         expired = {name for name in gone if grace_periods.has_expired(log, disposable[name])}
-        receipts = grace_periods.expired_receipts(log, objects)
-        if self._ownership.is_owner and (expired or receipts):
+        if self._ownership.is_owner and expired:
             await self._ownership.acquire(unmark=expired)
-            await self._delete_objects([[key] for key in receipts])
         aborted = unreferenced - unknown - revisions
         return tuple(info for info in objects if object_name(info.key) in aborted)
 
+    async def _delete_expired_receipts(self, objects: Sequence[ObjectInfo]) -> None:
+        receipts = grace_periods.expired_receipts(self._local_log, objects)
+        if self._ownership.is_owner and receipts:
+            await self._ownership.acquire()
+            await self._delete_objects([[key] for key in receipts])
+
     async def _delete_expired(self, epoch: int | None) -> None:
         """Delete the segments that have had no readable record for the whole grace period."""
-        released = await self._find_unreadable(epoch)
+        # Open builds finish first, or a partly committed segment could appear fully expired.
+        async with self._recorder.commits_paused(epoch):
+            released = await self._find_unreadable(epoch)
         due = await grace_periods.segments_due_for_deletion(self._local_log, released)
         # A copy never takes the prefix over just to delete: the original may only be stopped.
         if self._ownership.is_owner:
@@ -200,33 +205,42 @@ class Janitor:
             unreadable += (key for key in report.segments if original_key(key) in originals)
         return sorted(set(unreadable))
 
-    async def _find_emptied_builds(self, due: Sequence[str], epoch: int | None) -> set[str]:
-        """Return the builds that have no segments but ``due``, not even in another day."""
+    async def _read_builds(self, due: Sequence[str]) -> tuple[set[str], list[SequenceRange]]:
+        """Return the builds with a readable manifest, and the ranges of those with several segments."""
         covers: list[SequenceRange] = []
-        emptied: set[str] = set()
+        builds: set[str] = set()
 
         async def read_covers(key: str) -> None:
             with suppress(LogDamaged, ObjectArchived, ObjectNotFound):
                 manifest = await self._prefix.manifest(key)
-                emptied.add(build_name(key))
+                builds.add(build_name(key))
                 if manifest.part[1] > 1:
                     covers[:] = join_covers([*covers, *manifest.covers])
 
         await map_concurrently(read_covers, {build_name(key): key for key in due}.values())
+        return builds, covers
+
+    async def _find_remaining_builds(
+        self, due: Sequence[str], covers: list[SequenceRange], epoch: int | None
+    ) -> set[str]:
+        """Return the builds in ``covers`` that have other segments than ``due``, in any day."""
         if self._supports(Feature.SEGMENT_MERGES):
             others = (await list_covered(self._recorder.leaders, covers, epoch)).segments
         else:
             others = await self._recorder.inventory.referenced(None if covers else (), epoch)
-        return emptied.difference(map(build_name, set(others).difference(due)))
+        return set(map(build_name, set(others).difference(due)))
 
     async def _delete_released(self, day: str, due: list[str], epoch: int | None) -> None:
         """Remove segments from the log, then from the inventory, then from the bucket."""
-        emptied = await self._find_emptied_builds(due, epoch)
-        # With this evidence the next cleanup finishes the job after a crash.
-        await self._ownership.acquire(mark=days_by_name(due) | dict.fromkeys(emptied, day))
-        self._recorder.inventory.invalidate([day])
-        report = await self._recorder.leaders.require(Expire(due, due), epoch)
-        await self._recorder.update_inventory([day], epoch)
+        emptied, covers = await self._read_builds(due)
+        # Uploads are committed during the requests for each segment, which take most of the time.
+        async with self._recorder.commits_paused(epoch):
+            emptied -= await self._find_remaining_builds(due, covers, epoch)
+            # With this evidence the next cleanup finishes the job after a crash.
+            await self._ownership.acquire(mark=days_by_name(due) | dict.fromkeys(emptied, day))
+            self._recorder.inventory.invalidate([day])
+            report = await self._recorder.leaders.require(Expire(due, due), epoch)
+            await self._recorder.update_inventory([day], epoch)
         segments = sorted(set(due).difference(report.segments))
         emptied.difference_update(map(build_name, report.segments))
         objects: list[list[str]] = []

@@ -64,6 +64,36 @@ async def test_released_segment_stays_for_the_grace_period(storage, cloud, place
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("request_name", ["manifest", "delete"])
+async def test_uploads_are_committed_during_a_deletion(
+    storage, cloud, place, monkeypatch, request_name
+):
+    storage.now_ns += 120 * SECOND
+    storage.engine.sweep(storage.now_ns)
+    await cloud.janitor.clean_up()
+    storage.now_ns += grace_periods.RELEASED_GRACE_S * SECOND
+    send = getattr(cloud.recorder.prefix, request_name)
+    is_waiting, may_continue = asyncio.Event(), asyncio.Event()
+
+    async def hold_segment_requests(key):
+        if "day=" in key and "inventory" not in key:
+            is_waiting.set()
+            await may_continue.wait()
+        return await send(key)
+
+    monkeypatch.setattr(cloud.recorder.prefix, request_name, hold_segment_requests)
+    cleanup = asyncio.create_task(cloud.janitor.clean_up())
+    await is_waiting.wait()
+    commits_count = cloud.recorder.commits_count
+    await storage.publish("a", 2)
+    await upload_until(storage, cloud, lambda: cloud.recorder.commits_count > commits_count)
+    may_continue.set()
+    await cleanup
+    found, faults = verified(place)
+    assert (len(segments(place)), found.records, faults) == (1, 2, [])
+
+
+@pytest.mark.medium
 async def test_a_clock_jump_ends_no_grace_period(storage, cloud, place, top):
     aborted = f"data/day=2020-01-01/{'a' * 32}-0000.parquet"
     await cloud.recorder.begin_upload([aborted])
