@@ -47,6 +47,10 @@ impl Engine {
         found.chunk_by(|one, next| one.0 == next.0).map(describe).collect()
     }
 
+    fn revisit_acknowledged(&self, topic_id: u64) {
+        self.lock().edge.log.revisit_acknowledged(topic_id);
+    }
+
     #[pyo3(signature = (partition_id, offset, ranges = Vec::new()))]
     fn remove_acknowledged(&self, partition_id: (u64, u16), offset: u64, ranges: Vec<(u64, u64)>) {
         let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| start..end).collect();

@@ -128,7 +128,11 @@ pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i
     for subscription in subscriptions.iter().map(Py::get) {
         let state = &mut subscription.lock().subscription;
         if subscription.revision > 0 || log.storage.disk.has_disk() {
-            subscription.add_records(state.take_states(log, all, subscription.consumers_settle), &mut write);
+            let states = state.take_states(log, all, subscription.consumers_settle);
+            for (_, (_, topic_id, ..)) in &states {
+                log.note_progress(*topic_id);
+            }
+            subscription.add_records(states, &mut write);
         } else if state.is_holding() {
             state.discard_states(all);
         }

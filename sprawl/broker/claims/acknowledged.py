@@ -72,6 +72,9 @@ class AcknowledgedRetention:
                 ranges = []
             elif search := self._searches.get(one.partition):
                 search.idle_rounds, search.due_round = 0, self._round
+            if one.removable_end < one.settled_end:
+                # A group's commit reaches only its coordinator.
+                self._engine.revisit_acknowledged(one.partition[0])
             if ranges or one.removable_end > one.start:
                 found.append(one)
                 durable[one.partition] = one.removable_end, ranges
@@ -109,6 +112,9 @@ class AcknowledgedRetention:
             starts = self._advance_search(replace(one, has_all_groups=True)) if has_ranges else []
             if starts or one.settled_end > one.start:
                 candidates[partition] = starts
+            if starts or (partition in self._searches and self._searches[partition].first):
+                # The search is unfinished, or a group may still need what it has found.
+                self._engine.revisit_acknowledged(partition[0])
         return candidates
 
     def _advance_search(self, found: PartitionClaims) -> list[int]:

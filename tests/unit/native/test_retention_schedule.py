@@ -4,6 +4,7 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.errors import RateLimited
+from tests.support.fakes.delivery import DeliveryHarness
 from tests.unit.native.many_topics import NOW, engine_with, publish, scanned
 
 SECOND = 10**9
@@ -60,6 +61,32 @@ def test_acknowledged_retention_lists_changed_topics_at_once_and_others_in_turn(
     assert (set(map(len, rounds)), set().union(*rounds)) == ({RECHECKED}, set(NAMES))
     publish(engine, NAMES[::100])
     assert listed() > set(NAMES[::100])
+
+
+def test_acknowledged_retention_lists_a_waiting_topic_once_more():
+    engine = idle_engine({"acknowledged": True})
+    topic_id, name, _ = engine.acknowledged_partitions()[-1]
+    engine.revisit_acknowledged(topic_id)
+    listed = [name in {one[1] for one in engine.acknowledged_partitions()} for _ in range(2)]
+    assert listed == [True, False]
+
+
+async def test_acknowledged_retention_lists_a_topic_after_an_ack():
+    def is_listed():
+        return "jobs" in {name for _, name, _ in harness.engine.acknowledged_partitions()}
+
+    harness = DeliveryHarness(has_disk=True)
+    config = {"durability": "memory", "retention": {"acknowledged": True}}
+    # These fill the turns of three rounds.
+    for name in NAMES[:6]:
+        harness.engine.topic_put(name, config | {"partitions": RECHECKED // 2})
+    harness.engine.topic_put("jobs", config)
+    harness.put("work")
+    harness.publish("jobs", {"payload": "m"})
+    (message,) = await harness.pull("work")
+    assert (is_listed(), is_listed()) == (True, False)
+    await harness.all.acks.apply("work", "ack", [message["ack_id"]])
+    assert is_listed()
 
 
 def test_the_default_start_of_a_pattern_examines_few_topics():

@@ -43,6 +43,24 @@ impl Log {
             .collect()
     }
 
+    /// Has the next [`Log::acknowledged_partitions`] list a topic in which a subscription has progressed.
+    pub fn note_progress(&mut self, topic_id: u64) {
+        if let Some(topic) = self.find_acknowledged_topic(topic_id) {
+            self.retention.schedule.acknowledged_due.set(topic, true);
+        }
+    }
+
+    /// Has [`Log::acknowledged_partitions`] list a topic again, in turn with the others that wait.
+    pub fn revisit_acknowledged(&mut self, topic_id: u64) {
+        if let Some(topic) = self.find_acknowledged_topic(topic_id) {
+            self.retention.schedule.acknowledged_waiting.set(topic, true);
+        }
+    }
+
+    fn find_acknowledged_topic(&self, topic_id: u64) -> Option<u32> {
+        self.topics().find_id(topic_id).filter(|topic| self.removes_acknowledged(*topic))
+    }
+
     /// Removes a partition's records below `offset` and in `ranges`, if its topic has acknowledged
     /// retention. In a replicated log, this takes effect when it commits. See [`Log::remove_settled`].
     pub fn remove_acknowledged(&mut self, topic_id: u64, number: u16, offset: u64, ranges: &[Range<u64>]) {

@@ -24,8 +24,11 @@ pub struct RetentionSchedule {
     pub(super) compacted: TopicSet,
     pub(super) by_record_time: TopicSet,
     pub(super) acknowledged: TopicSet,
-    /// The topics in `acknowledged` that have gained or lost records since they were last listed.
+    /// The topics in `acknowledged` whose records or subscription progress have changed since they were
+    /// last listed.
     pub(super) acknowledged_due: TopicSet,
+    /// Those that wait for something without a notification, such as a consumer group's commit.
+    pub(super) acknowledged_waiting: TopicSet,
     pub(super) due: TopicSet,
     deadlines: BTreeSet<(i64, u32)>,
     /// Each topic's time in `deadlines`, by index.
@@ -105,6 +108,10 @@ impl RetentionSchedule {
     /// Returns the topics with acknowledged retention that have changed, and a few others in turn.
     pub(super) fn take_acknowledged(&mut self, topics: &Topics) -> TopicSet {
         for index in self.acknowledged.next_batch(RECHECKED_PARTITIONS, topics) {
+            self.acknowledged_due.set(index, true);
+        }
+        for index in self.acknowledged_waiting.next_batch(RECHECKED_PARTITIONS, topics) {
+            self.acknowledged_waiting.set(index, false);
             self.acknowledged_due.set(index, true);
         }
         std::mem::take(&mut self.acknowledged_due)
