@@ -68,9 +68,8 @@ def advanced_states(store: StateStore, values: Iterable[bytes]) -> dict[bytes, b
 def states_aborting_open(store: StateStore) -> dict[bytes, bytes]:
     """Return the records that abort every open transaction."""
     states: dict[bytes, bytes] = {}
-    for name, value in store.items(TRANSACTION_STATE):
-        if len(name) == _PARTITION_KEY.size:
-            states |= _checkpoint_states(name, *abort_open_transactions(value))
+    for name, value in store.items(TRANSACTION_STATE, _skip_aborted_ranges):
+        states |= _checkpoint_states(name, *abort_open_transactions(value))
     return states
 
 
@@ -107,12 +106,18 @@ def hidden_offsets_by_slot(
 ) -> dict[int, list[HiddenOffsets]]:
     """Summarize the hidden offsets of each partition in ``slots``. Raises LogDamaged."""
     found: dict[int, list[HiddenOffsets]] = {}
-    for name in store.names(TRANSACTION_STATE):
+    for name, state in store.items(TRANSACTION_STATE, _skip_aborted_ranges):
         _, slot, topic_id, partition = _PARTITION_KEY.unpack_from(name)
-        if len(name) == _PARTITION_KEY.size and slot in slots and (state := store.get(name)):
+        if slot in slots and state:
             summary = summarize_hidden_offsets(state)
             found.setdefault(slot, []).append((slot, topic_id, partition, summary))
     return found
+
+
+def _skip_aborted_ranges(name: bytes) -> bytes | None:
+    """For a record of aborted ranges, return a key after all those of its partition."""
+    partition = name[: _PARTITION_KEY.size]
+    return None if name == partition else partition + b"\xff" * (_OFFSET_BYTES + 1)
 
 
 def hidden_offset_states(

@@ -63,22 +63,24 @@ class OldestMessageTimes:
     async def _refresh_from_disk(
         self, partition_id: tuple[int, int], offset: int, end: int
     ) -> None:
+        # The first batch usually has the message, and each further one can be in another window.
+        count = 1
         while found := await self._run_in_pool(
-            partial(self._next_batches, partition_id, offset, end)
+            partial(self._next_batches, partition_id, offset, end, count)
         ):
             batches, ttls = found
             if self._engine.find_on_disk(partition_id, batches, ttls):
                 return
-            offset = batches[-1][0] + batches[-1][1]
+            offset, count = batches[-1][0] + batches[-1][1], min(8 * count, OLDEST_BATCHES_MAX)
 
     def _next_batches(
-        self, partition_id: tuple[int, int], offset: int, end: int
+        self, partition_id: tuple[int, int], offset: int, end: int, count_max: int
     ) -> tuple[list[BatchSummary], TtlIndex] | None:
         """Return a partition's next batches in ``[offset, end)`` with their TTLs, or None."""
         inside = takewhile(
             lambda batch: batch.base < end, self._windows.batches(*partition_id, offset)
         )
-        located = list(islice(inside, OLDEST_BATCHES_MAX))
+        located = list(islice(inside, count_max))
         if not located:
             return None
         return [batch.summary for batch in located], self._windows.ttls_of(*partition_id, located)

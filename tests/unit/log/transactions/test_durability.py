@@ -9,7 +9,7 @@ import pytest
 
 from sprawl._native import RemoteReads, SlotTable, TransactionIndex, build_window
 from sprawl.errors import NotAvailable, Unavailable
-from sprawl.log.checkpoint.transactions import TRANSACTION_STATE
+from sprawl.log.checkpoint.transactions import TRANSACTION_STATE, hidden_offsets_by_slot
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Request
 from sprawl.log.store.index_store import Section, section_key, section_values
@@ -46,6 +46,22 @@ async def write_windows(history, rng, count=3):
     for _ in range(count):
         await history.write_randomly(rng)
         await history.node.tier.evict_memory()
+
+
+async def test_the_summary_of_hidden_offsets_skips_aborted_ranges(node, monkeypatch):
+    await write_windows(History(node), Random(1))
+    state, read_names = node.tier.store.state, []
+    assert len(stored_keys(node)) > 1
+    first, items = stored_keys(node)[0], state.items
+
+    def recording_items(*arguments):
+        for name, value in items(*arguments):
+            read_names.append(name)
+            yield name, value
+
+    monkeypatch.setattr(state, "items", recording_items)
+    assert len(hidden_offsets_by_slot(state, {SLOT})[SLOT]) == 1
+    assert read_names == [first]
 
 
 @pytest.mark.parametrize("seed", range(2))
