@@ -184,6 +184,8 @@ class Worker:
         finally:
             request.starvation_timer.cancel()
             self._abandon(request)
+            # An error's traceback has this frame. The cycle would keep the body until the next GC.
+            del request
 
     async def stop(self) -> None:
         """Stop the process. Pending requests fail with Closed."""

@@ -648,6 +648,8 @@ class Links:
             )
         # ValueError and OverflowError indicate an invalid host name or port.
         except (OSError, ValueError, OverflowError) as error:
+            # The event loop's frame refers to the error, so each failed dial would leave a cycle.
+            error.__traceback__ = None
             raise ConnectionFailed(
                 f"{format_address(*address)} cannot be reached: {error}"
             ) from error

@@ -13,6 +13,8 @@ from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES, KAFKA_TURN_BYTES_MAX
 BUFFER_GAUGES: Final = ("buffered_bytes", "held_answers_bytes", "unsent_bytes", "unsynced_bytes")
 """Gauges of buffered data: partial requests, unsent responses and data awaiting fsync."""
 
+TRIM_INTERVAL_TICKS: Final = 120
+"""Not every peak is in the gauges: a failover, for example, leaves megabytes of free heap."""
 
 # From malloc.h.
 _M_TRIM_THRESHOLD: Final = -1
@@ -58,20 +60,19 @@ def _call_libc(name: str, *arguments: int) -> None:
 
 
 class HeapTrimmer:
-    """Trims the heap when the load drops. Call ``tick`` once a second."""
+    """Trims the heap when the load drops, and regularly while it is low. Call ``tick`` once a second."""
 
     def __init__(self, held_bytes: Callable[[], int], trim: Callable[[], None] = trim) -> None:
         self._held_bytes = held_bytes
         self._trim = trim
-        # Ticks since the last high load, or None if no trim is pending.
-        self._idle_ticks: int | None = None
+        self._ticks_until_trim = TRIM_INTERVAL_TICKS
 
     async def tick(self) -> None:
-        """Trim once the load has been low for ``HEAP_IDLE_COUNT`` ticks."""
+        """Trim once the load has been low for ``HEAP_IDLE_COUNT`` ticks, or the interval has passed."""
         if self._held_bytes() >= HEAP_LOAD_BYTES:
-            self._idle_ticks = 0
-        elif self._idle_ticks is not None:
-            self._idle_ticks += 1
-            if self._idle_ticks == HEAP_IDLE_COUNT:
-                self._idle_ticks = None
-                await asyncio.to_thread(self._trim)
+            self._ticks_until_trim = HEAP_IDLE_COUNT
+            return
+        self._ticks_until_trim -= 1
+        if not self._ticks_until_trim:
+            self._ticks_until_trim = TRIM_INTERVAL_TICKS
+            await asyncio.to_thread(self._trim)

@@ -9,7 +9,9 @@ RESTART: Final = -1
 """Returned instead of an exit status when the process should restart."""
 
 # Collect rarely: the event loop creates few cycles, and every collection pauses all requests.
-_GC_THRESHOLDS: Final = (50_000, 20, 100)
+# A steady node has a young collection only every few minutes, so the older generations must follow
+# soon. CPython still waits with a full collection until the survivors have grown by a quarter.
+_GC_THRESHOLDS: Final = (50_000, 2, 2)
 
 # The GIL switch interval. The default of 5 ms adds noticeable publish latency.
 _SWITCH_S: Final = 0.0002

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from sprawl.limits import HEAP_IDLE_COUNT, HEAP_LOAD_BYTES
-from sprawl.node.process.heap import HeapTrimmer
+from sprawl.node.process.heap import TRIM_INTERVAL_TICKS, HeapTrimmer
 
 
 async def _trims(*held: int) -> list[int]:
@@ -32,8 +32,9 @@ async def test_short_pause_does_not_trim() -> None:
     assert await _trims(*pause * 5) == []
 
 
-async def test_light_load_does_not_trim() -> None:
-    assert await _trims(*[HEAP_LOAD_BYTES - 1] * 20) == []
+async def test_light_load_trims_only_at_long_intervals() -> None:
+    trims = await _trims(*[HEAP_LOAD_BYTES - 1] * (2 * TRIM_INTERVAL_TICKS))
+    assert trims == [TRIM_INTERVAL_TICKS - 1, 2 * TRIM_INTERVAL_TICKS - 1]
 
 
 _THREADS = """

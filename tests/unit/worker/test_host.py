@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import errno
+import gc
 import logging
 import os
 import random
 import subprocess
 import sys
+import weakref
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -163,6 +165,20 @@ async def test_concurrent_requests_get_their_own_responses(worker: Worker) -> No
     responses = await asyncio.gather(*calls)
     assert [bytes(response.body) for response in responses] == bodies
     assert worker.start_count == 1
+
+
+async def test_a_failed_request_is_freed_without_the_garbage_collector(worker: Worker) -> None:
+    body = memoryview(b"body")
+    reference = weakref.ref(body)
+    gc.disable()
+    try:
+        with contextlib.suppress(errors.ObjectNotFound):
+            await worker.call("reject", {"key": "k"}, body, timeout_s=T)
+        del body
+        await worker.call("echo", {}, timeout_s=T)
+        assert reference() is None
+    finally:
+        gc.enable()
 
 
 async def test_handler_errors_are_raised_in_the_caller(worker: Worker) -> None:
