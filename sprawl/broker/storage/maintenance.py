@@ -4,12 +4,15 @@ from typing import Final
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.tiers import Cloud, Disk
+from sprawl.broker.topics.admin import await_metadata
 from sprawl.broker.topics.lookup import find_topic
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
 
 TIERS: Final = ("memory", "disk", "cloud")
 _RECLAIM_WAIT_S: Final = 10
+_METADATA_WAIT_S: Final = 1
 
 
 async def move_topic(
@@ -25,6 +28,8 @@ async def move_topic(
         raise InvalidRequest(
             f"{tier[:64]!r} is not one of {', '.join(TIERS)}", code="invalid_member"
         )
+    # If one node leads every slot, it creates a topic without waiting for its followers.
+    await await_metadata(engine, check_topic_name(topic), bool, _METADATA_WAIT_S)
     find_topic(engine, topic)
     if tier == "memory":
         return

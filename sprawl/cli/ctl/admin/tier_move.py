@@ -16,6 +16,7 @@ from sprawl.client import Client
 from sprawl.errors import BadAnswer, NotFound
 
 _POLL_S: Final = 0.2
+_TOPIC_POLLS_MAX: Final = 5
 _PROGRESS_INTERVAL_S: Final = 2.0
 _EXIT_BY_STATUS: Final = {"partial": exits.FAILED, "running": exits.TIMED_OUT}
 
@@ -73,10 +74,12 @@ def move(topic: str | None, to: str, timeout: float, nodes: tuple[str, ...], out
 
 async def _first_topic(client: Client) -> str:
     """Return any topic name, which the endpoint requires."""
-    names = list_field(await client.get("/v1/topics?limit=1"), "topics")
-    if not names:
-        raise NotFound("there are no topics to move", code="topic_not_found")
-    return str(names[0]["name"])
+    for _ in range(_TOPIC_POLLS_MAX):
+        if names := list_field(await client.get("/v1/topics?limit=1"), "topics"):
+            return str(names[0]["name"])
+        # A follower may not have received the cluster's first topic yet.
+        await asyncio.sleep(_POLL_S)
+    raise NotFound("there are no topics to move", code="topic_not_found")
 
 
 async def _wait_for_upload(client: Client, deadline_s: float) -> bool:
