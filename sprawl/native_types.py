@@ -387,3 +387,5 @@ class UploadContext(NamedTuple):
     """Do not compress values that would shrink by less than 30%."""
     settled: Sequence[tuple[int, int, int, int]] = ()
     """Each is (topic id, partition, start, end). These offsets get no rows."""
+    uses_xxh3: bool = False
+    """Hash the files with XXH3-128 instead of SHA-256. Requires feature level 12."""

@@ -7,8 +7,8 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use sprawl_core::segment::{
-    self, Bounds, Cover, Manifest, PartitionEnds, PartitionRange, Removal, Removals, Seek, SegmentError,
-    Topic, UploadContext,
+    self, Bounds, Cover, DigestAlgorithm, Manifest, PartitionEnds, PartitionRange, Removal, Removals, Seek,
+    SegmentError, Topic, UploadContext,
 };
 
 use crate::codec::released;
@@ -100,6 +100,7 @@ struct PyUploadContext {
     settled: Vec<(u64, u16, u64, u64)>,
     classes: Vec<(u64, u8)>,
     compresses_lightly: bool,
+    uses_xxh3: bool,
 }
 
 impl PyUploadContext {
@@ -119,6 +120,7 @@ impl PyUploadContext {
             settled: &self.settled,
             classes: &self.classes,
             compresses_lightly: self.compresses_lightly,
+            digest_algorithm: if self.uses_xxh3 { DigestAlgorithm::Xxh3 } else { DigestAlgorithm::Sha256 },
         }
     }
 }
@@ -149,6 +151,12 @@ fn are_buffers_equal(py: Python<'_>, left: View, right: View) -> bool {
     released(py, left.len(), || *left == *right)
 }
 
+#[pyfunction]
+#[pyo3(signature = (data, yield_point = None))]
+fn crc32c(py: Python<'_>, data: View, yield_point: Option<Py<PyAny>>) -> u32 {
+    released(py, data.len(), || segment::crc32c(&data, &|| call_yield_point(yield_point.as_ref())))
+}
+
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct SegmentManifest {
     pub inner: Arc<Manifest>,
@@ -173,8 +181,13 @@ impl SegmentManifest {
     }
 
     #[getter]
-    fn sha256<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        PyBytes::new(py, &self.inner.sha256)
+    fn digest<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
+        PyBytes::new(py, self.inner.digest.as_bytes())
+    }
+
+    #[getter]
+    fn uses_xxh3(&self) -> bool {
+        self.inner.digest.algorithm == DigestAlgorithm::Xxh3
     }
 
     #[getter]
@@ -344,5 +357,6 @@ impl SegmentManifest {
 /// Adds the functions of this file to `sprawl._native`.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(are_buffers_equal, module)?)?;
+    module.add_function(wrap_pyfunction!(crc32c, module)?)?;
     module.add_function(wrap_pyfunction!(build_segments, module)?)
 }

@@ -1,8 +1,8 @@
 """Read, write and verify the files of a backup.
 
 A backup is a directory with a log below ``log/``, cloud objects below ``objects/``, and
-``backup.json``, which lists the size and SHA-256 of each file. The manifest is written last, so a
-backup that has one is complete.
+``backup.json``, which lists the size and checksum of each file. The manifest is written last, so
+a backup that has one is complete.
 """
 
 import hashlib
@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+import xxhash
 from msgspec import UNSET, Struct, UnsetType, structs
 
+from sprawl._native import SegmentManifest
 from sprawl.backup.protocol import Origin
 from sprawl.cloud.store.layout import object_name
 from sprawl.cloud.tools.concurrency import run_concurrently
@@ -54,11 +56,17 @@ _STAGING_NAME: Final = "incomplete"
 _VOLUME_FOLDER: Final = "lost+found"
 
 
-class Digest(Struct, frozen=True):
-    """The size and checksum of one file."""
+class Digest(Struct, frozen=True, omit_defaults=True):
+    """The size and checksum of one file. A cloud segment has the same checksum as in its manifest."""
 
     size_bytes: int
-    sha256: str
+    sha256: str = ""
+    xxh3_128: str = ""
+
+    @property
+    def checksum(self) -> str:
+        """Return the file's one checksum, in hexadecimal."""
+        return self.xxh3_128 or self.sha256
 
 
 class _Versioned(Struct, frozen=True):
@@ -177,7 +185,7 @@ def find_faults(path: Path, manifest: Manifest, progress: Progress) -> Iterator[
     """Read every file of a backup and describe each one that differs from the manifest."""
     progress.start("Verifying the backup", manifest.size_bytes)
     for name, digest in run_concurrently(
-        lambda name: digest_of(path / name, progress),
+        lambda name: digest_of(read_file(path / name, progress), like=manifest.files[name]),
         manifest.files,
         threads_count=_VERIFY_THREADS_COUNT,
     ):
@@ -200,27 +208,37 @@ def read_file(file: Path, progress: Progress) -> Iterator[bytes]:
             yield chunk
 
 
-def write_file(file: Path, chunks: Iterable[bytes]) -> Digest:
-    """Create a file that only its owner can read, and fsync it."""
+def write_file(file: Path, chunks: Iterable[bytes], *, like: Digest | None = None) -> Digest:
+    """Create a file that only its owner can read, and fsync it. See ``digest_of`` for ``like``."""
     file.parent.mkdir(parents=True, exist_ok=True)
     file.touch(mode=0o600, exist_ok=False)
-    sha256 = hashlib.sha256()
     with file.open("wb") as stream:
-        for chunk in chunks:
-            sha256.update(chunk)
+
+        def write(chunk: bytes) -> bytes:
             stream.write(chunk)
+            return chunk
+
+        digest = digest_of(map(write, chunks), like=like)
         stream.flush()
         fsync(stream.fileno())
-        return Digest(stream.tell(), sha256.hexdigest())
+    return digest
 
 
-def digest_of(file: Path, progress: Progress) -> Digest:
-    """Compute the size and SHA-256 of a file."""
-    sha256, size = hashlib.sha256(), 0
-    for chunk in read_file(file, progress):
-        sha256.update(chunk)
+def digest_of(chunks: Iterable[bytes], *, like: Digest | None = None) -> Digest:
+    """Compute the size and checksum of a file, with the hash function of ``like`` or SHA-256."""
+    uses_xxh3 = like is not None and bool(like.xxh3_128)
+    hasher, size = xxhash.xxh3_128() if uses_xxh3 else hashlib.sha256(), 0
+    for chunk in chunks:
+        hasher.update(chunk)
         size += len(chunk)
-    return Digest(size, sha256.hexdigest())
+    checksum = hasher.hexdigest()
+    return Digest(size, xxh3_128=checksum) if uses_xxh3 else Digest(size, checksum)
+
+
+def segment_digest(manifest: SegmentManifest) -> Digest:
+    """Return the size and checksum that a cloud segment must have."""
+    size, checksum = manifest.size, manifest.digest.hex()
+    return Digest(size, xxh3_128=checksum) if manifest.uses_xxh3 else Digest(size, checksum)
 
 
 def _expected_files(manifest: Manifest) -> set[str]:

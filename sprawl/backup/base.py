@@ -3,7 +3,6 @@
 A file is reused through a hard link, or else copied, so no backup depends on another's directory.
 """
 
-import hashlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -53,7 +52,7 @@ class BaseBackup:
     def read(self, name: str) -> bytes:
         """Read and verify a file."""
         data = (self._path / name).read_bytes()
-        if hashlib.sha256(data).hexdigest() != self.files[name].sha256:
+        if archive.digest_of([data], like=self.files[name]) != self.files[name]:
             raise ObjectDamaged(
                 f"backup {self._path} is corrupt: {name}: checksum mismatch; "
                 "take a backup without --no-verify-base, or without --base"
@@ -111,6 +110,7 @@ def _find_unmodified_files(
             continue
         is_trusted = not verify and status.st_mtime_ns < completed_ns
         if status.st_size == digest.size_bytes and (
-            is_trusted or archive.digest_of(path / name, progress) == digest
+            is_trusted
+            or archive.digest_of(archive.read_file(path / name, progress), like=digest) == digest
         ):
             yield name, digest

@@ -29,7 +29,9 @@ def split_catalogue(folder: Path, base: BaseBackup | None) -> dict[str, Digest]:
         files = {STATES_FILE: write_states(folder, _extract_parts(states, days))}
         for day in sorted(days.iterdir()):
             name = CATALOGUE_PREFIX + day.name
-            if base is not None and base.files.get(name) == archive.digest_of(day, NO_PROGRESS):
+            if base is not None and base.files.get(name) == archive.digest_of(
+                archive.read_file(day, NO_PROGRESS)
+            ):
                 files[name] = base.link(name, folder / name)
             else:
                 files[name] = archive.write_file(folder / name, archive.read_file(day, NO_PROGRESS))

@@ -65,7 +65,7 @@ class CopyRawLog(Protocol):
 
 def list_segments(parts: Iterable[SegmentManifest]) -> dict[str, archive.Digest]:
     """Return the size and checksum of each cloud segment, by key."""
-    return {segment.key: archive.Digest(segment.size, segment.sha256.hex()) for segment in parts}
+    return {segment.key: archive.segment_digest(segment) for segment in parts}
 
 
 def create_backup(

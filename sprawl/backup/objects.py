@@ -26,7 +26,7 @@ from sprawl.errors import LogDamaged
 
 # The node relays each download, next to its own uploads and reads.
 _DOWNLOADS_MAX: Final = 16
-# The segments of failed attempts, named by their SHA-256.
+# The segments of failed attempts, named by their checksums.
 _RETAINED_FOLDER: Final = "retained"
 
 
@@ -106,10 +106,10 @@ class ObjectCopy:
             if expected is not None:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 with suppress(FileNotFoundError):
-                    (self._folder / _RETAINED_FOLDER / expected.sha256).rename(target)
+                    (self._folder / _RETAINED_FOLDER / expected.checksum).rename(target)
                     self._progress.advance(expected.size_bytes)
                     return expected
-            return write_file(target, read(key))
+            return write_file(target, read(key), like=expected)
 
         def urgency(key: str) -> tuple[bool, bool, str]:
             # A replaced object is deleted after a day, and recent uploads are merged soon.
@@ -131,7 +131,7 @@ class ObjectCopy:
         (retained := self._folder / _RETAINED_FOLDER).mkdir(exist_ok=True)
         for key, digest in self._segments.items():
             if self.files.get(OBJECTS_PREFIX + key) == digest:
-                (self._folder / OBJECTS_PREFIX / key).replace(retained / digest.sha256)
+                (self._folder / OBJECTS_PREFIX / key).replace(retained / digest.checksum)
 
     def trim(self, trimmer: SegmentTrimmer) -> None:
         """Remove purged rows from the intact segments."""

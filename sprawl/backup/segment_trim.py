@@ -56,7 +56,7 @@ class SegmentTrimmer:
             min(max(self._start_offset(*span.partition_id), span.first), span.last + 1)
             for span in manifest.partitions
         ]
-        return hashlib.sha256(f"{source.sha256} {starts}".encode()).hexdigest()
+        return hashlib.sha256(f"{source.checksum} {starts}".encode()).hexdigest()
 
     def trim(self, key: str) -> dict[str, Digest]:
         """Rewrite a segment if it has removed rows. Return the changed files. Raises LogDamaged."""

@@ -2,7 +2,7 @@
 
 Invariants:
 
-- A window leaves the disk only after its objects were read back and its manifest records in
+- A window leaves the disk only after its objects were verified and its manifest records in
   ``$sys.manifest`` are durable.
 - Nothing blocks the event loop, and an unreachable store blocks neither publishing nor startup.
 - In a cluster, each node uploads the slots it leads, under a permit from the coordinator.

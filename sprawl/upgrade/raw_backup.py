@@ -11,7 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, digest_of
+from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, digest_of, read_file
 from sprawl.backup.client import BackupClient
 from sprawl.backup.create import CopiedLog, list_segments
 from sprawl.backup.protocol import Database, Started
@@ -72,7 +72,7 @@ def copy_raw_log(
                 report_corruption(f"log positions {found.lsn} to {found.end_lsn} are corrupt")
             segments = list_segments(one.manifest for one in catalogue.segments())
             open_build = catalogue.open_build()
-    files = {LMDB_FILE: digest_of(folder / LMDB_FILE, progress)}
+    files = {LMDB_FILE: digest_of(read_file(folder / LMDB_FILE, progress))}
     return CopiedLog(LMDB_FORMAT, files, log.end_lsn, segments, open_build)
 
 

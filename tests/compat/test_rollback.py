@@ -238,9 +238,13 @@ def test_released_tools_restore_no_part_of_finalized_data(release, nodes, tmp_pa
     restart_with(CURRENT, node, [node])
     finalize(node)
     store(node, "t", "kept")
+    run_ctl_of(release, "backup", "create", tmp_path / "by-old", "-n", node.url)
     move_to("cloud", node, "t")
     create_backup(node, tmp_path / "by-new")
-    run_ctl_of(release, "backup", "create", tmp_path / "by-old", "-n", node.url)
+    # The release cannot verify a segment that has no SHA-256.
+    words = "backup", "create", tmp_path / "rejected", "-n", node.url
+    assert "manifest version 3" in run_ctl_of(release, *words, status=1).stderr
+    assert not (tmp_path / "rejected").exists()
     assert node.stop() == 0
     target, options = tmp_path / "target", bucket_options(tmp_path / "restored-objects")
     nodes.root = CURRENT

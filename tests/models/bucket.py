@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from sprawl._native import SegmentManifest, build_segments, state_pack
+from sprawl.native_types import UploadContext
 from tests.models import segment
 
 CLUSTER = "7c0ffee0000000000000000000000000"
@@ -45,6 +46,7 @@ class FolderBucket:
         self.url = f"file://{root}/{name}"
         self.endpoint = f"file://{root}"
         self.name = name
+        self.uses_xxh3 = False
         self.top = root / name / "sprawl" / cluster_id
         history = {"version": 1, "cluster_id": cluster_id, "history": HISTORY}
         self.put("_sprawl/history", json.dumps(history).encode())
@@ -61,7 +63,9 @@ class FolderBucket:
 
     def move(self, window: bytes, names: dict[int, bytes] | None = None) -> list[SegmentManifest]:
         """Write the objects of one window upload and return the segment manifests."""
-        _, segments = build_segments([window], segment.topics())
+        _, segments = build_segments(
+            [window], segment.topics(), UploadContext(uses_xxh3=self.uses_xxh3)
+        )
         manifests = [SegmentManifest(described) for described, _ in segments]
         for manifest, (described, data) in zip(manifests, segments, strict=True):
             self.put(manifest.key, bytes(data))

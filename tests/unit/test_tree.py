@@ -18,6 +18,7 @@ EVALUABLE = {"pickle", "cPickle", "_pickle", "marshal", "shelve", "dill", "cloud
 # Modules imported only by the worker process, on demand.
 WORKER_ONLY = {
     "sprawl.cloud.store.s3",
+    "sprawl.cloud.store.s3_client",
     "sprawl.cloud.store.s3_credentials",
     *(
         f"sprawl.predictor.{name}"

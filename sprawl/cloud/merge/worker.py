@@ -11,9 +11,10 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.merge.manifest_trim import trim_manifest
 from sprawl.cloud.merge.messages import PlanRequest, WriteRequest
 from sprawl.cloud.store.layout import manifest_key, trash_key
+from sprawl.cloud.store.objects import put_and_verify
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.decoding import prepared
-from sprawl.errors import ObjectDamaged, Unavailable
+from sprawl.errors import Unavailable
 from sprawl.worker.pacing import Pacer, native_yield_point
 from sprawl.worker.work import Call, Handler, Response
 
@@ -75,14 +76,8 @@ class MergeHandlers:
             encoded, segment = merge.write(request.output, chunks, native_yield_point())
         del chunks
         manifest = SegmentManifest(encoded)
-        for key, data, sha256 in (
-            (manifest.key, memoryview(segment), manifest.sha256),
-            (manifest_key(manifest.key), memoryview(encoded), None),
-        ):
-            staged = request.prefix + trash_key(key)
-            store.put_unverified(staged, data, deadline, sha256=sha256)
-            if not store.has_content(staged, data, deadline):
-                raise ObjectDamaged(f"{staged} differs from what was uploaded")
+        for key, data in ((manifest.key, segment), (manifest_key(manifest.key), encoded)):
+            put_and_verify(store, request.prefix + trash_key(key), memoryview(data), deadline)
         if request.output + 1 == merge.outputs_count:
             self._plans.pop(request.build, None)
         return Response(body=encoded)

@@ -66,7 +66,7 @@ class Permits:
 
     @property
     def verified(self) -> list[Permit]:
-        """The upload permits whose objects were uploaded and read back, and await their commit."""
+        """The upload permits whose objects were uploaded and verified, and await their commit."""
         return [permit for permit in self._active.values() if permit.is_verified]
 
     @property
@@ -133,7 +133,7 @@ class Permits:
         return permit is not None
 
     def verify(self, node_id: str, number: int) -> bool:
-        """Record that a node has uploaded and read back all objects of permit ``number``.
+        """Record that a node has uploaded and verified all objects of permit ``number``.
 
         Return False if that permit is not active.
         """

@@ -1,10 +1,10 @@
 """The state of the windows that are being uploaded. No I/O, no clock.
 
-Each window is built, announced, uploaded, read back and committed, and several are at different
+Each window is built, announced, uploaded, verified and committed, and several are at different
 steps at once. The invariants:
 
 - Builds start and are announced in log order.
-- Windows are committed in log order, each after all of its objects were read back.
+- Windows are committed in log order, each after all of its objects were verified.
 - A topics object marks a build as complete. It is uploaded only after all earlier windows are
   verified, so a restore from the bucket never finds a later build without an earlier one.
 - The segments in the worker's memory are bounded by count and by size.
@@ -85,7 +85,7 @@ class Put(Struct, frozen=True):
 
 
 class Check(Struct, frozen=True):
-    """Read an uploaded object back. Report ``Mismatch`` if it is missing or different."""
+    """Verify an uploaded object. Report ``Mismatch`` if it is missing or different."""
 
     window: LocalWindow
     built: BuiltObject

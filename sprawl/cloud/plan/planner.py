@@ -3,7 +3,7 @@
 The driver passes in events, performs the effects concurrently, and reports each result.
 ``pipeline.py`` orders the steps of the uploads.
 
-- A window is dropped only once it is covered: its objects were read back and its manifest records
+- A window is dropped only once it is covered: its objects were verified and its manifest records
   are durable.
 - No state needs to survive a crash. An interrupted window is uploaded again.
 - In a cluster, each node uploads the slots it leads, oldest window first, and all nodes drop

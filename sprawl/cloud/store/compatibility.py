@@ -20,7 +20,7 @@ from sprawl.log.checkpoint.kinds import kind_of
 UNMARKED_LEVEL: Final = AUTOMATIC_LEVEL_MAX
 """The level of a bucket whose marker has none, which is that of 0.5.0."""
 
-_MANIFEST_VERSION: Final = 2
+_MANIFEST_VERSION: Final = 3
 # A manifest starts with its version, its length and the checksum of the rest.
 _MANIFEST_HEADER: Final = struct.Struct("<IIQ")
 _BUILD_NAME: Final = re.compile(r"[0-9a-f]{32}")

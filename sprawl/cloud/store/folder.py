@@ -116,15 +116,15 @@ class FolderStore:
             finally:
                 os.close(handle)
 
-    def put_unverified(
-        self, key: str, data: Bytes, deadline: Deadline, *, sha256: bytes | None = None
-    ) -> None:
-        """Store an object like ``put``."""
-        del sha256
+    def put_unverified(self, key: str, data: Bytes, deadline: Deadline) -> None:
+        """Store an object like ``put``. A file system verifies no checksum."""
         self.put(key, data, deadline)
 
-    def has_content(self, key: str, data: Bytes, deadline: Deadline) -> bool:
-        """Return whether an object equals ``data``."""
+    def has_content(
+        self, key: str, data: Bytes, deadline: Deadline, *, crc32c: int | None = None
+    ) -> bool:
+        """Read an object back, and return whether it equals ``data``."""
+        del crc32c
         require_key(key)
         self._check_deadline(deadline)
         path = self._root / key

@@ -1,6 +1,6 @@
 """The object store interface: the subset of S3 that all implementations support.
 
-Puts are atomic. Listings may be stale and responses may be wrong, so read an object back before
+Puts are atomic. Listings may be stale and responses may be wrong, so verify an object before
 deleting its source. Calls block; a node makes them on threads of the worker process.
 
 Besides ObjectNotFound, ObjectExists, TooLarge and StorageFull, calls raise:
@@ -20,7 +20,7 @@ from msgspec import Struct
 from sprawl._native import are_buffers_equal
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.rules import BucketRule
-from sprawl.errors import StoreRefused, TooLarge
+from sprawl.errors import ObjectDamaged, StoreRefused, TooLarge
 from sprawl.limits import OBJECT_BYTES_MAX, OBJECT_KEY_BYTES_MAX
 from sprawl.worker.pacing import yield_point
 
@@ -107,13 +107,16 @@ class ObjectStore(Protocol):
 class BulkTransfers(Protocol):
     """Transfers of large objects, which are verified separately."""
 
-    def put_unverified(
-        self, key: str, data: Bytes, deadline: Deadline, *, sha256: bytes | None = None
-    ) -> None:
-        """Store an object durably without confirming its content. ``sha256`` saves hashing it."""
+    def put_unverified(self, key: str, data: Bytes, deadline: Deadline) -> int | None:
+        """Store an object durably. Return its CRC-32C if the store verifies and keeps that."""
 
-    def has_content(self, key: str, data: Bytes, deadline: Deadline) -> bool:
-        """Download an object in chunks, and return whether it equals ``data``."""
+    def has_content(
+        self, key: str, data: Bytes, deadline: Deadline, *, crc32c: int | None = None
+    ) -> bool:
+        """Return whether an object equals ``data``. ``crc32c`` is the result of ``put_unverified``.
+
+        The object is downloaded, in chunks, unless the store reports that size and checksum.
+        """
 
     def clone(self, key: str, target: str, deadline: Deadline) -> None:
         """Copy an object inside the store. This may also update the source's modification time."""
@@ -161,6 +164,13 @@ class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
 
     def close(self) -> None:
         """Close all connections. No call may be in progress."""
+
+
+def put_and_verify(store: BulkTransfers, key: str, data: Bytes, deadline: Deadline) -> None:
+    """Upload a large object. Raise ObjectDamaged unless the store then has the same content."""
+    crc32c = store.put_unverified(key, data, deadline)
+    if not store.has_content(key, data, deadline, crc32c=crc32c):
+        raise ObjectDamaged(f"{key} differs from what was uploaded")
 
 
 def is_concatenation(chunks: Iterable[Bytes], data: Bytes) -> bool:

@@ -4,14 +4,11 @@
   are retried with jittered backoff until the deadline.
 - Every network wait is bounded by ``STORE_IDLE_TIMEOUT_S`` and the deadline.
 - ``put`` reads an object back if its ETag is not the MD5 of the body.
+- A large object is uploaded with a CRC-32C and not read back, once the server has rejected a wrong
+  one. Some servers ignore that header or store it unchecked, and others reject it.
 - Every connection returns to the pool, and credentials never appear in errors or logs.
-
-minio's retries ignore deadlines, and it transfers bodies in one piece. A custom pool therefore
-disables those retries, streams bodies, limits upload bandwidth and adds ``If-None-Match``, which
-``put_object`` cannot send and which may be unsigned. Multipart uploads are never used.
 """
 
-import base64
 import contextlib
 import email.utils
 import hashlib
@@ -20,23 +17,21 @@ import io
 import logging
 import random
 import re
-import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
-from typing import Any, Final, TypeVar, cast
-from urllib.parse import quote, unquote
+from typing import Any, Final, TypeVar
+from urllib.parse import unquote
 from xml.etree.ElementTree import ParseError
 
-import urllib3
-from minio import Minio
 from minio.datatypes import Object
 from minio.error import InvalidResponseError, MinioException, S3Error, ServerError
 from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, ProxyError, SSLError
-from urllib3.response import BaseHTTPResponse, HTTPResponse
+from urllib3.response import BaseHTTPResponse
 
+from sprawl import _native
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.layout import ROOT_PREFIX
 from sprawl.cloud.store.location import StoreLocation
@@ -49,10 +44,23 @@ from sprawl.cloud.store.objects import (
     require_key,
     require_size,
 )
-from sprawl.cloud.store.proxy import Proxy
 from sprawl.cloud.store.rules import ARCHIVE_CLASSES, BucketRule, parse_lifecycle, parse_object_lock
+from sprawl.cloud.store.s3_client import (
+    CRC32C_HEADER,
+    SUCCESS_STATUSES,
+    Attempt,
+    BadResponse,
+    BandwidthLimiter,
+    DeadlineExceeded,
+    S3Client,
+    S3Pool,
+    encode_crc32c,
+    read_body,
+    read_chunks,
+    releasing_connection,
+)
 from sprawl.cloud.store.s3_credentials import RoleProvider
-from sprawl.cloud.store.s3_transport import VerifiedPool, is_transient
+from sprawl.cloud.store.s3_transport import is_transient
 from sprawl.errors import (
     ObjectArchived,
     ObjectDamaged,
@@ -67,18 +75,13 @@ from sprawl.limits import (
     MIB,
     OBJECT_BYTES_MAX,
     OBJECTS_PAGE_MAX,
-    STORE_CHUNK_BYTES,
-    STORE_CONNECTIONS_MAX,
-    STORE_IDLE_TIMEOUT_S,
-    STORE_RESPONSE_BYTES_MAX,
     STORE_RETRY_S_MAX,
     STORE_RETRY_S_MIN,
 )
-from sprawl.worker.pacing import yield_point
+from sprawl.worker.pacing import native_yield_point
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _T = TypeVar("_T")
-_SUCCESS_STATUSES: Final = frozenset({200, 204, 206})
 _BAD_CREDENTIALS_CODES: Final = frozenset(
     {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
 )
@@ -99,171 +102,9 @@ _PERMANENT_TLS_ERRORS: Final = (
 _IF_ABSENT: Final = ("If-None-Match", "*")
 _PART_BYTES: Final = max(OBJECT_BYTES_MAX, 5 * MIB)
 _MESSAGE_CHARS_MAX: Final = 200
-_SHA256_HEADER: Final = "x-amz-content-sha256"
-
-
-class BandwidthLimiter:
-    """A rate limiter shared by all threads. A ``bytes_per_s`` of 0 means unlimited."""
-
-    def __init__(self, bytes_per_s: int, clock: Clock, sleep: Callable[[float], None]) -> None:
-        self._ns_per_byte = SECOND_NS / bytes_per_s if bytes_per_s else 0.0
-        self._clock = clock
-        self._sleep = sleep
-        self._lock = threading.Lock()
-        self._next_send_at_ns = 0.0
-
-    def take(self, byte_count: int) -> None:
-        """Block until ``byte_count`` more bytes may be sent."""
-        if not self._ns_per_byte:
-            return
-        with self._lock:
-            now_ns = self._clock.monotonic_ns()
-            start_ns = max(self._next_send_at_ns, now_ns)
-            self._next_send_at_ns = start_ns + byte_count * self._ns_per_byte
-        if start_ns > now_ns:
-            self._sleep((start_ns - now_ns) / SECOND_NS)
-
-
-class _DeadlineExceeded(Exception):
-    """The deadline passed in the middle of an attempt."""
-
-
-class _BadResponse(Exception):
-    """A response had the wrong length or the wrong byte range."""
-
-
-class _Attempt(threading.local):
-    """Per-thread request state shared between the store and its connection pool."""
-
-    deadline: Deadline
-    had_md5 = False
-    """Whether the last request had a Content-MD5 header."""
-    condition: tuple[str, str] | None = None
-    """The header that makes a put conditional."""
-    status = 0
-    """HTTP status of the last response, or 0 if the attempt has had none."""
-
-
-class _Pool(VerifiedPool):
-    """A connection pool that enforces deadlines, bandwidth and response size limits."""
-
-    def __init__(self, attempt: _Attempt, bandwidth: BandwidthLimiter, proxy: Proxy | None) -> None:
-        super().__init__(
-            proxy, num_pools=1, maxsize=STORE_CONNECTIONS_MAX, block=True, retries=False
-        )
-        self._attempt = attempt
-        self._bandwidth = bandwidth
-
-    def urlopen(  # type: ignore[override] # the client calls it by these names only
-        self,
-        method: str,
-        url: str,
-        *,
-        body: Bytes | None = None,
-        headers: Any = None,
-        preload_content: bool = True,
-        **_: object,
-    ) -> BaseHTTPResponse:
-        """Send one request. Buffer the response body, unless it is a successful object download."""
-        deadline = self._attempt.deadline
-        wait_s = min(STORE_IDLE_TIMEOUT_S, deadline.left_s)
-        if wait_s == 0:
-            raise _DeadlineExceeded
-        self._attempt.had_md5 = "Content-MD5" in (headers or {})
-        if method == "PUT" and self._attempt.condition:
-            name, value = self._attempt.condition
-            headers[name] = value
-        response = super().urlopen(
-            method,
-            url,
-            body=self._split_into_chunks(body, deadline) if body else body,
-            headers=headers,
-            preload_content=False,
-            decode_content=False,
-            redirect=False,
-            retries=False,
-            timeout=urllib3.Timeout(connect=wait_s, read=wait_s),
-            pool_timeout=wait_s,
-        )
-        self._attempt.status = response.status
-        if response.status in _SUCCESS_STATUSES and not preload_content:
-            return response
-        with _releasing_connection(response):
-            if method == "HEAD":
-                # End the response before another thread can use or close its connection.
-                response.drain_conn()
-                data = b""
-            else:
-                data = _read(response, deadline, STORE_RESPONSE_BYTES_MAX)
-        return HTTPResponse(
-            body=io.BytesIO(data),
-            headers=response.headers,
-            status=response.status,
-            reason=response.reason,
-            request_method=method,
-            enforce_content_length=False,
-            decode_content=False,
-        )
-
-    def _split_into_chunks(self, body: Bytes, deadline: Deadline) -> Iterator[memoryview]:
-        for at in range(0, len(body), STORE_CHUNK_BYTES):
-            if deadline.has_passed:
-                raise _DeadlineExceeded
-            chunk = memoryview(body)[at : at + STORE_CHUNK_BYTES]
-            self._bandwidth.take(len(chunk))
-            yield_point()
-            yield chunk
-
-
-class _Client(Minio):
-    """A minio client that can upload a buffer without copying it or hashing it again.
-
-    It also omits the empty ``delimiter=`` parameter, which some servers misread.
-    """
-
-    requires_md5 = False
-    """Whether the server has rejected a put without Content-MD5, as Object Lock makes S3 do."""
-
-    def read_setting(self, bucket: str, name: str) -> bytes:
-        """Return the XML document of a bucket's subresource."""
-        return self._execute("GET", bucket, query_params={name: ""}).data
-
-    def put_buffer(self, bucket: str, key: str, data: Bytes, sha256: bytes | None) -> None:
-        """Upload an object in one request. ``sha256`` is the digest of ``data``, if known."""
-        headers: Any = {"Content-Type": "application/octet-stream"}
-        if self._base_url.is_https:
-            headers["Content-MD5"] = _content_md5(data)
-        elif sha256 is not None:
-            headers[_SHA256_HEADER] = sha256.hex()
-        self._put_object(bucket, key, cast("bytes", data), headers)
-
-    def copy_key(self, bucket: str, key: str, target: str) -> None:
-        """Copy an object on the server, in one request."""
-        headers: Any = {"x-amz-copy-source": quote(f"/{bucket}/{key}")}
-        # A copy can fail after the status 200 has been sent.
-        if b"CopyObjectResult" not in self._execute("PUT", bucket, target, headers=headers).data:
-            raise StoreRefused(f"the object store did not confirm the copy of {key}")
-
-    def _build_headers(
-        self, host: str, headers: Any = None, body: bytes | None = None, creds: Any = None
-    ) -> Any:
-        # Over HTTP, minio signs the body's SHA-256. Over HTTPS it sends Content-MD5 instead, which
-        # buckets with Object Lock require.
-        if self.requires_md5 and body is not None and "Content-MD5" not in (headers or {}):
-            headers = {**(headers or {}), "Content-MD5": _content_md5(body)}
-        if not (body and creds and headers and (sha256 := headers.get(_SHA256_HEADER))):
-            return super()._build_headers(host, headers, body, creds)
-        headers, date = super()._build_headers(host, headers, None, creds)
-        return {**headers, _SHA256_HEADER: sha256, "Content-Length": str(len(body))}, date
-
-    def _url_open(  # type: ignore[override] # the client names all but two of them
-        self, method: str, region: str, **parts: Any
-    ) -> BaseHTTPResponse:
-        # minio has no public hook before signing. pyproject.toml caps its version for this.
-        query = parts.get("query_params")
-        if query and query.get("delimiter") == "":
-            parts["query_params"] = {k: v for k, v in query.items() if k != "delimiter"}
-        return super()._url_open(method, region, **parts)
+# A smaller object costs little to hash, and reading it back takes one request, like a HEAD.
+_CRC32C_BYTES_MIN: Final = MIB
+_CHECKSUM_MISMATCH_CODES: Final = frozenset({"BadDigest", "XAmzContentChecksumMismatch"})
 
 
 class S3Store:
@@ -286,17 +127,20 @@ class S3Store:
         self._clock = clock
         self._rng = rng
         self._sleep = sleep
-        self._attempt = _Attempt()
-        self._pool = _Pool(
+        self._attempt = Attempt()
+        self._pool = S3Pool(
             self._attempt, BandwidthLimiter(upload_bytes_per_s, clock, sleep), place.proxy
         )
+        # Whether the server verifies a CRC-32C. None until that has been tested.
+        self._verifies_crc32c: bool | None = None
+        self._has_large_objects = False
         self._role_provider: RoleProvider | None = None
         if place.role:
             self._role_provider = RoleProvider(
                 place.role, clock, lambda: self._attempt.deadline, place.proxy
             )
         try:
-            self._client = _Client(
+            self._client = S3Client(
                 endpoint=place.host,
                 access_key=place.access_key,
                 secret_key=place.secret_key,
@@ -386,18 +230,63 @@ class S3Store:
         if self.get(key, deadline) != data:
             raise ObjectExists(f"object {key} at {self._display_name} has changed")
 
-    def put_unverified(
-        self, key: str, data: Bytes, deadline: Deadline, *, sha256: bytes | None = None
-    ) -> None:
-        """Upload an object in one request, and ignore its ETag."""
+    def put_unverified(self, key: str, data: Bytes, deadline: Deadline) -> int | None:
+        """Upload an object in one request. Return its CRC-32C if the server has verified that."""
         require_key(key)
         require_size(key, data)
-        put = partial(self._client.put_buffer, self._bucket, key, data, sha256)
+        put = partial(self._client.put_buffer, self._bucket, key, data)
+        if len(data) >= _CRC32C_BYTES_MIN:
+            self._has_large_objects = True
+            if self._verifies_crc32c:
+                crc32c = _crc32c(data)
+                try:
+                    self._call(f"put {key}", deadline, partial(put, crc32c))
+                except SprawlError:
+                    # The server or the bucket's policy may have changed.
+                    self._verifies_crc32c = None
+                    raise
+                return crc32c
+        elif self._has_large_objects and self._verifies_crc32c is None:
+            # A server that rejects a large body early may reset the connection instead.
+            verifies_crc32c = self._test_crc32c(key, data, deadline)
+            # The test is inconclusive if the server rejects every upload.
+            self._call(f"put {key}", deadline, put)
+            self._verifies_crc32c = verifies_crc32c
+            return None
         self._call(f"put {key}", deadline, put)
+        return None
 
-    def has_content(self, key: str, data: Bytes, deadline: Deadline) -> bool:
-        """Download an object in chunks, and return whether it equals ``data``."""
+    def _test_crc32c(self, key: str, data: Bytes, deadline: Deadline) -> bool:
+        """Return whether the server rejects ``data`` with a wrong CRC-32C, but not with its own."""
+
+        def is_accepted(crc32c: int) -> bool:
+            try:
+                self._client.put_buffer(self._bucket, key, data, crc32c)
+            except S3Error as error:
+                if error.code in _CHECKSUM_MISMATCH_CODES:
+                    return False
+                raise
+            return True
+
+        crc32c = _crc32c(data)
+        try:
+            return self._call(
+                f"put {key}", deadline, lambda: not is_accepted(crc32c ^ 1) and is_accepted(crc32c)
+            )
+        except StoreRefused:
+            return False
+
+    def has_content(
+        self, key: str, data: Bytes, deadline: Deadline, *, crc32c: int | None = None
+    ) -> bool:
+        """Return whether an object equals ``data``. Download it unless its metadata proves that."""
         require_key(key)
+        if crc32c is not None:
+            stat = partial(self._stat, key, {"x-amz-checksum-mode": "ENABLED"})
+            found = self._call(f"head {key}", deadline, stat)
+            stored = (found.metadata or {}).get(CRC32C_HEADER)
+            if (found.size, stored) == (len(data), encode_crc32c(crc32c)):
+                return True
 
         def compare() -> bool:
             try:
@@ -405,8 +294,8 @@ class S3Store:
             except S3Error as error:
                 self._raise_if_denied_key_is_missing(key, error)
                 raise
-            with _releasing_connection(response):
-                return is_concatenation(_read_chunks(response, deadline, OBJECT_BYTES_MAX), data)
+            with releasing_connection(response):
+                return is_concatenation(read_chunks(response, deadline, OBJECT_BYTES_MAX), data)
 
         return self._call(f"get {key}", deadline, compare)
 
@@ -489,10 +378,10 @@ class S3Store:
                     return b""
                 self._raise_if_denied_key_is_missing(key, error)
                 raise
-            with _releasing_connection(response):
+            with releasing_connection(response):
                 _require_range(response, start, length)
                 bytes_max = OBJECT_BYTES_MAX if length is None else length
-                return _read(response, deadline, bytes_max)
+                return read_body(response, deadline, bytes_max)
 
         return self._call(f"get {key}", deadline, get)
 
@@ -576,9 +465,11 @@ class S3Store:
             self._attempt.condition = None
         return response.etag or ""
 
-    def _stat(self, key: str) -> Object:
+    def _stat(self, key: str, headers: Any = None) -> Object:
         try:
-            return self._client.stat_object(bucket_name=self._bucket, object_name=key)
+            return self._client.stat_object(
+                bucket_name=self._bucket, object_name=key, extra_headers=headers
+            )
         except S3Error as error:
             self._raise_if_denied_key_is_missing(key, error)
             raise
@@ -650,9 +541,9 @@ class S3Store:
                     raise why from error
             except StoreUnreachable as error:
                 why = error  # from the credentials endpoint or the CA file
-            except _BadResponse as error:
+            except BadResponse as error:
                 why = ObjectDamaged(f"the object store {self._display_name} cannot {what}: {error}")
-            except _DeadlineExceeded:
+            except DeadlineExceeded:
                 raise why or StoreUnreachable(
                     f"the object store {self._display_name} took too long to {what}"
                 ) from None
@@ -673,7 +564,7 @@ class S3Store:
     def _translate_status(self, what: str) -> tuple[SprawlError, bool]:
         """Translate a response that has no valid S3 document, like ``_translate_error``."""
         here, status = f"the object store {self._display_name}", self._attempt.status
-        if status in _SUCCESS_STATUSES:
+        if status in SUCCESS_STATUSES:
             return StoreUnreachable(f"{here} cannot {what}: the response is malformed"), True
         if status == 412:
             return ObjectExists(f"{here} cannot {what}: it exists"), False
@@ -772,13 +663,8 @@ class S3Store:
         return " ".join(text.split())[:_MESSAGE_CHARS_MAX]
 
 
-def _content_md5(data: Bytes) -> str:
-    """Compute a Content-MD5 header in chunks, so that the work can be paced."""
-    md5 = hashlib.md5(usedforsecurity=False)
-    for at in range(0, len(data), STORE_CHUNK_BYTES):
-        md5.update(memoryview(data)[at : at + STORE_CHUNK_BYTES])
-        yield_point()
-    return base64.b64encode(md5.digest()).decode()
+def _crc32c(data: Bytes) -> int:
+    return _native.crc32c(memoryview(data).toreadonly(), native_yield_point())
 
 
 def _has_no_listener(error: Exception) -> bool:
@@ -788,46 +674,12 @@ def _has_no_listener(error: Exception) -> bool:
     return isinstance(error, NewConnectionError | ProxyError)
 
 
-@contextlib.contextmanager
-def _releasing_connection(response: BaseHTTPResponse) -> Iterator[None]:
-    """Release the response's connection to the pool on exit, closing it first after an error."""
-    try:
-        yield
-    except BaseException:
-        response.close()
-        raise
-    finally:
-        response.release_conn()
-
-
-def _read(response: BaseHTTPResponse, deadline: Deadline, bytes_max: int) -> bytes:
-    return b"".join(_read_chunks(response, deadline, bytes_max))
-
-
-def _read_chunks(response: BaseHTTPResponse, deadline: Deadline, bytes_max: int) -> Iterator[bytes]:
-    """Read a response body, enforcing the deadline, ``bytes_max`` and its Content-Length."""
-    announced = response.headers.get("Content-Length", "")
-    count = 0
-    while True:
-        if deadline.has_passed:
-            raise _DeadlineExceeded
-        chunk = response.read1(STORE_CHUNK_BYTES, decode_content=False)
-        if not chunk:
-            break
-        count += len(chunk)
-        if count > bytes_max:
-            raise _BadResponse(f"the response has more than {bytes_max} bytes")
-        yield chunk
-    if announced.isdecimal() and int(announced) != count:
-        raise _BadResponse(f"the response ended after {count} of {announced} bytes")
-
-
 def _require_range(response: BaseHTTPResponse, start: int, length: int | None) -> None:
     """Reject a response that does not begin at the requested offset."""
     if start == 0 and length is None:
         return
     content_range = response.headers.get("Content-Range", "")
     if response.status != 206 or not content_range.startswith(f"bytes {start}-"):
-        raise _BadResponse(
+        raise BadResponse(
             f"requested bytes from {start}, got status {response.status} {content_range!r}"
         )

@@ -27,6 +27,7 @@ _TRANSIENT_CODES: Final = frozenset(
         "BadDigest",
         "IncompleteBody",
         "RequestTimeout",
+        "XAmzContentChecksumMismatch",
         "XAmzContentSHA256Mismatch",
         # The DNS record of a new bucket has not propagated yet.
         "TemporaryRedirect",

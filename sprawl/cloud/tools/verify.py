@@ -199,10 +199,11 @@ def _verify_segments(
 
 
 def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
-    sha256, size, sums = hashlib.sha256(), 0, _Checksums(manifest.checksums)
+    hasher = xxhash.xxh3_128() if manifest.uses_xxh3 else hashlib.sha256()
+    size, sums = 0, _Checksums(manifest.checksums)
     try:
         for chunk in bucket.chunks(manifest.key):
-            sha256.update(chunk)
+            hasher.update(chunk)
             size += len(chunk)
             yield from sums.feed(chunk)
     except ObjectNotFound:
@@ -216,8 +217,8 @@ def _object_faults(bucket: Bucket, manifest: SegmentManifest) -> Iterator[str]:
         return
     if size != manifest.size:
         yield f"it has {size} bytes, its manifest says {manifest.size}"
-    elif sha256.digest() != manifest.sha256:
-        yield "its SHA-256 does not match its manifest"
+    elif hasher.digest() != manifest.digest:
+        yield f"its {'XXH3-128' if manifest.uses_xxh3 else 'SHA-256'} does not match its manifest"
 
 
 class _Checksums:

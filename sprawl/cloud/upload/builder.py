@@ -186,7 +186,7 @@ class SegmentBuilder:
         await self._transfer("segments.put", window, built)
 
     async def verify(self, window: LocalWindow, built: BuiltObject) -> bool:
-        """Read an object back and return whether it equals the worker's copy. Raises BuildLost."""
+        """Return whether an uploaded object equals the worker's copy. Raises BuildLost."""
         return (await self._transfer("segments.check", window, built)).members["is_equal"] is True
 
     async def _transfer(self, name: str, window: LocalWindow, built: BuiltObject) -> Response:
@@ -289,6 +289,7 @@ class SegmentBuilder:
         fields = {
             "window": window.first_lsn,
             "compresses_lightly": compresses_lightly,
+            "uses_xxh3": self._supports(Feature.XXH3_SEGMENTS),
             **self._pacing.request_fields(window.used_bytes),
             **{name: len(value) for name, value in sections.items()},
             **scope,

@@ -17,12 +17,12 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.merge.worker import MergeHandlers
 from sprawl.cloud.read.worker import SegmentReadHandlers
 from sprawl.cloud.store.layout import manifest_key, pack_values, topics_key
-from sprawl.cloud.store.objects import Bytes
+from sprawl.cloud.store.objects import Bytes, put_and_verify
 from sprawl.cloud.store.transaction_index import BuildTransactions, encode_index, find_commits
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.cloud.upload.log_reader import read_stored_ranges
 from sprawl.decoding import prepared
-from sprawl.errors import ObjectDamaged, ObjectNotFound
+from sprawl.errors import ObjectNotFound
 from sprawl.limits import MANIFEST_PART_BYTES, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
 from sprawl.log.store.payloads import StoredRanges
 from sprawl.native_types import UploadContext
@@ -78,6 +78,7 @@ class _BuildRequest(msgspec.Struct):
     epoch: int = 0
     slots: list[int] | None = None
     compresses_lightly: bool = False
+    uses_xxh3: bool = False
 
 
 class _TransferRequest(msgspec.Struct):
@@ -92,7 +93,8 @@ class _TransferRequest(msgspec.Struct):
 
 class _BuiltObject(msgspec.Struct):
     data: Bytes
-    sha256: bytes | None = None
+    crc32c: int | None = None
+    """The checksum that the store verified during the last upload."""
 
 
 class SegmentBuildHandlers:
@@ -154,6 +156,7 @@ class SegmentBuildHandlers:
             classes=classes,
             settled=settled,
             compresses_lightly=request.compresses_lightly,
+            uses_xxh3=request.uses_xxh3,
         )
         with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
             parts = [read_stored_ranges(stored) if stored else rest]
@@ -161,7 +164,7 @@ class SegmentBuildHandlers:
         objects: dict[str, _BuiltObject] = {}
         for encoded, data in built:
             manifest = SegmentManifest(encoded)
-            objects[manifest.key] = _BuiltObject(memoryview(data), manifest.sha256)
+            objects[manifest.key] = _BuiltObject(memoryview(data))
             objects[manifest_key(manifest.key)] = _BuiltObject(encoded)
         if objects:
             # Uploaded last: its presence tells offline readers that the build is complete.
@@ -187,16 +190,17 @@ class SegmentBuildHandlers:
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
         key = request.prefix + request.key
         with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
-            store.put_unverified(key, built.data, deadline, sha256=built.sha256)
+            built.crc32c = store.put_unverified(key, built.data, deadline)
         return Response()
 
     def check(self, call: Call) -> Response:
-        """Read an uploaded object back, report the result in ``is_equal``, and free it if equal."""
+        """Verify an uploaded object, report the result in ``is_equal``, and free it if equal."""
         request, built = self._find_object(call)
         store, deadline = self._object_handlers.store, deadline_of(call, self._clock)
+        key = request.prefix + request.key
         try:
             with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
-                is_equal = store.has_content(request.prefix + request.key, built.data, deadline)
+                is_equal = store.has_content(key, built.data, deadline, crc32c=built.crc32c)
         except ObjectNotFound:
             is_equal = False
         if is_equal and (objects := self._builds.get(request.window, {})).get(request.key) is built:
@@ -235,9 +239,7 @@ class SegmentBuildHandlers:
             return Response(
                 {"reason": f"a slot's manifest would exceed {REVISION_SLOT_BYTES_MAX} bytes"}
             )
-        store.put(prefix + key, data, deadline)
-        if not store.has_content(prefix + key, data, deadline):
-            raise ObjectDamaged(f"{key} differs from what was uploaded")
+        put_and_verify(store, prefix + key, data, deadline)
         return Response(body=manifest)
 
     def _find_object(self, call: Call) -> tuple[_TransferRequest, _BuiltObject]:

@@ -182,7 +182,7 @@ class CatalogueWriter(CatalogueReader):
 
     def _find_or_add_segment(self, manifest: SegmentManifest, part: bytes, slot: int) -> Segment:
         # The retry of an upload can write other contents under the same key.
-        identity = manifest.key, manifest.sha256
+        identity = manifest.key, manifest.digest
         if (segment := self._segments_by_object.get(identity)) is not None:
             return segment
         key = original_key(identity[0])
@@ -191,7 +191,7 @@ class CatalogueWriter(CatalogueReader):
             self._new_revisions[key] = []
         new = self._new_revisions.get(key)
         for segment in self.revisions(key) if new is None else ():
-            if ((known := segment.manifest).key, known.sha256) == identity:
+            if ((known := segment.manifest).key, known.digest) == identity:
                 break
         else:
             template = part if len(part) <= _TEMPLATE_BYTES_MAX else manifest.empty_part(slot)

@@ -25,7 +25,7 @@ _CONDITION = re.compile(rb"(?im)^if-none-match:[^\r]*\r\n")
 class Exchange:
     """One request. ``forward`` sends it upstream and returns the response head and body.
 
-    A fault may change ``head`` first.
+    A fault may change ``head`` and ``body`` first.
     """
 
     method: str
@@ -292,7 +292,9 @@ class S3Proxy:
             there, out = await asyncio.open_connection(*self._target, limit=_HEAD_BYTES_MAX)
             sent = re.sub(rb"(?im)^connection:[^\r]*\r\n", b"", exchange.head)
             try:
-                out.write(sent.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n", 1) + body)
+                out.write(
+                    sent.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n", 1) + exchange.body
+                )
                 whole = await there.read()
             finally:
                 out.transport.abort()

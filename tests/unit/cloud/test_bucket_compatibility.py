@@ -71,7 +71,7 @@ CHANGES = {
     "manifest-key": (put(f"_sprawl/manifest/{BUILD}-0000m1"), "0000m1 is an unknown kind"),
     "manifest-without-part": (put(f"_sprawl/manifest/{BUILD}"), "aaa is an unknown kind"),
     "topics-key": (put(f"_sprawl/topics/{BUILD}.2"), "a.2 is an unknown kind"),
-    "manifest-version": (rewrite("manifest", lambda data: b"\3" + data[1:]), "manifest version 3"),
+    "manifest-version": (rewrite("manifest", lambda data: b"\4" + data[1:]), "manifest version 4"),
     "topic-version": (topic(0, 3), "topic record has format version 3"),
     "topics-record": (
         rewrite("topics", lambda data: data + pack_states([(b"schemas", b"1")])),

@@ -1,6 +1,5 @@
 """Lifecycle rules, archive storage classes and Object Lock, as the S3 store sees them."""
 
-import hashlib
 import random
 from collections.abc import Iterator
 from contextlib import closing
@@ -128,7 +127,7 @@ def test_puts_get_the_checksum_that_object_lock_requires(proxied) -> None:
             await page(400, "application/xml", body)(exchange)
 
     proxy.add(Rule(require_md5, method="PUT", count=None))
-    store.put_unverified("segment", b"rows", soon(), sha256=hashlib.sha256(b"rows").digest())
+    store.put_unverified("segment", b"rows", soon())
     store.put(KEY, b"", soon())
     store.delete("segment", soon())
     store.put("segment", b"again", soon(), create_only=True)

@@ -11,9 +11,10 @@ from dataclasses import replace
 import pytest
 
 from sprawl.clock import SystemClock
-from sprawl.cloud.store import s3
+from sprawl.cloud.store import s3_client
 from sprawl.cloud.store.location import StoreLocation
-from sprawl.cloud.store.s3 import BandwidthLimiter, S3Store
+from sprawl.cloud.store.s3 import S3Store
+from sprawl.cloud.store.s3_client import BandwidthLimiter
 from sprawl.errors import (
     ObjectDamaged,
     ObjectExists,
@@ -66,7 +67,7 @@ def store(
     minio_place: StoreLocation, proxy: S3Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[S3Store]:
     """A store behind the proxy, with one object and a short idle timeout."""
-    monkeypatch.setattr(s3, "STORE_IDLE_TIMEOUT_S", IDLE_S)
+    monkeypatch.setattr(s3_client, "STORE_IDLE_TIMEOUT_S", IDLE_S)
     place = replace(through(minio_place, proxy.endpoint), bucket=new_bucket())
     found = _store(place)
     found.prepare(soon())
@@ -393,7 +394,7 @@ def test_no_request_uses_the_multipart_api(
     store: S3Store, proxy: S3Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # A busy server needs more than the fixture's timeout to store this object.
-    monkeypatch.setattr(s3, "STORE_IDLE_TIMEOUT_S", 10)
+    monkeypatch.setattr(s3_client, "STORE_IDLE_TIMEOUT_S", 10)
     store.put("large", bytes(6 << 20), soon())
     assert store.uploads("", soon()) == []
     assert not [path for _, path in proxy.requests if "upload" in path]

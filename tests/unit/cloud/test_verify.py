@@ -72,7 +72,7 @@ Corruption = Callable[[FolderBucket, Path, Path], None]
         (lambda _, data, __: data.unlink(), "has a manifest but is missing"),
         (lambda _, data, __: flip(data, 100), "bytes 4 to "),
         (lambda _, data, __: flip(data, -20), "checksum mismatch in bytes"),
-        (lambda _, data, __: flip(data, 0), "its SHA-256 does not match"),
+        (lambda _, data, __: flip(data, 0), " does not match its manifest"),
         (
             lambda _, data, __: data.write_bytes(data.read_bytes()[:-1]),
             " bytes, its manifest says ",
@@ -88,9 +88,14 @@ Corruption = Callable[[FolderBucket, Path, Path], None]
         (lambda made, *_: made.put("_sprawl/history", b"{}"), "cannot be read"),
     ],
 )
-def test_corruption_is_reported(tmp_path: Path, damage: Corruption, message: str) -> None:
+@pytest.mark.parametrize("uses_xxh3", [False, True])
+def test_corruption_is_reported(
+    tmp_path: Path, damage: Corruption, message: str, *, uses_xxh3: bool
+) -> None:
     made = FolderBucket(tmp_path)
+    made.uses_xxh3 = uses_xxh3
     (manifest,) = made.move(segment.window(copies=300))
+    assert not verified(made)[1]
     damage(made, made.top / manifest.key, made.top / copy_of(manifest))
     _, faults = verified(made)
     assert any(message in why for _, why in faults), faults

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import xxhash
 
 from tests.models.segment import rows_from
 from sprawl.native_types import UploadContext
@@ -69,12 +70,33 @@ def test_records_round_trip() -> None:
     log = segment.window(copies=700)
     covers, [(described, data)] = build([log[:1000], log[1000:]], segment.topics())
     manifest = SegmentManifest(described)
-    assert (manifest.size, manifest.sha256) == (len(data), hashlib.sha256(data).digest())
+    assert (manifest.size, manifest.digest) == (len(data), hashlib.sha256(data).digest())
     assert (manifest.records, manifest.part, manifest.covers) == (6 * 2100, (0, 1), covers)
     for topic_id in TOPICS:
         assert segment.records_of(read(manifest, data, topic_id)) == expected(log, topic_id)
     assert manifest.locate(ORDERS, 3, 1 << 40, 0, 1, 1) is None
     assert manifest.locate(ORDERS, 2, 0, 0, 1, 1) is None
+
+
+@pytest.mark.parametrize("uses_xxh3", [False, True])
+def test_parts_rewrites_and_merges_keep_the_hash_function(*, uses_xxh3: bool) -> None:
+    window, topics = segment.partitioned_window([1, 40, 300]), segment.topics()
+    covers, [(encoded, file)] = build_segments([window], topics, UploadContext(uses_xxh3=uses_xxh3))
+    manifest, data = SegmentManifest(encoded), bytes(file)
+    merge = SegmentMerge([manifest], topics, {}, "f" * 32, 1, covers, 1 << 26)
+    merged = merge.write(0, [data[at : at + size] for _, at, size in merge.downloads(0)])
+    part = manifest.slots(4096)[0][1][0]
+    rewritten = manifest.rewrite(data, topics, [], "key")
+    hash_function = xxhash.xxh3_128 if uses_xxh3 else hashlib.sha256
+    for described, content in ((encoded, data), (part, data), rewritten, merged):
+        found = SegmentManifest(described)
+        assert (described[0], found.uses_xxh3) == (3 if uses_xxh3 else 2, uses_xxh3)
+        assert found.digest == hash_function(bytes(content)).digest()
+    # No row group's checksum covers the first byte.
+    with pytest.raises(LogDamaged, match="does not match the digest"):
+        manifest.rewrite(b"x" + data[1:], topics, [], "key")
+    with pytest.raises(LogDamaged, match="invalid version or digest"):
+        SegmentManifest(bytes([encoded[0] ^ 1]) + encoded[1:])
 
 
 def test_manifest_splits_by_slot() -> None:
@@ -90,7 +112,7 @@ def test_manifest_splits_by_slot() -> None:
         own = SegmentManifest(piece)
         assert own.partitions == [manifest.partition(topic_id, 3)]
         assert [cover for cover in covers if cover[0] == ids.slot_of(name, 3)] == own.covers
-        assert (own.key, own.sha256) == (manifest.key, manifest.sha256)
+        assert (own.key, own.digest) == (manifest.key, manifest.digest)
         assert segment.records_of(read(own, data, topic_id)) == expected(segment.window(), topic_id)
     with pytest.raises(LogDamaged, match="too few"):
         manifest.slots(300)
@@ -161,7 +183,7 @@ def test_golden_segment_is_read_and_other_versions_are_rejected() -> None:
     _, [(now, _)] = build([segment.window()], segment.topics())
     assert SegmentManifest(now).key == manifest.key
     assert manifest.spans(7, 3) == SegmentManifest(now).spans(7, 3)
-    for version in (1, 3):
+    for version in (1, 4):
         with pytest.raises(LogDamaged, match=f"version {version} is not supported"):
             SegmentManifest(bytes([version]) + now[1:])
 
@@ -343,14 +365,15 @@ def test_only_small_partitions_share_a_row_group():
 
 
 @pytest.mark.parametrize(("letters_count", "is_postponed"), [(94, True), (26, False)])
-def test_a_merge_compresses_what_light_compression_left(letters_count, is_postponed):
+@pytest.mark.parametrize("count", [50, 300])
+def test_a_merge_compresses_what_light_compression_left(letters_count, is_postponed, count):
     letters = bytes(byte % letters_count for byte in range(256))
-    records = [(None, random.randbytes(1_000).translate(letters), None, 0) for _ in range(300)]
+    records = [(None, random.randbytes(1_000).translate(letters), None, 0) for _ in range(count)]
     fields = {"slot": 1, "epoch": 0, "partition": 3, "sequence": 0, "topic_id": ORDERS}
-    entry = encode_envelope(encode_batch(records), append_ns=APPEND_NS, records_count=300, **fields)
+    entry = encode_envelope(encode_batch(records), append_ns=APPEND_NS, records_count=count, **fields)
     covers, [(encoded, data)] = build_segments([entry], segment.topics(), UploadContext(compresses_lightly=True))
     light = SegmentManifest(encoded)
     merge = SegmentMerge([light], segment.topics(), {}, "f" * 32, 1, covers, 1 << 26)
     chunks = [bytes(data)[at : at + size] for _, at, size in merge.downloads(0)]
-    assert (light.size > 300_000) == is_postponed
-    assert SegmentManifest(merge.write(0, chunks)[0]).size < 260_000
+    assert (light.size > 1_000 * count) == is_postponed
+    assert SegmentManifest(merge.write(0, chunks)[0]).size < 850 * count + 5_000

@@ -2,12 +2,15 @@
 use std::io::Write;
 
 use bytes::Bytes;
+use parquet::column::writer::{get_column_writer, get_typed_column_writer};
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Type};
-use parquet::errors::{ParquetError, Result};
-use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
+use parquet::errors::Result;
+use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter, TrackedWrite};
 
-use super::schema::{Index, LISTED_HEADERS_MAX, PACKED_NAME, RAW_NAME};
+use super::page_compression::{zstd_codec, CompressingWriter, PageCompressor};
+use super::schema::{descriptor, Index, LISTED_HEADERS_MAX, PACKED_NAME, RAW_NAME};
 use super::value_column::ValueColumn;
+use super::writer_properties::properties;
 use super::YieldPoint;
 use crate::batch::{Header, RecordRef};
 use crate::envelope::Envelope;
@@ -81,6 +84,7 @@ pub(super) struct Rows {
     /// Definition level 0 means a row without headers. For values, level 1 means null.
     header_names: Nullable<Span>,
     header_values: Nullable<Span>,
+    compressor: PageCompressor,
 }
 
 impl Rows {
@@ -181,7 +185,8 @@ impl Rows {
             self.topics.iter().map(|&topic| pick(&topics[topic as usize]).clone()).collect()
         };
         let value_column = file.schema_descr().column(Index::Value as usize);
-        let mut group = GroupWriter { writer: file.next_row_group()?, yield_point };
+        let (writer, compressor) = (file.next_row_group()?, &mut self.compressor);
+        let mut group = GroupWriter { writer, compressor, column: 0, yield_point };
         let out = &mut group;
         put::<ByteArrayType, W>(out, &named(|topic| &topic.0), None, None)?;
         put::<ByteArrayType, W>(out, &named(|topic| &topic.1), None, None)?;
@@ -194,7 +199,8 @@ impl Rows {
         nullable::<Int64Type, W>(out, &self.expiry_us)?;
         nullable::<Int64Type, W>(out, &self.ttl_s)?;
         put::<ByteArrayType, W>(out, &view(&self.keys.values), Some(&self.keys.levels), None)?;
-        self.values.write(&mut out.writer, value_column, yield_point)?;
+        self.values.write(&mut out.writer, value_column, &mut out.compressor.0, yield_point)?;
+        out.column += 1;
         for column in [&self.content_types, &self.idempotency_keys] {
             put::<ByteArrayType, W>(out, &view(&column.values), Some(&column.levels), None)?;
         }
@@ -205,7 +211,7 @@ impl Rows {
             let repeats = Some(&self.header_repeats[..]);
             put::<ByteArrayType, W>(out, &view(&column.values), Some(&column.levels), repeats)?;
         }
-        group.writer.close()?;
+        group.close()?;
         self.clear(blob);
         Ok(())
     }
@@ -247,7 +253,16 @@ pub(super) fn sequence_at(base: i32, index: i32) -> i32 {
 /// A row group that is being written, with a yield point before each column.
 struct GroupWriter<'a, W: Write + Send> {
     writer: SerializedRowGroupWriter<'a, W>,
+    compressor: &'a mut PageCompressor,
+    /// The index of the next column.
+    column: usize,
     yield_point: YieldPoint<'a>,
+}
+
+impl<W: Write + Send> GroupWriter<'_, W> {
+    fn close(self) -> Result<()> {
+        self.writer.close().map(drop)
+    }
 }
 
 fn put<T: DataType, W: Write + Send>(
@@ -257,10 +272,15 @@ fn put<T: DataType, W: Write + Send>(
     repeats: Option<&[i16]>,
 ) -> Result<()> {
     (group.yield_point)();
-    let column = group.writer.next_column()?;
-    let mut column = column.ok_or_else(|| ParquetError::General("the schema has no more columns".into()))?;
-    column.typed::<T>().write_batch(values, levels, repeats)?;
-    column.close()
+    let mut chunk = TrackedWrite::new(Vec::new());
+    let pages = Box::new(CompressingWriter::new(&mut chunk, group.compressor));
+    let column = get_column_writer(descriptor().column(group.column), properties(), pages);
+    let mut column = get_typed_column_writer::<T>(column);
+    column.write_batch(values, levels, repeats)?;
+    let mut closed = column.close()?;
+    closed.metadata = closed.metadata.into_builder().set_compression(zstd_codec()).build()?;
+    group.column += 1;
+    group.writer.append_column(&Bytes::from(chunk.into_inner()?), closed)
 }
 
 fn nullable<T: DataType, W: Write + Send>(

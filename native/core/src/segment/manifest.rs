@@ -1,11 +1,13 @@
 //! Segment manifests: the object key, checksums and index of one Parquet file.
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::checksums::{DigestAlgorithm, FileDigest};
 use super::expiry_runs::{self, Run};
 use super::SegmentError;
 
-/// Format version.
-const VERSION: u8 = 2;
+/// The format versions, which differ only in the file's digest.
+const SHA256_VERSION: u8 = 2;
+const XXH3_VERSION: u8 = 3;
 const HEAD_LEN: usize = 16;
 const FIXED_LEN: usize = 96;
 pub(super) const COVER_LEN: usize = 24;
@@ -89,8 +91,8 @@ pub struct Manifest {
     pub key: String,
     /// Bytes of the file.
     pub size: u64,
-    /// SHA-256 of the file.
-    pub sha256: [u8; 32],
+    /// Hash of the file.
+    pub digest: FileDigest,
     /// First byte of the footer's metadata, which ends 8 bytes before the file does.
     pub footer_at: u64,
     /// XXH3-64 of the file from `footer_at` on.
@@ -200,10 +202,14 @@ impl Manifest {
             + self.expiry_runs.iter().map(Vec::len).sum::<usize>();
         debug_assert_eq!(self.partitions.len(), self.expiry_runs.len());
         let mut out = Out(Vec::with_capacity(HEAD_LEN + FIXED_LEN + tables + self.key.len()));
-        out.0.extend_from_slice(&[VERSION, 0, 0, 0]);
+        let version = match self.digest.algorithm {
+            DigestAlgorithm::Sha256 => SHA256_VERSION,
+            DigestAlgorithm::Xxh3 => XXH3_VERSION,
+        };
+        out.0.extend_from_slice(&[version, 0, 0, 0]);
         out.0.extend_from_slice(&[0; HEAD_LEN - 4]);
         out.u64(self.size);
-        out.0.extend_from_slice(&self.sha256);
+        out.0.extend_from_slice(&self.digest.padded);
         out.u64(self.footer_at);
         out.u64(self.footer_sum);
         out.u64(self.records);
@@ -260,12 +266,15 @@ impl Manifest {
     /// An unknown version, a wrong length or checksum, or inconsistent tables.
     pub fn parse(bytes: &[u8]) -> Result<Self, SegmentError> {
         let mut head = In(bytes);
-        let [version, spare @ ..] = head.take::<4>()?;
-        if version != VERSION || spare != [0; 3] {
-            return Err(SegmentError::new(format!(
-                "manifest version {version} is not supported, expected {VERSION}"
-            )));
-        }
+        let algorithm = match head.take()? {
+            [SHA256_VERSION, 0, 0, 0] => DigestAlgorithm::Sha256,
+            [XXH3_VERSION, 0, 0, 0] => DigestAlgorithm::Xxh3,
+            [version, ..] => {
+                return Err(SegmentError::new(format!(
+                    "manifest version {version} is not supported, expected {SHA256_VERSION} or {XXH3_VERSION}"
+                )));
+            }
+        };
         let (length, sum) = (head.u32()? as usize, head.u64()?);
         if length != bytes.len() || sum != xxh3_64(head.0) {
             let found = bytes.len();
@@ -274,7 +283,7 @@ impl Manifest {
             )));
         }
         let mut body = head;
-        let (size, sha256) = (body.u64()?, body.take()?);
+        let (size, digest) = (body.u64()?, FileDigest { algorithm, padded: body.take()? });
         let (footer_at, footer_sum, records) = (body.u64()?, body.u64()?, body.u64()?);
         let (oldest_ns, newest_ns) = (body.i64()?, body.i64()?);
         let (part, parts) = (body.u16()?, body.u16()?);
@@ -300,7 +309,7 @@ impl Manifest {
         let manifest = Self {
             key,
             size,
-            sha256,
+            digest,
             footer_at,
             footer_sum,
             records,
@@ -321,6 +330,9 @@ impl Manifest {
         let is_ordered = |holds: bool, what: &str| {
             holds.then_some(()).ok_or_else(|| SegmentError::new(format!("manifest has invalid {what}")))
         };
+        // The manifest's checksum omits the version, so this detects one that was corrupted.
+        let is_padded = self.digest.padded[16..] == [0; 16];
+        is_ordered(is_padded == (self.digest.algorithm == DigestAlgorithm::Xxh3), "version or digest")?;
         is_ordered(self.part < self.parts, "part numbers")?;
         is_ordered(self.footer_at.checked_add(8).is_some_and(|end| end <= self.size), "footer bounds")?;
         is_ordered(self.covers.windows(2).all(|pair| pair[0].slot < pair[1].slot), "slots")?;

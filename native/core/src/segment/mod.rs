@@ -6,7 +6,7 @@
 //! content type, idempotency key and producer fields. Data is checked against the manifest before
 //! it is decoded.
 //!
-//! `schema` has the columns, `writer_properties` sets the compression, and `write` builds the
+//! `schema` has the columns, `writer_properties` sets their encodings, and `write` builds the
 //! files.
 
 mod checksums;
@@ -16,6 +16,7 @@ mod expiry_runs;
 mod manifest;
 mod manifest_parts;
 mod manifest_trim;
+mod page_compression;
 mod read;
 mod removal;
 mod schema;
@@ -26,6 +27,7 @@ mod value_column;
 mod write;
 mod writer_properties;
 
+pub use checksums::{crc32c, DigestAlgorithm, FileDigest};
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
 pub use manifest_trim::PartitionEnds;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use parquet::column::reader::ColumnReaderImpl;
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Type};
 use parquet::file::metadata::ColumnChunkMetaData;
-use parquet::file::serialized_reader::SerializedPageReader;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::column_chunks::column_chunks;
 use super::columns::sequence_at;
 use super::manifest::{Group, Manifest, PartitionRange, Seek};
+use super::page_compression::PageDecompressor;
 use super::schema::{Index, PACKED_NAME, RAW_NAME};
 use super::SegmentError;
 use crate::batch::{Builder, Headers, Producer, Record};
@@ -118,6 +118,7 @@ fn read_group(
     let mut source = Source {
         stored: Arc::new(stored),
         chunks: &chunks,
+        decompressor: PageDecompressor::default(),
         group_rows: group.rows as usize,
         rows: start as usize..end as usize,
     };
@@ -155,6 +156,7 @@ fn read_group(
 struct Source<'a> {
     stored: Arc<Bytes>,
     chunks: &'a [ColumnChunkMetaData],
+    decompressor: PageDecompressor,
     group_rows: usize,
     rows: Range<usize>,
 }
@@ -169,8 +171,8 @@ struct Column<T> {
 impl Source<'_> {
     fn column<T: DataType>(&self, index: Index) -> Result<Column<T::T>, SegmentError> {
         let chunk = &self.chunks[index as usize];
-        let pages = SerializedPageReader::new(Arc::clone(&self.stored), chunk, self.group_rows, None)?;
-        let mut reader = ColumnReaderImpl::<T>::new(chunk.column_descr_ptr(), Box::new(pages));
+        let pages = self.decompressor.pages(&self.stored, chunk, self.group_rows)?;
+        let mut reader = ColumnReaderImpl::<T>::new(chunk.column_descr_ptr(), pages);
         let mut column = Column { levels: Vec::new(), repeats: Vec::new(), values: Vec::new() };
         let skipped = reader.skip_records(self.rows.start)?;
         let (levels, repeats) = (Some(&mut column.levels), Some(&mut column.repeats));

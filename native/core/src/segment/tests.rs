@@ -244,9 +244,9 @@ fn assert_parts(manifest: &Manifest, bytes_max: usize) {
                 found.entry((range.topic_id, range.partition)).or_default().push(*range);
                 ends.entry((range.topic_id, range.partition)).or_default().extend(ends_of(&own, index));
             }
-            let rest = (own.key, own.size, own.sha256, own.footer_at, own.part, own.parts);
-            let Manifest { key, size, sha256, footer_at, part, parts, .. } = manifest.clone();
-            assert_eq!(rest, (key, size, sha256, footer_at, part, parts));
+            let rest = (own.key, own.size, own.digest, own.footer_at, own.part, own.parts);
+            let Manifest { key, size, digest, footer_at, part, parts, .. } = manifest.clone();
+            assert_eq!(rest, (key, size, digest, footer_at, part, parts));
         }
     }
     for (index, range) in manifest.partitions.iter().enumerate() {
@@ -338,7 +338,7 @@ proptest! {
         let mut counted = BTreeMap::<_, usize>::new();
         for (part, segment) in segments.segments.iter().enumerate() {
             let manifest = &segment.manifest;
-            prop_assert_eq!(manifest.sha256, <[u8; 32]>::from(Sha256::digest(&segment.data)));
+            prop_assert_eq!(manifest.digest.as_bytes(), &Sha256::digest(&segment.data)[..]);
             prop_assert_eq!(manifest.size as usize, segment.data.len());
             prop_assert_eq!((manifest.part as usize, manifest.parts as usize), (part, segments.segments.len()));
             prop_assert_eq!(&manifest.covers, &segments.covers);

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::ops::Range;
 
 use bytes::Bytes;
-use parquet::basic::{Compression, Encoding, ZstdLevel};
+use parquet::basic::{Compression, Encoding};
 use parquet::column::writer::ColumnCloseResult;
 use parquet::errors::{ParquetError, Result};
 use parquet::file::metadata::ColumnChunkMetaData;
@@ -16,7 +16,7 @@ use parquet::file::writer::SerializedRowGroupWriter;
 use parquet::schema::types::ColumnDescPtr;
 use zstd::bulk::Compressor;
 
-use super::writer_properties::ZSTD_LEVEL;
+use super::page_compression::zstd_codec;
 use super::YieldPoint;
 
 /// A page ends after this many bytes or rows.
@@ -28,8 +28,9 @@ const LEVELS_BYTES_MAX: usize = 4 + 3 + PAGE_ROWS / 8;
 /// The sample consists of this many evenly spaced ranges.
 const SAMPLE_RANGES: usize = 4;
 const SAMPLE_RANGE_BYTES: usize = 16 * 1024;
-/// Smaller columns are always compressed, because sampling them would save little.
-const SAMPLED_BYTES_MIN: usize = 4 * SAMPLE_RANGES * SAMPLE_RANGE_BYTES;
+/// Light compression samples a sixteenth of a column, in ranges of at least this size. A window with
+/// many partitions has only small columns.
+const LIGHT_SAMPLE_RANGE_BYTES_MIN: usize = 2 * 1024;
 /// Compression must shrink the sample by at least this percentage.
 const SAVING_PERCENT_MIN: usize = 10;
 /// The same with light compression. A smaller saving does not repay its CPU time in hashing and
@@ -107,13 +108,13 @@ impl ValueColumn {
         &mut self,
         group: &mut SerializedRowGroupWriter<'_, W>,
         column: ColumnDescPtr,
+        compressor: &mut Compressor<'_>,
         yield_point: YieldPoint<'_>,
     ) -> Result<()> {
         if self.rows > 0 {
             self.finish_page();
         }
-        let mut compressor = Compressor::new(ZSTD_LEVEL)?;
-        let is_compressed = self.is_compressible(&mut compressor)?;
+        let is_compressed = self.is_compressible(compressor)?;
         let (mut parts, mut uncompressed_bytes, mut rows) = (Vec::new(), 0, 0);
         for (range, count) in &self.pages {
             yield_point();
@@ -125,9 +126,8 @@ impl ValueColumn {
             parts.extend([header.into(), stored]);
         }
         let chunk = Chunk { current: &[], rest: &parts, yield_point };
-        let zstd = Compression::ZSTD(ZstdLevel::try_new(ZSTD_LEVEL)?);
         let metadata = ColumnChunkMetaData::builder(column)
-            .set_compression(if is_compressed { zstd } else { Compression::UNCOMPRESSED })
+            .set_compression(if is_compressed { zstd_codec() } else { Compression::UNCOMPRESSED })
             .set_encodings(vec![Encoding::PLAIN, Encoding::RLE])
             .set_total_compressed_size(chunk.len() as i64)
             .set_total_uncompressed_size(uncompressed_bytes as i64)
@@ -151,13 +151,19 @@ impl ValueColumn {
 
     /// Returns whether to compress the column, judging by a sample.
     fn is_compressible(&self, compressor: &mut Compressor<'_>) -> io::Result<bool> {
-        if self.value_bytes < SAMPLED_BYTES_MIN {
+        let (range_bytes, percent) = if self.compresses_lightly {
+            let share = self.value_bytes / (16 * SAMPLE_RANGES);
+            (share.clamp(LIGHT_SAMPLE_RANGE_BYTES_MIN, SAMPLE_RANGE_BYTES), LIGHT_SAVING_PERCENT_MIN)
+        } else {
+            (SAMPLE_RANGE_BYTES, SAVING_PERCENT_MIN)
+        };
+        // Sampling would save little.
+        if self.value_bytes < 4 * SAMPLE_RANGES * range_bytes {
             return Ok(true);
         }
         let values = &self.buffer[LEVELS_BYTES_MAX..];
         let ranges = values.chunks_exact(values.len() / SAMPLE_RANGES);
-        let sample = ranges.map(|range| &range[..SAMPLE_RANGE_BYTES]).collect::<Vec<_>>().concat();
-        let percent = if self.compresses_lightly { LIGHT_SAVING_PERCENT_MIN } else { SAVING_PERCENT_MIN };
+        let sample = ranges.map(|range| &range[..range_bytes]).collect::<Vec<_>>().concat();
         Ok(100 * compressor.compress(&sample)?.len() <= (100 - percent) * sample.len())
     }
 }

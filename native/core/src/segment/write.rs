@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use parquet::data_type::ByteArray;
+use parquet::errors::ParquetError;
 use parquet::file::writer::SerializedFileWriter;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::checksums::{sha256, xxh3};
+use super::checksums::{xxh3, DigestAlgorithm, FileHasher};
 use super::columns::{Rows, Shared};
 use super::expiry_runs::{self, Run};
 use super::manifest::{Cover, Group, Manifest, PartitionRange};
@@ -81,6 +82,8 @@ pub struct UploadContext<'a> {
     pub classes: &'a [(u64, u8)],
     /// Whether to save CPU time by compressing only the values that shrink well.
     pub compresses_lightly: bool,
+    /// The hash function of the files.
+    pub digest_algorithm: DigestAlgorithm,
 }
 
 impl UploadContext<'_> {
@@ -214,6 +217,7 @@ pub fn build_replicated(
         removals,
         bounds,
         capacity,
+        digest_algorithm: under.digest_algorithm,
         yield_point,
         done: Vec::new(),
         open: None,
@@ -385,6 +389,8 @@ fn day_text(ns: i64) -> String {
 struct Open {
     writer: SerializedFileWriter<Vec<u8>>,
     key: FileKey,
+    /// Has hashed the file up to the end of the last row group.
+    hasher: FileHasher,
     groups: Vec<Group>,
     /// Until the file is closed, ranges and runs count removed records as rows.
     partitions: Vec<PartitionRange>,
@@ -399,6 +405,11 @@ struct Open {
     newest_ns: i64,
 }
 
+/// Returns the end of the last row group.
+fn hashed_bytes(groups: &[Group]) -> usize {
+    groups.last().map_or(0, |group| (group.at + group.length) as usize)
+}
+
 struct Files<'a> {
     texts: &'a [(ByteArray, ByteArray)],
     topics: &'a [&'a Topic<'a>],
@@ -407,6 +418,7 @@ struct Files<'a> {
     bounds: &'a Bounds,
     /// The expected size of a file.
     capacity: usize,
+    digest_algorithm: DigestAlgorithm,
     yield_point: YieldPoint<'a>,
     done: Vec<Segment>,
     open: Option<Open>,
@@ -519,7 +531,7 @@ impl Files<'_> {
             self.finish(rows)?;
         }
         if self.open.is_none() {
-            self.open = Some(Open::new(key, self.capacity)?);
+            self.open = Some(Open::new(key, self.capacity, self.digest_algorithm)?);
         }
         Ok(self.open.as_mut().expect("opened above"))
     }
@@ -537,7 +549,7 @@ impl Files<'_> {
 }
 
 impl Open {
-    fn new(key: FileKey, capacity: usize) -> Result<Self, SegmentError> {
+    fn new(key: FileKey, capacity: usize, algorithm: DigestAlgorithm) -> Result<Self, SegmentError> {
         // Leave room for the footer, since growing the buffer can copy it.
         let data = Vec::with_capacity(capacity + capacity / 16);
         let writer = SerializedFileWriter::new(data, schema(), properties())?;
@@ -545,6 +557,7 @@ impl Open {
         Ok(Self {
             writer,
             key,
+            hasher: FileHasher::new(algorithm),
             groups,
             partitions,
             expiry_runs,
@@ -646,13 +659,17 @@ impl Open {
     ) -> Result<(), SegmentError> {
         let (at, count) = (self.writer.bytes_written() as u64, rows.len() as u32);
         rows.write(&mut self.writer, texts, yield_point)?;
+        // Hash the row group while it is in the CPU's cache.
+        self.writer.flush().map_err(ParquetError::from)?;
+        let data = self.writer.inner();
+        self.hasher.update(&data[hashed_bytes(&self.groups)..], yield_point);
         self.groups.push(Group {
             ordinal: self.groups.len() as u32,
             rows: count,
             row: self.row - u64::from(count),
             at,
             length: self.writer.bytes_written() as u64 - at,
-            sum: 0,
+            sum: xxh3(&data[at as usize..], yield_point),
             first: self.first,
             newest_ns: self.newest_ns,
         });
@@ -672,16 +689,14 @@ impl Open {
     }
 
     fn close(self, yield_point: YieldPoint<'_>) -> Result<Segment, SegmentError> {
-        let Self { writer, mut groups, partitions, expiry_runs, row, .. } = self;
+        let Self { writer, mut hasher, groups, partitions, expiry_runs, row, .. } = self;
         let mut data = writer.into_inner()?;
         data.shrink_to_fit();
         let tail = data.len() - FOOTER_TAIL_LEN;
         let footer_len =
             u32::from_le_bytes([data[tail], data[tail + 1], data[tail + 2], data[tail + 3]]) as usize;
         let footer_at = tail - footer_len;
-        for group in &mut groups {
-            group.sum = xxh3(&data[group.at as usize..(group.at + group.length) as usize], yield_point);
-        }
+        hasher.update(&data[hashed_bytes(&groups)..], yield_point);
         debug_assert!(groups.last().is_none_or(|group| group.at + group.length <= footer_at as u64));
         let mut ranges: Vec<_> = partitions.into_iter().zip(expiry_runs).collect();
         ranges.sort_unstable_by_key(|(range, _)| (range.topic_id, range.partition));
@@ -690,7 +705,7 @@ impl Open {
         let manifest = Manifest {
             key: String::new(),
             size: data.len() as u64,
-            sha256: sha256(&data, yield_point),
+            digest: hasher.finish(),
             footer_at: footer_at as u64,
             footer_sum: xxh3(&data[footer_at..], yield_point),
             records: row,

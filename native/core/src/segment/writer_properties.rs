@@ -1,7 +1,7 @@
-//! Parquet writer settings: compression, column encodings and statistics.
+//! Parquet writer settings: column encodings and statistics. `page_compression` compresses the pages.
 use std::sync::{Arc, OnceLock};
 
-use parquet::basic::{Compression, Encoding, ZstdLevel};
+use parquet::basic::{Compression, Encoding};
 use parquet::file::metadata::{KeyValue, SortingColumn};
 use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterPropertiesPtr, WriterVersion};
 use parquet::schema::types::ColumnPath;
@@ -23,8 +23,6 @@ const NUMBERS: [&str; 11] = [
     "producer_epoch",
     "producer_sequence",
 ];
-/// The fastest regular zstd level. Higher levels save a few percent but reduce upload throughput.
-pub(super) const ZSTD_LEVEL: i32 = 1;
 
 fn path(name: &str) -> ColumnPath {
     ColumnPath::new(name.split('.').map(str::to_owned).collect())
@@ -35,13 +33,12 @@ pub(super) fn properties() -> WriterPropertiesPtr {
     static PROPERTIES: OnceLock<WriterPropertiesPtr> = OnceLock::new();
     Arc::clone(PROPERTIES.get_or_init(|| {
         let sorting = |column_idx| SortingColumn { column_idx, descending: false, nulls_first: false };
-        let level = ZstdLevel::try_new(ZSTD_LEVEL).expect("a level that exists");
         let version = KeyValue::new("sprawl.version".into(), VERSION.to_string());
         let mut builder = WriterProperties::builder()
             .set_writer_version(WriterVersion::PARQUET_1_0)
             .set_created_by(format!("sprawl segment version {VERSION}"))
             .set_key_value_metadata(Some(vec![version]))
-            .set_compression(Compression::ZSTD(level))
+            .set_compression(Compression::UNCOMPRESSED)
             .set_dictionary_enabled(false)
             .set_statistics_enabled(EnabledStatistics::Chunk)
             .set_offset_index_disabled(true)

@@ -6,15 +6,15 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{
-    expiry_runs, sha256, topic_texts, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError,
-    Source, Topic,
+    expiry_runs, topic_texts, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source,
+    Topic,
 };
 use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{Envelope, ENVELOPE_LEN};
 use crate::limits::SEGMENT_GROUP_BYTES;
 use crate::segment::expiry_runs::Run;
 use crate::segment::removal::NO_REMOVAL;
-use crate::segment::{page, PartitionRange, Removals, Seek};
+use crate::segment::{page, FileDigest, PartitionRange, Removals, Seek};
 
 /// Ascending offsets by topic id and partition.
 pub type ObsoleteOffsets = HashMap<(u64, u16), Vec<u64>>;
@@ -38,8 +38,10 @@ pub fn rewrite(
         return Err(SegmentError::new(format!("{} cannot lose obsolete and removed rows at once", old.key)));
     }
     let has_live_rows = old.usage(removals).0.iter().any(|group| group.live > 0);
-    if has_live_rows && sha256(&data, &|| ()) != old.sha256 {
-        return Err(SegmentError::new(format!("{} does not match the SHA-256 in its manifest", old.key)));
+    // The result keeps the hash function, so it needs no higher feature level than the original.
+    let digest_algorithm = old.digest.algorithm;
+    if has_live_rows && FileDigest::of(&data, digest_algorithm, &|| ()) != old.digest {
+        return Err(SegmentError::new(format!("{} does not match the digest in its manifest", old.key)));
     }
     let mut topics: Vec<&Topic<'_>> = topics.iter().collect();
     topics.sort_by_key(|topic| (topic.name, topic.id));
@@ -59,9 +61,10 @@ pub fn rewrite(
         removals: &Removals::new(),
         bounds: &bounds,
         capacity: data.len(),
+        digest_algorithm,
         yield_point: &|| (),
         done: Vec::new(),
-        open: Some(Open::new(FileKey::default(), data.len())?),
+        open: Some(Open::new(FileKey::default(), data.len(), digest_algorithm)?),
     };
     let (mut rows, mut scratch, mut unsettled_runs) = (Rows::default(), Vec::new(), HashMap::new());
     for (topic, index) in ranges {
