@@ -34,6 +34,22 @@ def _check_auto_create(it: Execution, op: messages.PublishRecord | messages.Publ
         rights.require_auto_create(it.principal, op.topic)
 
 
+async def _publish_record(it: Execution, op: messages.PublishRecord) -> None:
+    broker = it.broker
+    async with broker.auto_creations.reserve(op.topic):
+        await publish_local(broker.engine, broker.disk_waits, op, broker.view.now_ns())
+
+
+async def _publish_records(
+    it: Execution, op: messages.PublishRecords
+) -> list[messages.RecordFailure]:
+    broker = it.broker
+    async with broker.auto_creations.reserve(op.topic):
+        return await publish_records_local(
+            broker.engine, broker.disk_waits, op, broker.view.now_ns()
+        )
+
+
 def _check_message_change(it: Execution, op: Any) -> None:
     access.require_change_messages(it.principal, it.broker.delivery, op.subscription)
 
@@ -117,17 +133,9 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _publish(
         messages.PublishRecord,
         Route(lambda op, engine: slot_of(op.topic, op.partition(engine) or 0)),
-        lambda it, op: publish_local(
-            it.broker.engine, it.broker.disk_waits, op, it.broker.view.now_ns()
-        ),
+        _publish_record,
     ),
-    _publish(
-        messages.PublishRecords,
-        BY_PARTITION,
-        lambda it, op: publish_records_local(
-            it.broker.engine, it.broker.disk_waits, op, it.broker.view.now_ns()
-        ),
-    ),
+    _publish(messages.PublishRecords, BY_PARTITION, _publish_records),
     Row(
         messages.ReadPartition,
         BY_PARTITION,

@@ -165,11 +165,13 @@ class TopicSocket:
             return
         if (
             principal is not None
-            and principal.acls
             and engine.topic_id_and_partitions(self._topic) is None
-            and not may_auto_create(principal, self._topic)
+            and (
+                engine.quota_limits_partitions(self._topic)
+                or not may_auto_create(principal, self._topic)
+            )
         ):
-            # An HTTP publish reports the missing topic after a leadership check.
+            # An HTTP publish reserves the topic's partitions, or reports it after a leadership check.
             self._enqueue(line)
             return
         now_ns = self._now_ns()

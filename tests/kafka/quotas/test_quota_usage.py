@@ -2,6 +2,10 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
+
+import pytest
+from websockets.sync.client import connect
 
 from sprawl.cli.ctl.app import main
 from tests.support.kafka.deployment import eventually, unique
@@ -65,6 +69,48 @@ def test_simultaneous_publishes_create_no_more_partitions_than_the_quota(sprawl)
 
     team = Team(sprawl, partitions=3)
     assert at_once(sprawl, publish, 16) == [201] * 3 + [429] * 13
+
+
+@pytest.mark.parametrize("path", ["chunked", "ndjson", "websocket", "schedule", "dead-letter"])
+def test_no_kind_of_publish_creates_more_partitions_than_the_quota(sprawl, path):
+    def publish(number, node):
+        topic = f"{team.name}.t{number}"
+        url = f"{node.url}/v1/topics/{topic}/messages"
+        if path == "websocket":
+            with connect(f"ws{url[4:]}", additional_headers=team.headers) as socket:
+                barrier.wait()
+                socket.send(json.dumps({"publish": {"payload": "x"}}))
+                socket.recv(60)
+            return 0
+        barrier.wait()
+        if path == "schedule":
+            body = {"topic": topic, "every_s": 2, "payload": "x"}
+            team.call("PUT", f"/v1/schedules/@-{number}", node, json=body).raise_for_status()
+        elif path == "dead-letter":
+            body = {"ack_ids": [ack_ids[number]]}
+            team.call("POST", f"/v1/subscriptions/@-{number}:term", node, json=body)
+        else:
+            media_type = "application/x-ndjson" if path == "ndjson" else "text/plain"
+            headers = team.headers | {"Content-Type": media_type}
+            sprawl.http.post(url, headers=headers, content=iter([b'{"payload": "x"}\n']))
+        return 0
+
+    team, count, ack_ids = Team(sprawl, partitions=4), 12, []
+    barrier, source = Barrier(count), f"{team.name}.source"
+    team.call("POST", f"/v1/topics/{source}/messages", content="x").raise_for_status()
+    if path == "dead-letter":
+        for number in range(count):
+            queue, topic = f"/v1/subscriptions/@-{number}", f"{team.name}.t{number}"
+            body = {"topics": [source], "from": "earliest", "dead_letter": topic, "lease_s": 600}
+            team.call("PUT", queue, json=body).raise_for_status()
+            pulled = team.call("POST", f"{queue}:pull", json={"wait_s": 20}).json()
+            ack_ids.append(pulled["messages"][0]["ack_id"])
+
+    at_once(sprawl, publish, count)
+    for node in sprawl.nodes:
+        eventually(lambda node=node: team.whoami(node)["usage"]["partitions"] >= 4)
+    paths = [f"/v1/topics/@.t{number}" for number in range(count)]
+    assert [team.status("GET", one) for one in paths].count(200) == 3
 
 
 def test_simultaneous_undeletes_restore_no_more_partitions_than_the_quota(sprawl):

@@ -147,10 +147,16 @@ impl Edge {
             return Some(Served::Incomplete);
         }
         let mut place = self.destination(connection, head, fast_route, body);
-        if may_wait && matches!(place, Ok(Destination::Here)) && !connection.is_forwarding() {
-            if !self.log.topics().quotas.is_empty() && self.awaits_partition_reservation(fast_route, body) {
-                return Some(connection.await_retry());
-            }
+        let is_served_here = connection.pipeline.is_none()
+            && matches!(place, Ok(Destination::Here))
+            && !connection.is_forwarding();
+        if is_served_here
+            && !self.log.topics().quotas.is_empty()
+            && self.awaits_partition_reservation(fast_route, body)
+        {
+            return Some(connection.await_retry());
+        }
+        if may_wait && is_served_here {
             match self.await_offsets(connection, head, fast_route, now_ns) {
                 Ok(true) => return Some(Served::Incomplete),
                 Ok(false) => {}
