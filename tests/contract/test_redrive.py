@@ -224,6 +224,19 @@ def test_seek_does_not_discard_a_rejected_dead_letter(node):
     assert keys_of(queue.dead_letters()) == ["a"]
 
 
+@pytest.mark.parametrize("target", ["earliest", "offset"])
+def test_seek_back_delivers_a_rejected_dead_letter_again(node, target):
+    name = f"replayed-{target}"
+    put(node, f"{name}.dead", max_message_bytes=1)
+    queue = failed_queue(node, name, "a")
+    body = {
+        "earliest": {"from": "earliest"},
+        "offset": {"offsets": [{"topic": name, "offset": 0}]},
+    }[target]
+    post(node, f"{queue.path}:seek", body).raise_for_status()
+    assert keys_of(queue.pull()) == ["a"]
+
+
 @pytest.mark.medium
 def test_job_resumes_after_a_crash(start):
     node, keys = start(), [f"{number:03}" for number in range(40)]

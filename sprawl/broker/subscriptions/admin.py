@@ -3,6 +3,7 @@
 These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
 """
 
+from sprawl._native import message_id_parse
 from sprawl.delivery.subscriptions.consumer import changed_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
@@ -15,16 +16,21 @@ async def flush_dead_letters(
     """Store the subscription's pending dead letters, on every node that serves it.
 
     Raises NotFound, or Unavailable if the dead-letter topic cannot accept them now. Raises Conflict
-    if it rejects one that a seek to ``before_seek`` would discard.
+    if it rejects one that a seek to ``before_seek`` might discard. A seek to ``earliest``, or to the
+    message's offset or a lower one, delivers it again.
     """
     live = delivery.table.get(name)
     local = [] if delivery.broker is None else await delivery.broker.flush_dead_letters(live)
-    moved = None if isinstance(before_seek, str) else {one[:2] for one in before_seek}
+    targets = {} if isinstance(before_seek, str) else {one[:2]: one[2] for one in before_seek}
+    may_skip_any = isinstance(before_seek, str) and before_seek != "earliest"
+    # The first rejected message of each partition is among these.
     for letter in (*local, *await delivery.flush_remote_dead_letters(live)):
-        if moved is None or (letter.topic, letter.partition) in moved:
+        _, _, offset, _ = message_id_parse(letter.message_id)
+        if may_skip_any or targets.get((letter.topic, letter.partition), 0) > offset:
             raise Conflict(
-                f"a seek would discard message {letter.message_id}, which the dead-letter topic "
-                f"rejects with {letter.code}; raise that topic's limits or change dead_letter first",
+                f"this seek could discard message {letter.message_id}, which the dead-letter topic "
+                f"rejects with {letter.code}; seek to earliest or to offset {offset}, or first "
+                "raise that topic's limits or change dead_letter",
                 code="subscription_conflict",
             )
 
