@@ -50,3 +50,18 @@ def test_retry_after_survives_a_kill(nodes, count):
         receiver.respond = lambda _: OK
         http(survivor, "PATCH", PATH, json={"push": {"url": f"{receiver.url()}&moved"}})
         until(lambda: len(receiver.requests) == 2)
+
+
+def test_pausing_and_resuming_ends_a_retry_after(nodes):
+    node = nodes.start("a", **ALLOWED)
+    with Receiver(lambda _: answer(429, Retry_After="80000")) as receiver:
+        config = {"topics": ["jobs"], "from": "earliest", "push": {"url": receiver.url()}}
+        http(node, "PUT", PATH, json=config)
+        http(node, "POST", "/v1/topics/jobs/messages", content="x")
+        until(lambda: wait_s(node) > 70_000)
+        http(node, "POST", f"{PATH}:resume")
+        assert wait_s(node) > 70_000, "it was not paused"
+        receiver.respond = lambda _: OK
+        http(node, "POST", f"{PATH}:pause")
+        http(node, "POST", f"{PATH}:resume")
+        until(lambda: len(receiver.requests) == 2)

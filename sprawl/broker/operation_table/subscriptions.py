@@ -213,7 +213,10 @@ async def _check_cursor(broker: BrokerServices, start: str) -> None:
 
 async def _pause(it: Execution, op: Any, *, is_paused: bool) -> None:
     delivery = it.broker.delivery
+    was_paused = delivery.table.get(op.subscription).is_paused
     delivery.pause(op.subscription, is_paused=is_paused)
+    if was_paused and not is_paused:
+        it.broker.push.end_backoff(op.subscription)
     await _wait_until_in_effect(it, delivery.table.get(op.subscription) if is_paused else None)
 
 
