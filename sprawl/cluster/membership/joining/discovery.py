@@ -182,6 +182,12 @@ class Discovery:
     def _explain_own_seed(self, bootstrap: Bootstrap, errors: Sequence[str]) -> str:
         """Explain why a node waits although a seed leads to itself, or return ""."""
         if errors:
+            expected_count = self._node.bootstrap_expect
+            if expected_count > 1:
+                return (
+                    f"a new cluster needs {expected_count} nodes that are a majority of this "
+                    f"name's addresses, but {errors[0]}"
+                )
             return f"a new cluster needs a node at every address of this name, but {errors[0]}"
         if bootstrap.has_other_seeds or self._node.bootstrap_expect == 1:
             return ""
