@@ -14,6 +14,8 @@ use crate::problem::{Code, Outcome, Problem};
 
 /// One call starts no further request once its reads have scanned this many batch bytes.
 const SCANNED_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A connection keeps a buffer of held responses up to this size, so that single publishes reuse it.
+const IDLE_HELD_BYTES_MAX: usize = 512;
 
 impl Edge {
     /// Processes client input, appends responses to `out`, and returns the driver's next step.
@@ -83,10 +85,13 @@ impl Edge {
             bytes += run.bytes;
             self.publish_latency.complete(run.publishes, now_ns);
         }
-        out.extend(connection.held.drain(..bytes));
+        out.extend_from_slice(&connection.held[..bytes]);
+        connection.held.drain(..bytes);
         self.held_responses.give_back(bytes as u64);
         if connection.held.is_empty() {
-            connection.held = Vec::new();
+            if connection.held.capacity() > IDLE_HELD_BYTES_MAX {
+                connection.held = Vec::new();
+            }
             connection.awaited_slots.clear();
             if !connection.closes
                 && (connection.is_blocked || connection.is_full)
