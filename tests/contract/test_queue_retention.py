@@ -18,7 +18,7 @@ def broker(tmp_path_factory):
 @pytest.mark.medium
 @pytest.mark.parametrize("tier", ["memory", "disk"])
 def test_a_nacked_message_frees_its_key_when_retention_removes_it(broker, tier):
-    queue = Queue(broker, tier)
+    queue = Queue(broker, tier, max_attempts=0)
     queue.publish("first")
     queue.publish("second")
     queue.respond("nack", queue.pull(), delay_s=600)
