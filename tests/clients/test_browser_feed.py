@@ -22,7 +22,8 @@ from tests.support.security.issuer import Issuer
 
 pytestmark = pytest.mark.long
 PAGE = (ROOT / "docs/reference/browser-feed.md").read_text()
-ORG_RULE = "jwt org=* publish=orgs.{org}.> fetch=orgs.{org}.> read=news\n"
+# A JWT needs the manage right for a schedule.
+ORG_RULE = "jwt org=* publish=orgs.{org}.> manage=orgs.{org}.ticks fetch=orgs.{org}.> read=news\n"
 
 
 @pytest.fixture(scope="module")

@@ -75,6 +75,8 @@ def teams(nodes_count, tmp_path):
         "SPRAWL_JWT_ISSUER": issuer.url,
         "SPRAWL_JWT_AUDIENCE": "sprawl",
         "SPRAWL_JWT_JWKS": str(keys),
+        # With strict access, a JWT's schedule would also need the manage right.
+        "SPRAWL_STRICT_ACCESS": "false",
     }
     with closing(Nodes(tmp_path, no_failover=nodes_count > 1)) as nodes:
         for number in range(nodes_count):
