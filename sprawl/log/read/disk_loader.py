@@ -4,7 +4,7 @@ import resource
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from sprawl._native import (
     ExtentReader,
@@ -32,6 +32,8 @@ _GAP_BYTES_MAX: Final = 128 * KIB
 _BLOCK_BYTES: Final = 4 * KIB
 # The unit of ``ru_inblock``.
 _SECTOR_BYTES: Final = 512
+
+_T = TypeVar("_T")
 
 
 class LoadedPlan(NamedTuple):
@@ -117,7 +119,8 @@ class DiskLoader:
                 PageLoader.prefetch(ahead, reader)
             return self._native.load_plan(plan, reader, is_direct=is_direct)
 
-        pages = self._store.with_extents(plan.ranges(_GAP_BYTES_MAX), read)
+        if (pages := self._read_cached(ranges[0][0], sum(ranges[-1]), read)) is None:
+            pages = self._store.with_extents(plan.ranges(_GAP_BYTES_MAX), read)
         if device_bytes := (_device_blocks_read() - blocks_before) * _SECTOR_BYTES:
             self._policy.record_device_read(now_s)
         size = sum(length for _, length in ranges)
@@ -125,8 +128,8 @@ class DiskLoader:
         return None if pages is None else LoadedPlan(pages, is_cheap)
 
     def _read_cached(
-        self, lsn: int, end_lsn: int, read: Callable[[ExtentReader], Page | None]
-    ) -> Page | None:
+        self, lsn: int, end_lsn: int, read: Callable[[ExtentReader], _T | None]
+    ) -> _T | None:
         """Read with cached extents. Return None if there are none, or they may be out of date."""
         if (reader := self._cache.reader(lsn, end_lsn)) is None:
             return None
