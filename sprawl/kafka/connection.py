@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from socket import socket
 from typing import Any, Final, cast
 
 from sprawl import limits
@@ -15,9 +16,10 @@ from sprawl.errors import SprawlError
 from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.errors import ProtocolError
 from sprawl.kafka.login import Login
-from sprawl.kafka.reads.fetch import complete_fetch
+from sprawl.kafka.reads.fetch import complete_fetch, try_fetch
 from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
+from sprawl.kafka.send_buffers import SendBuffers
 from sprawl.kafka.transactions.producer_api import verify_produce
 from sprawl.native_types import OversizedRequest, ProduceVerification
 from sprawl.security.logins import Credential
@@ -36,6 +38,7 @@ class Connection(asyncio.BufferedProtocol):
     """
 
     _transport: asyncio.Transport
+    _socket: socket
     _native: KafkaConnection
     _login: Login
 
@@ -45,6 +48,7 @@ class Connection(asyncio.BufferedProtocol):
         dispatcher: Dispatcher,
         pages: ReadAhead,
         replicas: ReplicaSelector,
+        send_buffers: SendBuffers,
         shared_buffer: bytearray,
         registry: set["Connection"],
         log_close: Callable[[str, str], None],
@@ -54,6 +58,7 @@ class Connection(asyncio.BufferedProtocol):
         self._dispatcher: Final = dispatcher
         self._pages: Final = pages
         self._replicas: Final = replicas
+        self._send_buffers: Final = send_buffers
         self._shared_buffer: Final = shared_buffer
         # The descriptor for direct writes, or None with TLS.
         self._direct_write_fd: int | None = None
@@ -106,7 +111,8 @@ class Connection(asyncio.BufferedProtocol):
         self._registry.add(self)
         self._transport.set_write_buffer_limits(limits.WRITE_BUFFER_BYTES_MAX)
         if transport.get_extra_info("ssl_object") is None:
-            self._direct_write_fd = transport.get_extra_info("socket").fileno()
+            self._socket = transport.get_extra_info("socket")
+            self._direct_write_fd = self._socket.fileno()
         self._native = KafkaConnection(services.broker.engine, address)
         self._login = Login(services.sessions, self._native, address, self.abort)
         if self._login.is_required:
@@ -187,6 +193,9 @@ class Connection(asyncio.BufferedProtocol):
         """Continue serving requests."""
         self._is_write_paused = False
         self._set_unsent(0)
+        if self._direct_write_fd is not None and not self._is_closing:
+            # The client has read a large response, and will probably fetch another.
+            self._send_buffers.enlarge(self._socket)
         asyncio.get_running_loop().call_soon(self._resume)
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 # required by asyncio
@@ -197,6 +206,8 @@ class Connection(asyncio.BufferedProtocol):
             self._services.caps.release(self._login.address)
             self._login.close()
             self._native.forget()
+            if self._direct_write_fd is not None:
+                self._send_buffers.forget(self._socket)
             self._set_unsent(0)
 
     def close(self, reason: str = "") -> None:
@@ -240,6 +251,11 @@ class Connection(asyncio.BufferedProtocol):
         self, step: int | str | bytes | KafkaFetch | OversizedRequest | ProduceVerification
     ) -> None:
         match step:
+            # A pipelined request needs a task, so that other connections get a turn in between.
+            case KafkaFetch() if not self._native.buffered and try_fetch(
+                self._services, self._pages, self._native, step, self._write
+            ):
+                self._resume()
             case KafkaFetch():
                 self._start_request_task(
                     complete_fetch(self._services, self._pages, self._replicas, self._native, step)
@@ -279,7 +295,7 @@ class Connection(asyncio.BufferedProtocol):
         self._task = asyncio.create_task(work, name="kafka.request")
         self._task.add_done_callback(self._on_task_done)
 
-    def _on_task_done(self, task: asyncio.Future[_Response]) -> None:
+    def _on_task_done(self, task: asyncio.Future[Any]) -> None:
         self._task = None
         if task.cancelled():
             self.close()

@@ -19,6 +19,7 @@ from sprawl.kafka.dispatcher import Dispatcher
 from sprawl.kafka.handlers import build_apis
 from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
+from sprawl.kafka.send_buffers import SendBuffers
 from sprawl.limits import KAFKA_SOCKET_READ_BYTES, LISTEN_BACKLOG_MAX
 from sprawl.settings.kafka_listeners import KafkaListener
 
@@ -34,6 +35,7 @@ class KafkaServer:
         self._services: Final = services
         self._apis: Final = build_apis(services.broker, spawn)
         self._pages: Final = ReadAhead(services.listener.read_page)
+        self._send_buffers: Final = SendBuffers()
         self._read_buffer: Final = bytearray(KAFKA_SOCKET_READ_BYTES)
         self._spawn: Final = spawn
         self._connections: Final[set[Connection]] = set()
@@ -74,6 +76,7 @@ class KafkaServer:
                 dispatcher,
                 self._pages,
                 selector,
+                self._send_buffers,
                 self._read_buffer,
                 self._connections,
                 self._log_close,
@@ -113,6 +116,7 @@ class KafkaServer:
         self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()
         for connection in tuple(self._connections):
             connection.check_timeouts(now_s)
+        self._send_buffers.shrink_drained()
 
     def _log_close(self, address: str, reason: str) -> None:
         if self._log_lines_left > 0:

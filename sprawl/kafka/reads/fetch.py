@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
@@ -10,6 +11,7 @@ from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
 from sprawl.log.read.disk_loader import LoadedPlan
 from sprawl.log.read.page_reader import PageReader
+from sprawl.native_types import ReadRequest
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.
@@ -22,6 +24,31 @@ _SEQUENTIAL_PARTITIONS_MAX: Final = 1_024
 _SCATTERED_PARTITIONS_MAX: Final = 8
 # The next partitions of a consumer for which the cloud tier may prefetch.
 _CLOUD_PARTITIONS_MAX: Final = 64
+
+_Reads = Sequence[tuple[int, ReadRequest, PageRead]]
+"""Reads of single pages, each with its partition's index in the request."""
+
+
+def try_fetch(
+    services: Services,
+    pages: ReadAhead,
+    connection: KafkaConnection,
+    fetch: KafkaFetch,
+    send: Callable[[KafkaFetchResponse], None],
+) -> bool:
+    """Respond at once from memory and at most one prefetched page. Otherwise, return False."""
+    if fetch.delay_ms or fetch.rack or not fetch.is_ready() or fetch.is_past_end():
+        return False
+    reads: _Reads = ()
+    if wants := fetch.wants(2):
+        index, want = wants[0]
+        if len(wants) > 1 or (read := pages.take_loaded(want)) is None:
+            return False
+        fetch.feed(index, read.future.result())
+        reads = [(index, want, read)]
+    send(fetch.respond(connection, services.broker.view.now_ns()))
+    _prefetch_after(services, pages, connection, fetch, reads)
+    return True
 
 
 async def complete_fetch(
@@ -81,24 +108,35 @@ async def _respond_from_separate_reads(
     services: Services, pages: ReadAhead, connection: KafkaConnection, fetch: KafkaFetch
 ) -> KafkaFetchResponse:
     """Respond from memory and from a few pages, which may come from the disk, peers or the cloud."""
+    reads = [(index, want, pages.page(want)) for index, want in fetch.wants()]
+    for index, _, read in reads:
+        fetch.feed(index, await read.future)
+    response = fetch.respond(connection, services.broker.view.now_ns())
+    _prefetch_after(services, pages, connection, fetch, reads)
+    return response
+
+
+def _prefetch_after(
+    services: Services,
+    pages: ReadAhead,
+    connection: KafkaConnection,
+    fetch: KafkaFetch,
+    reads: _Reads,
+) -> None:
+    """Start reading the pages that follow a response, which has used the finished ``reads``."""
     # By topic id and partition.
     from_disk: dict[tuple[int, int], PageRead] = {}
     has_cloud_page = False
-    reads = [(index, want, pages.page(want)) for index, want in fetch.wants()]
-    for index, want, read in reads:
-        page = await read.future
-        fetch.feed(index, page)
-        if page is not None and page.is_cold:
+    for _, want, read in reads:
+        if (page := read.future.result()) is not None and page.is_cold:
             has_cloud_page = True
         elif page is not None:
             from_disk[want.partition_id] = read
-    response = fetch.respond(connection, services.broker.view.now_ns())
     for _, following in fetch.wants() if from_disk else ():
         pages.prefetch(following, from_disk.get(following.partition_id))
     if has_cloud_page and (cloud := services.broker.cloud) is not None:
         upcoming = [want for _, want in fetch.wants(_CLOUD_PARTITIONS_MAX)]
         cloud.reads.expect_reads(id(connection), upcoming)
-    return response
 
 
 async def _wait(services: Services, fetch: KafkaFetch) -> None:

@@ -93,6 +93,13 @@ class ReadAhead:
             return read
         return self._read(want)
 
+    def take_loaded(self, want: ReadRequest) -> PageRead | None:
+        """Like ``page``, but return None unless the read has already finished."""
+        pending = self._pending.get(position := _position_of(want))
+        if pending is None or not pending.read.future.done() or pending.read.future.cancelled():
+            return None
+        return self._take(position) if pending.read.is_reusable else None
+
     def prefetch_set(
         self,
         connection: KafkaConnection,
@@ -183,17 +190,20 @@ class ReadAhead:
         for factor in LARGE_PAGE_FACTORS if is_large else ():
             # The larger the page, the more room it must leave for other consumers.
             if self._free_bytes >= factor * (size_bytes := factor * DISK_PAGE_BUFFER_BYTES):
-                read = self._read(want._replace(records=LARGE_PAGE + factor))
-                self._add(position, read, size_bytes)
+                self._reserve_and_read(want._replace(records=LARGE_PAGE + factor), size_bytes)
                 return
         if self._free_bytes >= DISK_PAGE_BUFFER_BYTES:
-            self._add(position, self._read(want), DISK_PAGE_BUFFER_BYTES)
+            self._reserve_and_read(want, DISK_PAGE_BUFFER_BYTES)
+
+    def _reserve_and_read(self, want: ReadRequest, size_bytes: int) -> None:
+        position, read = _position_of(want), self._read(want)
+        self._add(position, read, size_bytes)
+        read.future.add_done_callback(partial(self._charge_page, position))
 
     def _add(self, position: _Position, read: PageRead, size_bytes: int) -> None:
         expiry = asyncio.get_running_loop().call_later(KAFKA_READ_AHEAD_S, self._take, position)
         self._pending[position] = _Pending(read, size_bytes, expiry)
         self._free_bytes -= size_bytes
-        read.future.add_done_callback(partial(self._charge_page, position))
 
     def _take(self, position: _Position) -> PageRead:
         pending = self._pending.pop(position)
