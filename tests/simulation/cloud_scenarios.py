@@ -1,6 +1,5 @@
 """Scripted runs of uploads that meet failovers, cleanups and a faulty bucket."""
 
-import hashlib
 import time
 from collections import Counter
 from contextlib import suppress
@@ -8,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from sprawl._native import SegmentManifest
+from sprawl.backup.archive import digest_of, segment_digest
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, TOPICS_PREFIX
 from sprawl.errors import SprawlError
 from tests.accounting.deployment import Deployment
@@ -58,7 +58,8 @@ class _Uploads:
         for path in (prefix / MANIFESTS_PREFIX).glob("*/[!.]*"):
             with suppress(SprawlError, FileNotFoundError):
                 manifest = SegmentManifest(path.read_bytes())
-                if hashlib.sha256((prefix / manifest.key).read_bytes()).digest() == manifest.sha256:
+                expected = segment_digest(manifest)
+                if digest_of([(prefix / manifest.key).read_bytes()], like=expected) == expected:
                     objects.discard(prefix / manifest.key)
                     copies.update(span.partition_id[1] for span in manifest.partitions)
         if copies != dict.fromkeys(_PARTITIONS, 1):
