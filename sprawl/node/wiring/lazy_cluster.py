@@ -23,6 +23,7 @@ from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
+from sprawl.node.authentication import has_strict_access
 from sprawl.node.components import ClusterService
 from sprawl.node.network import address_watch
 from sprawl.node.network.cert_reload import watch_certificates
@@ -395,7 +396,10 @@ class LazyCluster:
             limit_warnings=self.limit_warnings(),
             invalid_subscription=self.invalid_subscription(),
             failing_jobs=jobs.current_supervisor().failing_jobs(),
-            shared_settings=self._shared_settings[self._has_strict_access()],
+            # A node that has yet to get an auth file reports the same default as the others.
+            shared_settings=self._shared_settings[
+                has_strict_access(self._settings, self._directory.created_level)
+            ],
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=self._first_certificate_expiry_s(),
             version=self._view.version,

@@ -223,6 +223,19 @@ def test_a_node_without_an_auth_file_can_neither_join_nor_restart(nodes, tmp_pat
     assert httpx.get(f"{node.url}/v1/topics").status_code == 200
 
 
+def test_strict_access_does_not_differ_while_a_new_cluster_gets_its_auth_file(nodes, tmp_path):
+    admin = Admin(tmp_path)
+    first = nodes.start("a", SPRAWL_CLUSTER_SECRET=admin.settings()["SPRAWL_CLUSTER_SECRET"])
+    second = nodes.start("b", first, **admin.settings())
+    assert _is_strict(second, admin)
+
+    def problems():
+        return admin.request(second, "GET", "/v1/cluster?load=true").text
+
+    until(lambda: "auth_files_differ" in problems())
+    assert "-strictAccess" not in problems()
+
+
 def test_turning_authentication_on_protects_earlier_dead_letters(nodes, tmp_path):
     admin, node, path = Admin(tmp_path), nodes.start("n"), "/v1/subscriptions/billing"
     admin.call(node, "PUT", path, topics=["cards"])
