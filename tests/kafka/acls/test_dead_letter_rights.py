@@ -1,11 +1,15 @@
 """A default dead-letter topic has the protection of its sources, on every path."""
 
-from contextlib import ExitStack, suppress
+import asyncio
+from contextlib import ExitStack, aclosing, suppress
 
 import httpx
 import pytest
 
+from sprawl.client.credentials import default_credentials, resolve_credentials
 from sprawl.kafka.errors import ErrorCode
+from sprawl.mirror.selection import Partition
+from sprawl.mirror.target import Target
 from tests.support.api.imports import FIRST_TIMESTAMP_MS, IMPORT, SOURCE, import_body
 from tests.support.kafka.deployment import unique
 from tests.support.kafka.wire import batch
@@ -148,16 +152,24 @@ def test_mirrored_letters_are_protected_before_they_are_stored(secured, queue):
     fields = {"subscription": queue.name, "topic": queue.source}
     headers = [(f"dead-letter-{name}", value.encode()) for name, value in fields.items()]
 
-    def send_import():
-        return httpx.post(
-            f"{secured.nodes[0].url}{topic}/messages?partition=0",
-            content=import_body(0, [(0, FIRST_TIMESTAMP_MS, None, b"copied", headers)]),
-            headers=IMPORT | {"Authorization": f"Bearer {secured.admin.token}"},
-            timeout=60,
-        )
+    url, token = secured.nodes[0].url, secured.admin.token
+    body = import_body(0, [(0, FIRST_TIMESTAMP_MS, None, b"copied", headers)])
+    first = httpx.post(
+        f"{url}{topic}/messages?partition=0",
+        content=body,
+        headers=IMPORT | {"Authorization": f"Bearer {token}"},
+        timeout=60,
+    )
+    assert first.status_code == 503
 
-    assert send_import().status_code == 503
-    until(lambda: send_import().is_success)
+    async def import_as_the_copier():
+        with default_credentials(resolve_credentials(token)):
+            target = Target((url,))
+        async with aclosing(target):
+            await target.connect()
+            await target.import_records(Partition(queue.dead, 0), body)
+
+    asyncio.run(import_as_the_copier())
     assert queue.outsider.request("GET", f"{topic}/messages").status_code == 403
 
 
