@@ -1,6 +1,6 @@
-"""Record the feature level of a backup's data, which a restored directory keeps.
+"""Record the feature levels of a backup's data and cluster, which a restored directory keeps.
 
-The level is a state record, because every version of ``sprawlctl`` copies those from the node,
+Each is a state record, because every version of ``sprawlctl`` copies those from the node,
 whereas it drops the manifest fields that it does not know.
 """
 
@@ -22,22 +22,23 @@ LEVEL_STATE: Final = b"slot:FL"
 
 It therefore cannot restore newer data even from a backup that it created itself.
 """
+CREATED_LEVEL_STATE: Final = b"slot:CL"
+"""The level at which the cluster was created, in decimal."""
 
 
-def level_states(cluster: FeatureSupport) -> dict[bytes, bytes]:
-    """Return the record of the cluster's level, or none while 0.5.0 must be able to restore it."""
-    level = common_level(cluster)
-    return {LEVEL_STATE: b"%d" % level} if level > AUTOMATIC_LEVEL_MAX else {}
+def level_states(cluster: FeatureSupport, created_level: int) -> dict[bytes, bytes]:
+    """Return the records of the cluster's levels, or none while 0.5.0 must be able to restore it."""
+    if (level := common_level(cluster)) <= AUTOMATIC_LEVEL_MAX:
+        return {}
+    return {LEVEL_STATE: b"%d" % level, CREATED_LEVEL_STATE: b"%d" % created_level}
 
 
-def read_level(backup: Path, manifest: Manifest) -> int:
-    """Return the level of a backup. Raises ObjectDamaged if this version does not support it."""
+def read_level(backup: Path, manifest: Manifest, state: bytes = LEVEL_STATE) -> int:
+    """Return a level of a backup. Raises ObjectDamaged if this version does not support it."""
     if manifest.format == LMDB_FORMAT:
         return AUTOMATIC_LEVEL_MAX
     try:
-        value = next(
-            (v for name, v in read_states(backup / STATES_FILE) if name == LEVEL_STATE), None
-        )
+        value = next((v for name, v in read_states(backup / STATES_FILE) if name == state), None)
     except OSError as error:
         raise ObjectDamaged(
             f"backup {backup} is corrupt: {STATES_FILE}: {error.strerror}"

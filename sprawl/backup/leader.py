@@ -14,6 +14,7 @@ from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRe
 from sprawl.backup.slot_export import SlotExport
 from sprawl.decoding import prepared
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.node_time import time_state
@@ -49,7 +50,7 @@ class LeaderSession:
     """Runs one backup at a time.
 
     ``pause_commits`` blocks the commits of uploads to the bucket. ``has_peers`` returns whether the
-    cluster has other members. The broker sets ``commit_gate``.
+    cluster has other members. The broker sets ``commit_gate``, and the node ``created_level``.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class LeaderSession:
         has_peers: Callable[[], bool] = lambda: True,
     ) -> None:
         self.commit_gate: CommitGate | None = None
+        self.created_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL
         # The gate, if this session has closed it and not yet resumed commits.
         self._closed_gate: CommitGate | None = None
         self._split_entries: Final = split_entries
@@ -138,9 +140,9 @@ class LeaderSession:
         )
 
     async def _begin_export(self) -> LedSlots:
-        disk, slots = self._disk, self._engine.led_slots()
+        disk, slots, created_level = self._disk, self._engine.led_slots(), self.created_level()
         if self._closed_gate is None:
-            if self.commit_gate is not None and level_states(self._engine):
+            if self.commit_gate is not None and level_states(self._engine, created_level):
                 # Only versions before 0.4.0 omit ``pause``, and they cannot copy the level.
                 raise Conflict(
                     "this sprawlctl is too old to back up a cluster whose upgrade is finalized; "
@@ -149,7 +151,9 @@ class LeaderSession:
                 )
             await self._pause_uploads()
         await disk.sealer.seal_until_now()
-        self._export = await disk.pool.run(partial(SlotExport, disk, self._engine, slots))
+        self._export = await disk.pool.run(
+            partial(SlotExport, disk, self._engine, slots, created_level)
+        )
         self._slots, self._unreported_losses = slots, self._known_losses()
         return LedSlots(
             slots, time_state(disk.now_ns(), self._engine.downtime()), serves_ranges=True

@@ -14,7 +14,7 @@ from sprawl.backup.archive import (
     INCREMENTAL_FORMAT,
     Manifest,
 )
-from sprawl.backup.feature_level import LEVEL_STATE
+from sprawl.backup.feature_level import CREATED_LEVEL_STATE, LEVEL_STATE
 from sprawl.backup.producer_fencing import fence_producers
 from sprawl.backup.state_files import read_states
 from sprawl.cloud.tools.progress import Progress
@@ -42,7 +42,7 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
     while page := dict(islice(states, STATES_PUT_MAX)):
         store.environment.grow_map_if_needed()
         store.state.put(page)
-    store.state.put({}, [LEVEL_STATE])
+    store.state.put({}, [LEVEL_STATE, CREATED_LEVEL_STATE])
     progress.advance(sum(manifest.files[name].size_bytes for name in manifest.state_files))
     lsn = store.start_lsn()
     merger = EntryMerger({slot: last for slot, last, _ in last_deleted_sequences(store.state)})

@@ -94,15 +94,13 @@ class Origin(Struct, frozen=True, omit_defaults=True):
     """The node that a backup is taken from.
 
     ``broker_ids`` has each member's Kafka broker id. It is omitted while a member runs an earlier
-    release, which could not verify a manifest that has it. So is ``created_level``, the feature
-    level at which the cluster was created.
+    release, which could not verify a manifest that has it.
     """
 
     cluster_id: str
     node_id: str
     version: str
     broker_ids: dict[str, int] = {}
-    created_level: int = 0
 
 
 class Started(Struct, frozen=True):

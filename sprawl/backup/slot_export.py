@@ -71,7 +71,9 @@ class SlotExport:
     _range_reader: RangeReader
     _batch_reader: BatchReader
 
-    def __init__(self, disk: DiskTier, engine: Engine, slots: Sequence[int]) -> None:
+    def __init__(
+        self, disk: DiskTier, engine: Engine, slots: Sequence[int], created_level: int
+    ) -> None:
         self.comparison = RangeComparison(disk, ())
         self._starts = StartOffsets.from_dict({})
         self._disk: Final = disk
@@ -79,6 +81,7 @@ class SlotExport:
         self._windows: Final = disk.windows
         self._has_cloud: Final = disk.catalogue is not None
         self._engine: Final = engine
+        self._created_level: Final = created_level
         self._snapshots: Final = SlotSnapshots(engine)
         self._locator: Final = PartitionLocator(engine, None)
         self._slots: Final = frozenset(slots)
@@ -268,7 +271,7 @@ class SlotExport:
 
     def _all_states(self) -> Iterator[_State]:
         # The level is read after ``freeze``, so it covers a finalization during the backup.
-        yield from level_states(self._engine).items()
+        yield from level_states(self._engine, self._created_level).items()
         yield from self._progress.items()
         yield from self._transactions
         yield from self._topic_states()

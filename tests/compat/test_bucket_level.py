@@ -10,6 +10,7 @@ from contextlib import closing
 import pytest
 
 from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
+from sprawl.node.data.identity import read_identity
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
 from tests.compat.old_logs import file_contents
@@ -92,6 +93,28 @@ def test_the_previous_release_restores_only_until_finalization(release, nodes, o
     query = "select count(*) from messages"
     done = run_release(release, "tier", "query", query, *bucket_options(objects), "-o", "json")
     assert [list(row.values()) for row in json.loads(done.stdout)] == [[1]]
+
+
+@pytest.mark.timeout(1_800)
+@pytest.mark.needs("older-revision")
+@with_release("0.5.0")
+@pytest.mark.parametrize(
+    ("program", "level"),
+    [("unfinalized", AUTOMATIC_LEVEL_MAX), ("sprawl", SUPPORTED_FEATURE_LEVEL)],
+)
+def test_a_backup_by_the_previous_release_keeps_the_created_level(
+    release, nodes, tmp_path, program, level
+):
+    first, restored = nodes.make("first"), nodes.make("restored")
+    first.program = program
+    first.start()
+    store(first, "orders", "paid")
+    finalize(first)
+    done = run_release(release, "backup", "create", tmp_path / "backup", "-n", first.url)
+    assert done.returncode == 0, done.stderr
+    sprawlctl("backup", "restore", tmp_path / "backup", *target(restored))
+    identity = read_identity(restored.directory)
+    assert (identity.feature_level, identity.created_level) == (SUPPORTED_FEATURE_LEVEL, level)
 
 
 @pytest.mark.parametrize(

@@ -124,8 +124,7 @@ async def _backup_result(call: Call, request: BackupRequest) -> bytes:
             raise Unavailable(f"cannot back up a node that is {view.state}", retry_after_s=1)
         cluster = view.cluster
         broker_ids = cluster.broker_ids if cluster.supports(Feature.BROKER_IDS) else {}
-        created_level = view.created_level if cluster.supports(Feature.STRICT_DEFAULTS) else 0
-        origin = Origin(cluster.cluster_id, view.node_id, view.version, broker_ids, created_level)
+        origin = Origin(cluster.cluster_id, view.node_id, view.version, broker_ids)
         can_compare = cluster.supports(Feature.INCREMENTAL_BACKUPS)
         started = await backups.begin(request.session, origin, can_compare=can_compare)
         return msgspec.msgpack.encode(started)

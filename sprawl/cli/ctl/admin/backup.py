@@ -143,7 +143,7 @@ def restore(
     """
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
-    from sprawl.backup.feature_level import read_level
+    from sprawl.backup.feature_level import CREATED_LEVEL_STATE, read_level
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.admin.bucket_commands import Source
     from sprawl.cloud.store.location import parse_location
@@ -170,7 +170,7 @@ def restore(
                 )
             bucket, _ = Source(from_=None, cluster_id="", **store).locate()
         cluster_id, clock = secrets.token_hex(16), SystemClock()
-        origin, level = manifest.origin, read_level(directory, manifest)
+        origin = manifest.origin
         broker_ids = origin.broker_ids or derived_broker_ids(origin.node_id, target.node_id)
         with restoring(
             str(path),
@@ -180,8 +180,8 @@ def restore(
             __version__,
             clock,
             broker_ids=broker_ids,
-            feature_level=level,
-            created_level=origin.created_level or level,
+            feature_level=read_level(directory, manifest),
+            created_level=read_level(directory, manifest, CREATED_LEVEL_STATE),
             mode=target.mode,
             warn=_warn,
         ) as restored:
