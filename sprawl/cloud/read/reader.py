@@ -341,6 +341,7 @@ class _PageBuilder(msgspec.Struct):
     size: int = 0
     records: int = 0
     cached_end: int = 0
+    disk: UnverifiedPage | None = None
 
     def add_entries(self, envelopes: Body, end: int, records: int) -> None:
         """Append log entries read from a segment."""
@@ -355,20 +356,26 @@ class _PageBuilder(msgspec.Struct):
         self.end = end
 
     def add_disk_parts(self, parts: UnverifiedPage) -> None:
-        """Append entries read from disk. If any is corrupt, leave them all to the next read."""
+        """End with entries read from disk. If any is absent, leave them all to the next read."""
         # A segment can end inside a batch, which the disk then has whole.
         is_aligned = not parts.located or parts.located[0].base >= self.end
         if is_aligned and len(parts.present) == len(parts.data) and not parts.gaps:
-            self.parts += parts.present
-            self.end = parts.end
+            self.disk = parts
 
 
 def _page_of(want: ReadRequest, found: _PageBuilder) -> Page:
+    def build(bodies: list[Body], end: int) -> Page:
+        parts = [memoryview(part).toreadonly() for part in bodies]
+        return Page(want, end, parts, found.gaps, is_cold=True, cached_end=found.cached_end)
+
+    if found.disk is not None:
+        # If an entry is corrupt, the next read starts on disk, and repairs it or reports a gap.
+        with suppress(ValueError):
+            return build([*found.parts, *found.disk.present], found.disk.end)
     try:
-        parts = [memoryview(part).toreadonly() for part in found.parts]
-        return Page(want, found.end, parts, found.gaps, is_cold=True, cached_end=found.cached_end)
+        return build(found.parts, found.end)
     except ValueError as error:
-        # Row groups are verified before decoding, so this is disk corruption or a bug.
+        # Row groups are verified before decoding, so this is a bug.
         raise LogDamaged(
             f"topic id {want.topic_id:x}, partition {want.partition}: {error}"
         ) from error
