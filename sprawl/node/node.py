@@ -129,7 +129,9 @@ class Node:
         if is_rehearsal(self._directory.path):
             # It can have the id of a running cluster, whose members would accept it as a peer.
             self._ports.close_cluster()
-            new_cluster = None
+            if is_alone:
+                # A cluster's backup is a replica's log, which needs a cluster even without peers.
+                new_cluster = None
         elif is_alone and components.suspend_if_new is not None:
             is_alone = not await components.suspend_if_new(self._is_contacted)
         if components.authentication is not None:

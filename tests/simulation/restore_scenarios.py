@@ -1,13 +1,18 @@
 """Scripted restores, takeovers and forced removals."""
 
 import json
+import mmap
 import shutil
+import socket
 import time
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+import pytest
+
 from sprawl.cloud.store.layout import manifest_key
+from sprawl.log.store.files.layout import FILES_FOLDER_NAME
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes
 from tests.support.api.calls import ask, payloads
@@ -171,6 +176,41 @@ def rehearsal_at_a_members_address_stays_alone(nodes: SimulatedNodes, folder: Pa
     deployment.start_stopped()
     deployment.wait_until_settled()
     assert payloads(stopped, "orders") == ["uploaded"]
+
+
+def rehearsal_of_a_clusters_backup_serves_alone(nodes: SimulatedNodes, folder: Path) -> None:
+    """A replica's log becomes ready without a cluster port, also after a restart."""
+    deployment = Deployment(nodes, 3, None, 0)
+    _publish(deployment, "kept")
+    deployment.sprawlctl("backup", "create", folder / "backup", "-n", deployment.nodes[0].url)
+    node, _ = _restore(deployment, "drill", "backup", "restore", folder / "backup", "--rehearse")
+    expected = ["kept"]
+    for text in ("first", "second"):
+        node.start()
+        _publish(deployment, text, node)
+        expected.append(text)
+        assert payloads(node, "orders") == expected
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", node.bind_port))
+        node.kill()
+    assert payloads(deployment.nodes[0], "orders") == ["kept"]
+
+
+def corrupt_batch_after_a_segment_is_a_gap(nodes: SimulatedNodes, folder: Path) -> None:
+    """A page that begins in the bucket ends before a corrupt batch on disk, instead of failing."""
+    deployment = Deployment(nodes, 1, folder / "bucket", 0)
+    (node,) = deployment.nodes
+    _publish(deployment, "uploaded")
+    _upload(deployment)
+    victim, _ = (_publish(deployment, text)["offset"] for text in ("<victim>", "intact"))
+    deployment.call("POST", "/store/tiers", {"topic": "orders", "tier": "disk"})
+    for path in node.directory.rglob(f"{FILES_FOLDER_NAME}/*"):
+        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as data:
+            if (position := data.find(b"<victim>")) >= 0:
+                data[position] ^= 1
+    messages, gaps = _read(node)
+    assert [one["payload"] for one in messages] == ["uploaded", "intact"], messages
+    assert [(one["from"], one["to"]) for one in gaps] == [(victim, victim + 1)], gaps
 
 
 def original_survives_a_takeover(nodes: SimulatedNodes, folder: Path) -> None:
@@ -383,6 +423,8 @@ RESTORE_SCENARIOS: Final = (
     restored_cluster_hides_its_skip,
     rehearsal_leaves_the_bucket_alone,
     rehearsal_at_a_members_address_stays_alone,
+    rehearsal_of_a_clusters_backup_serves_alone,
+    corrupt_batch_after_a_segment_is_a_gap,
     original_survives_a_takeover,
     leaders_upload_at_different_times,
     vanished_upload_is_a_gap,

@@ -53,6 +53,7 @@ class Ports:
     def close_cluster(self) -> None:
         """Close the cluster port, so that peers find no node at this address."""
         _close(self.cluster)
+        self.cluster = []
 
     def close(self) -> None:
         """Close all sockets that are still open."""
