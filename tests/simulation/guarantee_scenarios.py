@@ -23,6 +23,11 @@ def _step_both_ways(context: Context) -> None:
     op.step_clocks(context, is_forward=False)
 
 
+def _step_forward(context: Context) -> None:
+    """Each node notices the step in its own tick, so a shard can be later than its owner."""
+    op.step_clocks(context, is_forward=True)
+
+
 def _isolate_then_kill_a_leader(context: Context) -> None:
     op.fail_leader(context, is_isolated=True)
     op.fail_leader(context, is_isolated=False)
@@ -43,5 +48,6 @@ GUARANTEE_SCENARIOS: Final = {
         "failed_leader": (3, [_isolate_then_kill_a_leader]),
         "stalled_reader": (1, [op.stall_reader]),
         "clock_steps": (1, [_step_both_ways, op.step_restored_clock]),
+        "clock_steps_in_a_cluster": (4, [_step_forward] * 8),
     }.items()
 }

@@ -55,6 +55,9 @@ class ShardClient(Protocol):
     def expire_leases(self, now_ns: int) -> None:
         """Handle remote leases and retry delays that have ended by ``now_ns``."""
 
+    def follow_clock(self) -> None:
+        """Refresh the deadlines that the other leaders have reported, after a clock step."""
+
     def invalidate(self, slots: Slots) -> None:
         """Discard cached delivery state for slots whose leader has changed."""
 

@@ -74,6 +74,8 @@ from sprawl.model import Slots, slot_bits, slots_of
 
 _RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
 _POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)
+# Each node notices a clock step in its own tick, up to a second after the owner.
+_CLOCK_STEP_POLL_NS: Final = SECOND_NS // 10
 _BYTES_MAX: Final = 2**32 - 1
 
 
@@ -101,6 +103,7 @@ class RemoteShards:
         # Nodes at which an ``AwaitDeadLetters`` request is waiting.
         self._nodes_storing_dead_letters: Final[set[str | None]] = set()
         self._round_robin_offset = 0
+        self._clock_step_until_ns = 0
         # Slots whose current leader ``start_idle_shards`` has contacted.
         self._slots_with_started_shards: Slots = 0
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
@@ -157,6 +160,11 @@ class RemoteShards:
         if due or unpolled:
             # Wake last, because the woken consumer may re-enter this method.
             live.wake()
+
+    def follow_clock(self) -> None:
+        """Poll the leaders now, and often for a second, because the wall clock has stepped."""
+        self._clock_step_until_ns = self._now_ns() + SECOND_NS
+        self.expire_leases(NEVER_NS)
 
     def invalidate(self, slots: Slots) -> None:
         """Poll slots again after a leader change, which may undo uncommitted acks."""
@@ -615,7 +623,9 @@ class RemoteShards:
                 del unsent[number]
 
     def _schedule_poll(self, node_id: str | None, in_ns: int, slots: Slots) -> None:
-        at_ns = self._now_ns() + in_ns
+        if (now_ns := self._now_ns()) < self._clock_step_until_ns:
+            in_ns = min(in_ns, _CLOCK_STEP_POLL_NS)
+        at_ns = now_ns + in_ns
         before_ns, before = self._next_poll_by_node.get(node_id, (at_ns, 0))
         self._next_poll_by_node[node_id] = min(at_ns, before_ns), slots | before
         self._live.mark_busy()

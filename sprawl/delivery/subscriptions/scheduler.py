@@ -140,8 +140,7 @@ class Scheduler:
             if (live := find(self._outdated.pop())) is not None:
                 live.native.follow_clock()
                 if live.shards is not None:
-                    # The deadlines that the shards have reported are outdated too.
-                    live.shards.expire_leases(NEVER_NS)
+                    live.shards.follow_clock()
                 self.busy.add(live)
 
     def _mark_next_overdue_busy(
