@@ -4,6 +4,7 @@ import json
 import re
 import time
 from collections import Counter
+from collections.abc import Callable, Iterable
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -37,12 +38,7 @@ class _Backlog:
         config = {"topics": ["orders"], "lease_s": _LEASE_S}
         self.call("PUT", _SUBSCRIPTION, config | options)
         for number in range(rounds):
-            lines = (
-                json.dumps({"key": f"k{key}", "payload": f"{number}"}) for key in range(keys_count)
-            )
-            headers = {"Content-Type": "application/x-ndjson"}
-            body = "\n".join(lines)
-            self.deployment.request("POST", f"{_TOPIC}/messages", content=body, headers=headers)
+            self.publish((f"k{key}" for key in range(keys_count)), number)
         rows = slot_rows(self.deployment.nodes[0])
         self.leaders: Final = [rows[slot_of("orders", at)]["leader"] for at in range(_PARTITIONS)]
         owner = rows[slot_of("work", 0)]["leader"]
@@ -51,6 +47,11 @@ class _Backlog:
             node for node in self.deployment.nodes if node.name in set(self.leaders) - {owner}
         )
         self._pull_ids: Final = count()
+
+    def publish(self, keys: Iterable[str], number: int) -> None:
+        body = "\n".join(json.dumps({"key": key, "payload": f"{number}"}) for key in keys)
+        headers = {"Content-Type": "application/x-ndjson"}
+        self.deployment.request("POST", f"{_TOPIC}/messages", content=body, headers=headers)
 
     def pull(self, node: NodeProcess, **fields: object) -> Any:
         headers = {"Pull-Id": f"{next(self._pull_ids)}"}
@@ -72,18 +73,13 @@ class _Backlog:
         return float(re.findall(r"(?m)^sprawl_forwarded_requests_total (\S+)", response.text)[0])
 
 
-def direct_pulls_keep_key_order(nodes: SimulatedNodes, _: Path) -> None:
-    """Each key's jobs run once and in order, although a delegate and then the owner crash."""
-    keys_count, rounds = 200, 4
-    backlog = _Backlog(nodes, 4, keys_count, rounds)
+def _run_in_key_order(backlog: _Backlog, jobs_count: int, disturb: Callable[[int], None]) -> None:
+    """Run all jobs with one worker for each node. ``disturb`` is called before each turn."""
     deployment, done = backlog.deployment, Counter[str]()
     running: dict[str, list[dict[str, Any]]] = {node.name: [] for node in deployment.nodes}
     running[backlog.other.name] = backlog.pull_directly(backlog.other, 30)
-    victims = {12: backlog.other, 30: backlog.owner}
-    for turn in range(200):
-        if (victim := victims.get(turn)) is not None:
-            deployment.start_stopped()
-            deployment.stop(victim, is_graceful=False)
+    for turn in range(400):
+        disturb(turn)
         for at, name in enumerate(running):
             node = deployment.running[at % len(deployment.running)]
             finished, running[name] = running[name], []
@@ -96,10 +92,39 @@ def direct_pulls_keep_key_order(nodes: SimulatedNodes, _: Path) -> None:
                 assert one["key"] not in leased_keys, f"two jobs with the key of {one} run at once"
                 assert one["payload"] == f"{done[one['key']]}", f"{one} is out of order"
             running[name] = response["messages"]
-        if done.total() == keys_count * rounds:
+        if done.total() == jobs_count:
             assert backlog.call("GET", _SUBSCRIPTION)["backlog"] == 0
             return
+        if not any(running.values()):
+            time.sleep(0.1)
     raise AssertionError(f"only {done.total()} jobs have run")
+
+
+def direct_pulls_keep_key_order(nodes: SimulatedNodes, _: Path) -> None:
+    """Each key's jobs run once and in order, although a delegate and then the owner crash."""
+    keys_count, rounds = 200, 4
+    backlog = _Backlog(nodes, 4, keys_count, rounds)
+    victims = {12: backlog.other, 30: backlog.owner}
+
+    def crash(turn: int) -> None:
+        if (victim := victims.get(turn)) is not None:
+            backlog.deployment.start_stopped()
+            backlog.deployment.stop(victim, is_graceful=False)
+
+    _run_in_key_order(backlog, keys_count * rounds, crash)
+
+
+def direct_pulls_follow_added_partitions(nodes: SimulatedNodes, _: Path) -> None:
+    """Each key's jobs run in order, although it moves to another node during a delegation."""
+    keys_count, rounds = 200, 2
+    backlog = _Backlog(nodes, 4, keys_count, rounds)
+
+    def grow(turn: int) -> None:
+        if turn == 5:
+            backlog.call("PUT", _TOPIC, {"partitions": _PARTITIONS + 7})
+            backlog.publish((f"k{key}" for key in range(keys_count)), rounds)
+
+    _run_in_key_order(backlog, keys_count * (rounds + 1), grow)
 
 
 def direct_pulls_starve_no_shard(nodes: SimulatedNodes, _: Path) -> None:
@@ -109,6 +134,51 @@ def direct_pulls_starve_no_shard(nodes: SimulatedNodes, _: Path) -> None:
     served = Counter(backlog.leaders[one["partition"]] for one in leased)
     assert len(leased) == 300
     assert all(served[leader] >= 30 for leader in backlog.leaders), served
+
+
+def direct_pulls_find_new_messages(nodes: SimulatedNodes, _: Path) -> None:
+    """A backlog at the workers' node does not hide what later arrives or is retried elsewhere."""
+    backlog = _Backlog(nodes, 4, 0, 0, order="none")
+    node, call = backlog.other, backlog.call
+    busy = backlog.leaders.index(node.name)
+    headers = {"Content-Type": "application/x-ndjson"}
+    path, body = f"{_TOPIC}/messages?partition=", '{"payload":"busy"}\n' * 2_000
+    backlog.deployment.request("POST", f"{path}{busy}", content=body, headers=headers)
+    backlog.pull_directly(node, 60)
+
+    def pull_other_partitions(count: int) -> list[dict[str, Any]]:
+        found: list[dict[str, Any]] = []
+        for _pull in range(300):
+            found += [one for one in backlog.pull(node)["messages"] if one["partition"] != busy]
+            if len(found) == count:
+                return found
+            time.sleep(0.005)
+        raise AssertionError(f"only {len(found)} of {count} messages were delivered")
+
+    others = [at for at in range(_PARTITIONS) if at != busy]
+    for partition in others:
+        call("POST", f"{path}{partition}", "new")
+    ack_ids = [one["ack_id"] for one in pull_other_partitions(len(others))]
+    call("POST", f"{_SUBSCRIPTION}:nack", {"ack_ids": ack_ids, "delay_s": 0.5}, node=node)
+    assert {one["attempt"] for one in pull_other_partitions(len(others))} == {2}
+
+
+def key_rate_ends_direct_pulls(nodes: SimulatedNodes, _: Path) -> None:
+    """A key's rate limit applies to the next pull at every node, and a seek does too."""
+    keys_count, rounds = 24, 40
+    backlog = _Backlog(nodes, 4, keys_count, rounds, order="none")
+    backlog.pull_directly(backlog.other, 30)
+    backlog.call("PATCH", _SUBSCRIPTION, {"fair": True, "max_rate_per_key": 0.01})
+    leased = Counter(
+        one["key"]
+        for node in backlog.deployment.nodes * 20
+        for one in backlog.pull(node, max=2)["messages"]
+    )
+    assert (len(leased), leased.total()) == (keys_count, keys_count), leased
+    backlog.call("PATCH", _SUBSCRIPTION, {"fair": False, "max_rate_per_key": 0})
+    backlog.pull_directly(backlog.other, 30)
+    backlog.call("POST", f"{_SUBSCRIPTION}:seek", {"from": "latest"})
+    assert not any(backlog.pull(node)["messages"] for node in backlog.deployment.nodes * 5)
 
 
 def limits_end_direct_pulls(nodes: SimulatedNodes, _: Path) -> None:
@@ -135,7 +205,10 @@ DIRECT_PULL_SCENARIOS: Final = {
     scenario.__name__: scenario
     for scenario in (
         direct_pulls_keep_key_order,
+        direct_pulls_follow_added_partitions,
         direct_pulls_starve_no_shard,
+        direct_pulls_find_new_messages,
+        key_rate_ends_direct_pulls,
         limits_end_direct_pulls,
     )
 }
