@@ -509,7 +509,13 @@ class Context:
             return all(one.is_postponed for one in subscription.active)
 
         what = f"{subscription.name} delivers its pending messages"
-        self.wait_until(what, is_drained, subscription.config["lease_s"] + 60, "G1")
+        try:
+            self.wait_until(what, is_drained, subscription.config["lease_s"] + 60, "G1")
+        except Violation:
+            for one in subscription.active:
+                path = f"{subscription.path}/messages/{one.message.id}"
+                self.log(f"{one.message} is pending: {self.client.request('GET', path).text}")
+            raise
         if self.model.live_topics == self.model.topics and self.model.epoch == epoch:
             subscription.was_reloaded = False
             for one in subscription.deliveries.values():
