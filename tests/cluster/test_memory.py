@@ -11,6 +11,7 @@ from tests.support.api.cluster_status import replicas
 from tests.support.nodes.cluster import DISKLESS, Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import leader_first, until_settled
+from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
 
@@ -143,9 +144,12 @@ def test_messages_from_before_a_join_stay_unreplicated_until_restart(
     assert replicas(second) == {1}
     assert "This node holds 1 message in 1 topic" in first.log.read_text()
     assert publish(second, "t", "x", params={"durability": "quorum"}).status_code == 422
+    until(lambda: f"replication_disabled on {first.node_id}" in ctl(second, "doctor").stdout)
+    assert ctl(first, "doctor").returncode == 1
     first.stop()
     first.start()
     until(lambda: replicas(second) == {2})
+    until(lambda: "replication_disabled" not in ctl(second, "doctor").stdout)
     assert (
         retry_unavailable(lambda: publish(second, "t", "after")).headers["Sprawl-Durability"]
         == "quorum"

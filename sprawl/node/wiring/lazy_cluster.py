@@ -415,6 +415,12 @@ class LazyCluster:
             )
         if self._server_certificate and (detail := self._server_certificate.clients.describe()):
             problems["client_certificate_expiring"] = detail
+        has_peers = len(self._view.cluster.members) > 1
+        if self._storage is None and has_peers and self._engine.leads_slot(0):
+            problems["replication_disabled"] = (
+                "the node had data in memory before others joined it, "
+                "so it has the only copy of every message"
+            )
         return problems
 
     def _oldest_transaction_s(self) -> float:
