@@ -1821,8 +1821,8 @@ class Engine:
     def deleted_topics_with(self, name: str, setting: str) -> list[int]:
         """Return the ids of the deleted topics called ``name`` that have a tagged setting."""
 
-    def take_auto_created_topics(self) -> list[str]:
-        """Return the topics that publishes have created here since the previous call, if any."""
+    def take_auto_created_topics(self) -> list[tuple[str, str]]:
+        """Return (topic, user or "") for those that publishes have created here since the last call."""
 
     def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
         """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
@@ -1966,6 +1966,9 @@ class Engine:
 
     def has_acknowledged_topic(self, pattern: str) -> bool:
         """Return whether a name or pattern matches a topic with acknowledged retention."""
+
+    def has_topic_without_acknowledged_retention(self, pattern: str) -> bool:
+        """Check the first 1,000 matching topics. Dead-letter and redrive topics do not count."""
 
     def acknowledged_partitions(self) -> list[tuple[int, str, list[tuple[int, int]]]]:
         """List the non-empty partitions with acknowledged retention that this node leads.
@@ -3601,6 +3604,7 @@ class Grant:
 
     def __new__(
         cls,
+        user: str,
         is_admin: bool,
         publish: Sequence[str],
         read: Sequence[str],

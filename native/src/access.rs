@@ -75,6 +75,7 @@ impl Grant {
     #[new]
     #[allow(clippy::too_many_arguments)] // one for each field
     fn new(
+        user: String,
         is_admin: bool,
         publish: Vec<String>,
         read: Vec<String>,
@@ -86,6 +87,7 @@ impl Grant {
         let (requests_per_s, publish_bytes_per_s, read_bytes_per_s) = rates;
         let usage = Arc::clone(&usage.0);
         Self(Arc::new(access::Grant {
+            user,
             is_admin,
             publish,
             read,

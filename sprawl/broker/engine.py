@@ -48,13 +48,17 @@ class PartitionInfo(TypedDict):
 
 
 class TopicInfo(TypedDict):
-    """A topic with its partitions and its complete configuration."""
+    """A topic with its partitions and its complete configuration.
+
+    ``repartitioned_ns`` is when it last gained partitions or changed its partitioner, if ever.
+    """
 
     name: str
     topic_id: str
     config: dict[str, object]
     partitions: list[PartitionInfo]
     created_ns: int
+    repartitioned_ns: NotRequired[int]
 
 
 class TopicSummary(TypedDict):

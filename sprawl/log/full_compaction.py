@@ -24,6 +24,7 @@ _log: Final = logging.getLogger("sprawl.log")
 _FOLLOWER_WAIT_S: Final = 5.0
 # A follower that lags for this long leaves the compaction incomplete.
 _REPLICATION_WAIT_S: Final = 60.0
+_NAMED_TOPICS_MAX: Final = 20
 
 ReleaseWindows = Callable[[int], str]
 """Starts to upload and delete the windows below an LSN. Returns why uploads fail, or ""."""
@@ -140,10 +141,33 @@ class FullCompaction:
         self._are_keys_compacted = True
 
     def _warn_of_older_values(self, topics: list[str]) -> None:
-        self.warnings = [
+        self.warnings = self._describe_repartitioned_topics() + [
             f"topic {name} may keep older values, for example because of min_compaction_lag_s, "
             "a retention hold, an open transaction, a delayed message or a replica that is down"
             for name in topics
+        ]
+
+    def _describe_repartitioned_topics(self) -> list[str]:
+        """Warn of the compacted topics in which one key can have values in several partitions."""
+        engine = self._disk.engine
+        topic_ids = {one.id[0] for one in engine.compacted_partitions(self._disk.now_ns())}
+        names = [
+            name
+            for name in self._names_of_compacted(topic_ids)
+            if (topic := engine.topic_get(name))
+            and (changed_ns := topic.get("repartitioned_ns"))
+            and any((one["oldest_ns"] or changed_ns) < changed_ns for one in topic["partitions"])
+        ]
+        if not names:
+            return []
+        more = f" and {len(names) - _NAMED_TOPICS_MAX} more" * (len(names) > _NAMED_TOPICS_MAX)
+        return [
+            (
+                "these topics have values from before their keys moved to other partitions: "
+                f"{', '.join(names[:_NAMED_TOPICS_MAX])}{more}; to erase a key, publish its "
+                "tombstone to each partition with: "
+                "sprawlctl pub TOPIC --key KEY --tombstone --partition N"
+            )
         ]
 
     def _list_protected_cloud_topics(self) -> list[str]:

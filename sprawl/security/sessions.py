@@ -49,6 +49,7 @@ def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
     rates = quotas.requests_per_s, quotas.publish_bytes_per_s, quotas.read_bytes_per_s
     acls = [one.index for one in principal.acls]
     return Grant(
+        principal.name,
         principal.admin,
         principal.publish,
         principal.read + principal.fetch,

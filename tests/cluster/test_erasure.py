@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 from itertools import count
 from pathlib import Path
 
@@ -167,6 +168,32 @@ def test_command_warns_of_values_that_stay_in_the_bucket(nodes, tmp_path, size):
     warnings = sprawlctl("tier", "compact", "-n", node.url).stderr
     assert "topic lagging may keep older values" in warnings
     assert "topic state" not in warnings
+
+
+@pytest.mark.long
+@pytest.mark.no_failover
+@pytest.mark.parametrize(("size", "has_bucket"), [(1, False), (1, True), (4, False)])
+def test_command_warns_of_values_in_a_keys_former_partition(nodes, tmp_path, size, has_bucket):
+    settings = settings_of(tmp_path / "objects") if has_bucket else {}
+    node = start_cluster(nodes, size, **settings)[0]
+    for topic in ("grown", "unchanged", "grown-empty"):
+        call(node, "PUT", f"topics/{topic}", cleanup_policy="compact")
+    for topic in ("grown", "unchanged"):
+        write(node, topic, "eve=Oslo")
+    for topic in ("grown", "grown-empty"):
+        call(node, "PUT", f"topics/{topic}", cleanup_policy="compact", partitions=2)
+    time.sleep(1)  # Append times on disk can be rounded down.
+    write(node, "grown-empty", "eve=Oslo")
+
+    def erase(partition):
+        tombstone = "--key", "eve", "--tombstone", "--partition", str(partition)
+        sprawlctl("pub", "grown", *tombstone, "-n", node.url)
+        return sprawlctl("tier", "compact", "-n", node.url).stderr
+
+    assert "moved to other partitions: grown; to erase a key" in erase(1)
+    assert (0, "Oslo") in messages(node, "grown", 0)
+    erase(0)
+    assert (0, "Oslo") not in messages(node, "grown", 0)
 
 
 @pytest.mark.long

@@ -158,6 +158,22 @@ def test_every_way_to_subscribe_keeps_the_backlog(broker):
         assert admin.get(legacy).config.from_ == "earliest"
 
 
+def test_a_default_start_that_replays_other_topics_has_a_warning(broker):
+    def warning(name, *topics, **fields):
+        response = call(broker, "PUT", f"subscriptions/{name}", topics=topics, **fields)
+        return response.headers.get("Sprawl-Warning", "")
+
+    call(broker, "PUT", "topics/mixed.jobs", retention={"acknowledged": True})
+    call(broker, "PUT", "topics/mixed.dead")
+    assert not warning("only-queues", "mixed.>")
+    call(broker, "PUT", "topics/mixed.events")
+    assert "receives the history of the others" in warning("pattern", "mixed.>")
+    assert "receives the history of the others" in warning("named", "mixed.jobs", "mixed.events")
+    assert not warning("pattern", "mixed.>"), "a repeated request starts nothing"
+    assert not warning("explicit", "mixed.>", **{"from": "earliest"})
+    assert not warning("only-events", "mixed.events")
+
+
 @pytest.mark.long
 def test_schedule_reports_a_rejected_message_and_recovers(broker):
     call(broker, "PUT", "schedules/large", topic="large", payload="12345", every_s=1)

@@ -133,6 +133,8 @@ pub enum Denial {
 /// The rights and quotas of one principal. A rate of 0 is unlimited.
 #[derive(Debug, Default)]
 pub struct Grant {
+    /// The principal's name, for the audit log.
+    pub user: String,
     /// Whether all topics are allowed.
     pub is_admin: bool,
     /// Patterns of the topics that it may publish to.

@@ -36,6 +36,10 @@ impl Engine {
         self.lock().edge.log.has_acknowledged_topic(pattern.as_bytes())
     }
 
+    fn has_topic_without_acknowledged_retention(&self, pattern: &str) -> bool {
+        self.lock().edge.log.has_topic_without_acknowledged_retention(pattern.as_bytes())
+    }
+
     fn acknowledged_partitions(&self) -> Vec<PyAcknowledged> {
         let log = &mut self.lock().edge.log;
         let found = log.acknowledged_partitions();

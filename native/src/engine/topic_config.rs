@@ -33,7 +33,7 @@ impl Engine {
             .collect()
     }
 
-    fn take_auto_created_topics(&self) -> Vec<String> {
+    fn take_auto_created_topics(&self) -> Vec<(String, String)> {
         self.lock().edge.log.auto_created.replace(Vec::new()).unwrap_or_default()
     }
 

@@ -277,6 +277,9 @@ fn topic_info<'py>(py: Python<'py>, log: &mut Log, index: u32) -> PyResult<Bound
     result.set_item("config", topic_config::to_dict(py, &topic.config(), log)?)?;
     result.set_item("partitions", listed)?;
     result.set_item("created_ns", topic.created_ns)?;
+    if let Some(repartitioned_ns) = log.repartitioned_ns(index) {
+        result.set_item("repartitioned_ns", repartitioned_ns)?;
+    }
     Ok(result)
 }
 

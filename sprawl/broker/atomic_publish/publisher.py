@@ -7,6 +7,7 @@ does not abort a transaction that it would share with others.
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final, Protocol
 
 from sprawl.broker.atomic_publish.batches import (
@@ -159,7 +160,7 @@ class AtomicPublisher:
             for name in missing:
                 with not_committed(), locate_errors(by_topic[name][0][0], "topic"):
                     rights.require_auto_create(request.principal, name)
-                    topics[name] = await self._create_topic(name, table_epoch)
+                    topics[name] = await self._create_topic(request, name, table_epoch)
         request.set_topics(topics)
         check_partitions_count(request)
         return None
@@ -189,12 +190,17 @@ class AtomicPublisher:
         topic = self._topic_cache[name] = describe_topic(known, self._node_view.cluster)
         return topic
 
-    async def _create_topic(self, name: str, table_epoch: int) -> TopicDescription:
+    async def _create_topic(
+        self, request: TransactionRequest, name: str, table_epoch: int
+    ) -> TopicDescription:
         if not self._node_view.auto_create_topics:
             # A deposed leader may have reported the topic as missing.
             await confirm_slot_table(self._node_view, self._peers, table_epoch)
             detail = f"topic {name} does not exist and -autoCreateTopics is off; create it first"
             raise NotFound(detail, code="topic_not_found")
+        # The publisher needs no manage right, but the audit record names it.
+        user = request.principal
+        caller = None if user is None else Caller(replace(user, admin=True), request.address)
         with suppress(PreconditionFailed):
-            return await self._router.run(PutTopic(name, {}, "create"))
+            return await self._router.run(PutTopic(name, {}, "create"), caller)
         return await self._router.run(DescribeTopic(name))

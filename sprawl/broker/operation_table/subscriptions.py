@@ -23,7 +23,7 @@ from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
-from sprawl.broker.subscriptions.default_start import default_start_of_put
+from sprawl.broker.subscriptions.default_start import default_start_of_put, default_start_warning
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -86,6 +86,10 @@ async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
         await broker.push.check(name, config.push)
     if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
         await _check_cursor(broker, config.start)
+        if "from" not in fields and (
+            text := await default_start_warning(broker.engine, config, stored)
+        ):
+            it.warnings.append(text)
     elif "from" in fields and config.start != broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         it.warnings.append(f"field from was ignored: {reason}")

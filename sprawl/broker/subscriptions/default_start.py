@@ -39,3 +39,20 @@ async def default_start_of_put(
     if not added and (not replaces or stored.start == "latest"):
         return stored.start
     return await default_start(engine, principal, added or config.topics)
+
+
+async def default_start_warning(
+    engine: Engine, config: SubscriptionConfig, stored: SubscriptionConfig | None
+) -> str | None:
+    """Warn if the default start of an authorized PUT replays topics that are not job queues."""
+    if config.start != "earliest":
+        return None
+    added = [one for one in config.topics if stored is None or one not in stored.topics]
+    async for pattern in paced(added):
+        if engine.has_topic_without_acknowledged_retention(pattern):
+            return (
+                "the subscription starts at earliest in all its new topics because one has "
+                "acknowledged retention: it also receives the history of the others; "
+                "set from to choose"
+            )
+    return None

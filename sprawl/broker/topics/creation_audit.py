@@ -11,11 +11,11 @@ _INTERVAL_S: Final = 1
 
 
 async def audit_auto_created_topics(engine: Engine, node_id: str) -> None:
-    """Write one record for each topic, until cancelled. The engine does not keep the publisher."""
+    """Write one record for each topic, until cancelled. The node's own publishes have no user."""
 
     async def record_new() -> None:
-        async for topic in paced(engine.take_auto_created_topics()):
-            fields = audit.request_fields(None, "", "-", f"/v1/topics/{topic}")
+        async for topic, user in paced(engine.take_auto_created_topics()):
+            fields = audit.request_fields(user, "", "-", f"/v1/topics/{topic}")
             audit.record("auto_create_topic", "ok", fields | {"node": node_id})
 
     await jobs.every("broker.creation-audit", _INTERVAL_S, record_new, run_first=True)

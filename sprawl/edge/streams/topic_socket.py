@@ -27,7 +27,7 @@ from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
 from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
-from sprawl.security.rights import may_auto_create, require_publish
+from sprawl.security.rights import require_publish
 
 _PULL_BYTES_MAX: Final = 256 * 1024
 _PULL_MESSAGES_MAX: Final = 1_000
@@ -163,15 +163,8 @@ class TopicSocket:
         if self._is_forwarding or engine.is_throttling or not engine.leads_topic(self._topic):
             self._enqueue(line)
             return
-        if (
-            principal is not None
-            and engine.topic_id_and_partitions(self._topic) is None
-            and (
-                engine.quota_limits_partitions(self._topic)
-                or not may_auto_create(principal, self._topic)
-            )
-        ):
-            # An HTTP publish reserves the topic's partitions, or reports it after a leadership check.
+        if principal is not None and engine.topic_id_and_partitions(self._topic) is None:
+            # An HTTP publish checks the user's right and quota to create the topic, and audits it.
             self._enqueue(line)
             return
         now_ns = self._now_ns()

@@ -219,6 +219,10 @@ class PlainEngine:
         matching = (one for name, one in self.topics.items() if pattern_matches(pattern, name))
         return any(one.config["retention"].get("acknowledged") for one in matching)
 
+    def has_topic_without_acknowledged_retention(self, pattern: str) -> bool:
+        matching = (one for name, one in self.topics.items() if pattern_matches(pattern, name))
+        return not all(one.config["retention"].get("acknowledged") for one in matching)
+
     def topic_entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
         if (held := self.topics.get(name)) is None:
             return None

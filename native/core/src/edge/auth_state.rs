@@ -68,6 +68,14 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Returns the name of the connection's user, or an empty string if it has none.
+    pub(super) fn user(session: Option<&Self>) -> &str {
+        match session.map(|session| &session.verdict) {
+            Some(Verdict::Granted(grant) | Verdict::Forwarded(grant)) => &grant.user,
+            _ => "",
+        }
+    }
+
     /// Records the credential that the driver is about to authenticate.
     pub(super) fn begin(&mut self, credential: Credential, number: u64) {
         // The driver ends only a read that has a quota. Another would be charged to the next user.

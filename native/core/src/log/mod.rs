@@ -156,8 +156,9 @@ pub struct Log {
     pub topic_defaults: TopicDefaults,
     /// The topics whose rights protect each dead-letter topic.
     pub dead_letters: DeadLetterSources,
-    /// The topics that publishes have created, if the driver collects them for the audit log.
-    pub auto_created: Option<Vec<String>>,
+    /// The topics that publishes have created, each with its user or an empty string, if the driver
+    /// collects them for the audit log.
+    pub auto_created: Option<Vec<(String, String)>>,
     /// The batches that are being built in this tick.
     pending: Vec<OpenBatch>,
     /// Empty builders, kept for their allocations.

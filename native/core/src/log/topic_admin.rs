@@ -329,13 +329,36 @@ impl Log {
             if self.storage.topics.unrecorded() == Some(index) {
                 self.storage.record_topic(index, now_ns, &mut self.replication);
             }
-            if let Some(names) = &mut self.auto_created {
-                names.push(self.storage.topics.get(index).name_str().to_owned());
+            if let Some(created) = &mut self.auto_created {
+                created.push((self.storage.topics.get(index).name_str().to_owned(), String::new()));
             }
             return true;
         }
         self.roll_back_creation(index);
         false
+    }
+
+    /// Returns the number of automatically created topics that the driver has yet to collect.
+    #[inline]
+    pub(crate) fn auto_created_count(&self) -> usize {
+        self.auto_created.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Sets the user of the topics created since [`Log::auto_created_count`] returned `first`.
+    #[inline]
+    pub(crate) fn attribute_auto_created<'a>(&mut self, first: usize, user: impl Fn() -> &'a str) {
+        for (_, creator) in self.auto_created.iter_mut().flat_map(|created| &mut created[first..]) {
+            user().clone_into(creator);
+        }
+    }
+
+    /// Returns when a topic last mapped keys to other partitions, ns since the Unix epoch.
+    #[must_use]
+    pub fn repartitioned_ns(&self, index: u32) -> Option<i64> {
+        let config = self.topics().get(index).config.as_deref();
+        // Earlier layouts also cover a new partitioner, but need feature level 12.
+        let layouts = config.and_then(|config| config.earlier_layouts.as_deref());
+        self.topics().growth_times(index).next_back().max(layouts.map(|earlier| earlier.changed_ns))
     }
 
     /// Rolls back the creation of an empty topic.

@@ -1,6 +1,7 @@
 //! Streaming NDJSON publishes: each line is stored on arrival and gets one result line.
 
 use super::publish::draining;
+use crate::edge::auth_state::Session;
 use crate::edge::connection::{Connection, Lines, RemainingBody, Served, State, Step};
 use crate::edge::proxy::request::begin_request;
 use crate::edge::proxy::split::{BodyFormat, Ending, Split};
@@ -126,6 +127,7 @@ impl Edge {
         };
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
+        let created = self.log.auto_created_count();
         let mut rest = &*data;
         while let Some(end) = first_line_end(rest) {
             let line = &rest[..end];
@@ -143,6 +145,7 @@ impl Edge {
             let last = std::mem::take(&mut lines.partial);
             self.line(lines, &last, address, now_ns, &mut results);
         }
+        self.log.attribute_auto_created(created, || Session::user(connection.session.as_deref()));
         response::chunk(out, &results);
         self.scratch = results;
         if let Some(problem) = lost {

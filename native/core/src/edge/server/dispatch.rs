@@ -1,6 +1,7 @@
 //! Parses one request, enforces body limits, and passes it to its handler.
 
 use super::access_check;
+use crate::edge::auth_state::Session;
 use crate::edge::connection::{Connection, Served, State, Step};
 use crate::edge::fair_budget::Client;
 use crate::edge::handlers::ndjson::{check_lines_count, streams_lines};
@@ -209,6 +210,7 @@ impl Edge {
                 if let Err(problem) = check_origin(head, &self.cors_origins) {
                     return self.fail_request(connection, &exchange, problem, consumed, out);
                 }
+                let created = self.log.auto_created_count();
                 let done = match fast_route {
                     FastRoute::Publish(topic) => {
                         access_check::check_creation(connection, &mut self.log, &topic)
@@ -217,6 +219,7 @@ impl Edge {
                     _ => access_check::check_legacy_creation(connection, &mut self.log, body)
                         .and_then(|()| self.post_legacy(&exchange, body, out)),
                 };
+                self.log.attribute_auto_created(created, || Session::user(connection.session.as_deref()));
                 if let Err(problem) = done {
                     return self.fail_request(connection, &exchange, problem, consumed, out);
                 }

@@ -3,12 +3,29 @@
 //! The log does not know which subscriptions read a topic. `sprawl/broker/claims/acknowledged.py`
 //! finds the offset from their progress.
 
+use crate::ids::redrive_slot;
+use crate::log::dead_letter_sources::has_dead_letter_suffix;
 use crate::log::topics::config::CleanupPolicy;
 use crate::log::Log;
 use crate::trie::pattern_matches;
 use std::ops::Range;
 
+/// The most topics that [`Log::has_topic_without_acknowledged_retention`] examines.
+const EXAMINED_TOPICS_MAX: usize = 1_000;
+
 impl Log {
+    /// Returns whether one of the first live topics that match `pattern` lacks acknowledged
+    /// retention. Dead-letter and redrive topics do not count.
+    #[must_use]
+    pub fn has_topic_without_acknowledged_retention(&self, pattern: &[u8]) -> bool {
+        self.topics().matching(pattern).take(EXAMINED_TOPICS_MAX).any(|index| {
+            let topic = self.topics().get(index);
+            !topic.config.as_deref().is_some_and(|config| config.retention_acknowledged)
+                && !has_dead_letter_suffix(&topic.name)
+                && redrive_slot(&topic.name).is_none()
+        })
+    }
+
     /// Returns whether a live topic that matches `pattern` has acknowledged retention.
     #[must_use]
     pub fn has_acknowledged_topic(&self, pattern: &[u8]) -> bool {
