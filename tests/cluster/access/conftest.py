@@ -97,18 +97,30 @@ class Secured:
     ids=["one-node", "three-nodes"],
 )
 def secured(request, tmp_path_factory):
+    """Nodes without strict access, so that the roles can share subscriptions."""
     folder = tmp_path_factory.mktemp("access")
+    yield from _run_nodes(folder, request.param, SPRAWL_STRICT_ACCESS="false")
+
+
+@pytest.fixture(
+    params=[1, pytest.param(3, marks=pytest.mark.long)], ids=["one-node", "three-nodes"]
+)
+def strict(request, tmp_path):
+    """Nodes with strict access, which is the default of a new cluster."""
+    yield from _run_nodes(tmp_path, request.param)
+
+
+def _run_nodes(folder, count, **settings):
     with ExitStack() as stack:
-        nodes = stack.enter_context(closing(Nodes(folder, no_failover=request.param > 1)))
+        nodes = stack.enter_context(closing(Nodes(folder, no_failover=count > 1)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
-        # The roles share subscriptions. ``users/test_strict_access.py`` has the stricter rules.
-        settings = {"SPRAWL_AUTH_FILE": str(made.path), "SPRAWL_STRICT_ACCESS": "false"}
-        if request.param > 1:
+        settings["SPRAWL_AUTH_FILE"] = str(made.path)
+        if count > 1:
             settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
-        for number in range(request.param):
+        for number in range(count):
             made.nodes.append(nodes.start(f"n{number}", *made.nodes[:1], **settings))
         until(made.is_replicated)
-        if request.param > 1:
+        if count > 1:
             until_settled(made.nodes, made.headers("admin"))
         assert made.subscribe("owner", "team-a", "orders.eu").status_code == 201
         assert made.subscribe("admin", "secret-sub", "secret.pay").status_code == 201

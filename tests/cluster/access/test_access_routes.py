@@ -37,8 +37,10 @@ class PathValues(dict):
         return "team-missing"
 
 
-def expected_denial(endpoint, role):
+def expected_denial(endpoint, role, *, is_strict):
     allowed = ALLOWED[endpoint.permission]
+    if is_strict and endpoint.permission == "consume" and "{name}" in endpoint.path:
+        allowed = allowed - {"consumer"}
     if endpoint.permission == "describe" and "{name}" in endpoint.path:
         allowed = allowed - {"manager", "producer", "viewer"}
     if endpoint.permission == "manage" and "{topic}" in endpoint.path:
@@ -75,6 +77,14 @@ def test_routes_that_can_destroy_messages_need_an_admin_or_the_topics_manager():
 
 @pytest.mark.parametrize("secured", [1, 3], ids=["one-node", "three-nodes"], indirect=True)
 def test_every_route_enforces_its_permission(secured):
+    assert find_wrong_statuses(secured, is_strict=False) == []
+
+
+def test_with_strict_access_no_route_lets_a_reader_use_anothers_subscription(strict):
+    assert find_wrong_statuses(strict, is_strict=True) == []
+
+
+def find_wrong_statuses(secured, *, is_strict):
     wrong = []
     for role, endpoint in product(ALLOWED["public"], ENDPOINTS):
         names_resource = "{topic}" in endpoint.path or "{name}" in endpoint.path
@@ -84,17 +94,18 @@ def test_every_route_enforces_its_permission(secured):
         # An unknown parameter and a malformed body keep an allowed request from having an effect.
         path = endpoint.path.format_map(PathValues(topic="orders.eu", name="team-a")) + "?probe=1"
         body = b"{" if endpoint.method in ("POST", "PUT") else None
+        denial = expected_denial(endpoint, role, is_strict=is_strict)
         for node in secured.nodes:
             response = secured.http.request(
                 endpoint.method, node.url + path, headers=secured.headers(role), content=body
             )
-            if response.status_code == 503 and expected_denial(endpoint, role):
+            if response.status_code == 503 and denial:
                 response = secured.call(role, endpoint.method, path, node, content=body)
             status = response.status_code
-            if (status if status in (401, 403, 500) else None) != expected_denial(endpoint, role):
+            if (status if status in (401, 403, 500) else None) != denial:
                 wrong.append((role, endpoint.name, node.name, status))
             assert ("www-authenticate" in response.headers) == (status == 401)
-    assert wrong == []
+    return wrong
 
 
 @pytest.mark.parametrize("path", ["/v1/topics/orders.eu/messages", "/v1/subscriptions/team-a:pull"])
