@@ -110,7 +110,7 @@ class Settings:
     kafka_anonymous_listeners: tuple[str, ...] = _option(
         (),
         "list",
-        "listeners whose clients have all rights without a credential",
+        "listeners that need no credential; without strict access, their clients have all rights",
         "SPRAWL_KAFKA_ANONYMOUS_LISTENERS",
     )
     kafka_num_partitions: int = _option(
