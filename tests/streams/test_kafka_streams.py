@@ -66,7 +66,6 @@ def add_listeners(cluster):
             "kafkaListeners": f"CHECKS://{checks},APPS://{apps}",
             "kafkaListenerProtocols": "CHECKS:PLAINTEXT,APPS:SASL_PLAINTEXT",
             "kafkaAnonymousListeners": "CHECKS",
-            "strictAccess": "false",
         }
     return map(",".join, zip(*addresses, strict=True))
 
@@ -84,6 +83,8 @@ def wait_until_replicated(cluster, token):
 
 def test_kafka_streams_runs_over_scram_without_admin_rights_through_a_rolling_restart(tmp_path):
     token = create_token(auth := tmp_path / "auth", Principal("root", admin=True))
+    # The test's own clients use the anonymous listener.
+    create_token(auth, Principal("ANONYMOUS", admin=True))
     add_password(auth, JOB_USER, "hunter2")
     (secret := tmp_path / "secret").touch(0o600)
     secret.write_text("s" * 32)
