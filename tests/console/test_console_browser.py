@@ -249,6 +249,7 @@ def test_a_restricted_token_sees_only_what_it_may_use(page, tmp_path):
         assert page.texts("[role=alert]") == []
         rules.write_text(admin)
         page.fill(token="sprawl_ops" + ENTER)
+        page.click("Forecast, anomalies and leader moves", "summary")
         page.expect("The predictor is off")
         page.click("Sign out")
         page.expect("Sign in to Sprawl")
