@@ -18,6 +18,8 @@ run_shard() { # NAME
   local pytest=parallel_pytest
   case $1 in failover-faults | cluster-faults) pytest=fault_pytest ;; esac
   if [ "$1" = recipes ]; then
+    # The shard is so small that a part of it can be empty, which pytest reports as a failure.
+    local -x SPRAWL_TESTS_PART=1/1
     # If one cannot be installed, pytest lists the skipped tests, or fails them under SPRAWL_REQUIRE.
     scripts/django.sh install >/dev/null || true
     scripts/jars.sh install debezium >/dev/null || true
