@@ -56,16 +56,26 @@ class CompilerMeter:
         return {"compiler_cpu_s": compiler_s, "compiler_share": share}
 
 
-def repeat_until_warm(pids: Iterable[int], step: Callable[[], object], seconds_max: float) -> None:
+def repeat_until_warm(
+    pids: Iterable[int],
+    step: Callable[[], object],
+    seconds_max: float,
+    *,
+    must_stop: Callable[[], bool] = lambda: False,
+) -> None:
     """Call ``step``, which applies load for a few seconds, until the compilers are nearly idle.
 
-    It is called at least once, and not again after ``seconds_max``.
+    It is called at least once, and not again after ``seconds_max`` or once ``must_stop`` is true.
     """
     pids, end_s = list(pids), time.monotonic() + seconds_max
     while True:
         meter = CompilerMeter(pids)
         step()
-        if meter.sample()["compiler_share"] < WARM_SHARE or time.monotonic() >= end_s:
+        if (
+            meter.sample()["compiler_share"] < WARM_SHARE
+            or time.monotonic() >= end_s
+            or must_stop()
+        ):
             return
 
 

@@ -112,11 +112,13 @@ def _measure(
     os.sync()
     with _start_clients(run, topic) as clients:
         end_s, seconds = time.monotonic() + run.warmup_s_max, run.seconds / 2
+        # Each of the three phases leaves time for the later ones. The ratios need both halves warm.
+        third_s = run.warmup_s_max / 3
         # Otherwise the clients would be warm against Kafka, and still compiling against Sprawl.
         step = partial(clients.run, PEAK_RATE, seconds)
-        jvm.repeat_until_warm([clients.pid], step, run.warmup_s_max)
+        jvm.repeat_until_warm([clients.pid], step, third_s)
         take = partial(_measure_peak, clients, servers, seconds, link)
-        peak = jvm.first_warm_sample(take, end_s - time.monotonic())
+        peak = jvm.first_warm_sample(take, end_s - third_s - time.monotonic())
         rate = (kafka_peak or peak["value"]) / 2
         # A lower rate takes other code paths, which the JVMs compile first.
         clients.run(rate, jvm.STEP_S)

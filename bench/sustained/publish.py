@@ -1,5 +1,8 @@
 """Publish samples for Sprawl and Kafka, which are both verified through the Kafka protocol."""
 
+import math
+import shutil
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
@@ -12,8 +15,8 @@ from bench.sustained.meter import BOTH_CORES, Load, Run, measure
 from bench.sustained.sprawl_cluster import LARGE_QUOTA, SprawlCluster, start_sprawl
 from bench.sustained.topic import EARLIEST, LATEST, Topic
 
-# Without retention, a longer warm-up could fill the disk.
-GROWING_WARMUP_S_MAX = 120.0
+# The share of the free disk space that a warm-up without retention may fill.
+GROWING_DISK_SHARE_MAX = 1 / 3
 
 
 def _publish(
@@ -68,7 +71,9 @@ def sprawl(
         )
 
 
-def _warm_up(servers: Sequence[Server], topic: Topic, load: Load, seconds_max: float) -> Sample:
+def _warm_up(
+    servers: Sequence[Server], topic: Topic, load: Load, seconds_max: float, bytes_max: float
+) -> Sample:
     """Publish until the JIT compilers are nearly idle. Return ``sent`` and ``total``."""
     counts = {"sent": 0, "total": 0}
 
@@ -78,7 +83,12 @@ def _warm_up(servers: Sequence[Server], topic: Topic, load: Load, seconds_max: f
         check(report)
         counts.update({name: count + report[name] for name, count in counts.items()})
 
-    jvm.repeat_until_warm(jvm.pids_of(servers), publish, seconds_max)
+    jvm.repeat_until_warm(
+        jvm.pids_of(servers),
+        publish,
+        seconds_max,
+        must_stop=lambda: counts["total"] * load.size >= bytes_max,
+    )
     return counts
 
 
@@ -88,17 +98,23 @@ def kafka(
     """Produce to the leaders of a topic that retains ``retention_bytes`` per partition."""
     with start_kafka(run.directory, nodes) as cluster:
         topic = cluster.create_topic(partitions, retention_bytes)
-        seconds_max = run.warmup_s_max
-        if not retention_bytes:
-            seconds_max = min(seconds_max, GROWING_WARMUP_S_MAX)
-        warm_up = _warm_up(cluster.servers, topic, load, seconds_max)
-        load = replace(load, first_number=warm_up["sent"])
-        return _publish(
-            run,
-            cluster,
-            topic,
-            topic.addresses,
-            load,
-            has_retention=bool(retention_bytes),
-            acknowledged_before=warm_up["total"],
-        )
+        end_s = time.monotonic() + run.warmup_s_max
+        free_bytes = shutil.disk_usage(run.directory).free
+        bytes_max = math.inf if retention_bytes else GROWING_DISK_SHARE_MAX * free_bytes / nodes
+        counts = _warm_up(cluster.servers, topic, load, run.warmup_s_max, bytes_max)
+
+        def take() -> Sample:
+            sample = _publish(
+                run,
+                cluster,
+                topic,
+                topic.addresses,
+                replace(load, first_number=counts["sent"]),
+                has_retention=bool(retention_bytes),
+                acknowledged_before=counts["total"],
+            )
+            counts.update(sent=sample["sent"], total=counts["total"] + sample["total"])
+            return sample
+
+        # One quiet step of the warm-up does not prove that the compilers have finished.
+        return jvm.first_warm_sample(take, end_s - time.monotonic() if retention_bytes else 0)

@@ -41,6 +41,12 @@ def test_warm_up_ends_well_below_the_limit_or_at_its_deadline(
     assert process.now_s == steps_count * STEP_S
 
 
+def test_warm_up_ends_when_the_caller_must_stop(monkeypatch):
+    process = FakeJvm(monkeypatch, [0.6, 0.5, 0.4])
+    jvm.repeat_until_warm([1], process.step, 600, must_stop=lambda: len(process.shares) == 1)
+    assert process.now_s == 2 * STEP_S
+
+
 @pytest.mark.parametrize(("seconds_max", "share"), [(600, 0.04), (15, 0.22), (-1, 0.6)])
 def test_measurement_is_repeated_until_it_is_warm_or_time_is_up(monkeypatch, seconds_max, share):
     process = FakeJvm(monkeypatch, [0.6, 0.22, 0.06, 0.04, 0.01])
