@@ -29,7 +29,7 @@ class Bucket:
 
     def __init__(self, windows, cache_bytes=144 * MIB):
         self.objects, self.downloads, self.prefetches = {}, [], 0
-        self.lookups, self.disk_first = 0, END
+        self.lookups, self.disk_first, self.disk_page = 0, END, None
         self.before_get = lambda _: None
         self.require_current = AsyncMock()
         self.commit(windows)
@@ -73,7 +73,7 @@ class Bucket:
     def locate(self, request, _bytes_max=0):
         found = self._find(*request[:4])
         if found is None or request.offset >= self.disk_first:
-            return UnverifiedPage(request.offset, [], [], [])
+            return self.disk_page or UnverifiedPage(request.offset, [], [], [])
         return CloudReadRequest(request, found, self.disk_first)
 
     async def page(self, offset, **fields):
@@ -132,6 +132,17 @@ async def test_a_random_read_takes_one_lookup_and_one_request(fields):
     for offset in (80, 10, 30, 30):
         await bucket.page(offset)
     assert (len(bucket.downloads), bucket.prefetches) == (7, 0)
+
+
+@pytest.mark.parametrize(("is_corrupt", "end"), [(False, 3), (True, 2)])
+async def test_a_page_continues_on_disk_unless_an_entry_there_is_corrupt(is_corrupt, end):
+    *uploaded, local = windows(3)
+    entry = local[:-1] + bytes([local[-1] ^ is_corrupt])
+    bucket = Bucket(uploaded)
+    bucket.disk_first = 2
+    bucket.disk_page = UnverifiedPage(3, [SimpleNamespace(base=2)], [entry], [])
+    page = await bucket.page(0, records=100)
+    assert (offsets_of(page), page.end) == (list(range(end)), end)
 
 
 async def test_a_page_requests_its_segments_concurrently():
