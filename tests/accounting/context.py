@@ -374,7 +374,7 @@ class Context:
         is_replaced = delivery.state == "removed" and delivery.message.removed_by == "compaction"
         if is_replaced or subscription.may_repeat(delivery):
             delivery.state, delivery.next_attempt, delivery.last_error = "pending", None, None
-            delivery.may_be_rewound = False
+            delivery.may_be_rewound = delivery.holds_delay = False
         if not delivery.is_active or delivery.is_postponed:
             raise Violation(f"{subscription.name} must not get {delivery}", "Q3")
         if self.model.is_valid(delivery.lease, time.time()):

@@ -75,7 +75,7 @@ class Topic:
     has_grown: bool = False
     """Whether partitions were added."""
     has_had_limit: bool = False
-    """Whether an age or count limit may have moved its start offsets."""
+    """Whether a limit or acknowledged retention may have moved its start offsets."""
 
     @property
     def path(self) -> str:
@@ -213,6 +213,8 @@ class Delivery:
     """Whether it lies before the position at which the subscription began to read its topic."""
     is_ordered: bool = False
     """Whether key order has applied ever since it became pending."""
+    holds_delay: bool = False
+    """Whether it dates from the publish and was not pending a second time. Settling ends a hold."""
 
     @property
     def is_postponed(self) -> bool:
@@ -415,6 +417,7 @@ class Subscription:
         """Move the position after a message, or to or before it."""
         delivery.next_attempt = delivery.last_error = None
         delivery.precedes_start &= is_skipped
+        delivery.holds_delay &= delivery.state == "pending"
         delivery.may_be_rewound = False
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.excuse_uncounted()
@@ -518,7 +521,7 @@ class Model:
         message.topic.messages.append(message)
         for subscription in self.subscriptions:
             if subscription.reads(message.topic):
-                subscription.add(message)
+                subscription.add(message).holds_delay = True
 
     def remove(self, message: Message, cause: Cause) -> None:
         """Record that a message is unreadable. A leased one stays pending until its lease ends."""

@@ -139,6 +139,7 @@ def remove_acknowledged(context: Context) -> None:
     released = [one for one in topic.readable if _is_released(context, one)]
     for message in released:
         message.removable_by, message.is_released = "retention", context.has_job_state
+    topic.has_had_limit = True
     context.configure_topic(topic, retention={"acknowledged": True})
     # Restored progress keeps messages until a pull has passed them, or until a delay ends.
     kept = [
@@ -252,7 +253,10 @@ def _is_kept_for_delay(context: Context, message: Message) -> bool:
             (one is message or message.follows(one))
             and one.delay_s
             and time.time() < one.published_s + one.delay_s + _DELAY_GRACE_S
-            and _is_pending(context, one)
+            and any(
+                delivery.state == "pending" and delivery.holds_delay
+                for _, delivery in context.model.deliveries_of(one)
+            )
             and not one.removable_by
             for one in message.topic.readable
         )
