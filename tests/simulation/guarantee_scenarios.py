@@ -1,5 +1,6 @@
 """Scripted runs of the operations that each check one numbered guarantee."""
 
+import time
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -23,8 +24,19 @@ def _step_both_ways(context: Context) -> None:
     op.step_clocks(context, is_forward=False)
 
 
+def _stagger_ticks(context: Context) -> None:
+    """Restart the nodes, so that their ticks are spread over the second."""
+    deployment = context.deployment
+    for at, node in enumerate(deployment.nodes):
+        deployment.stop(node, is_graceful=True)
+        time.sleep((at / len(deployment.nodes) - time.monotonic()) % 1)
+        deployment.start_stopped()
+        deployment.wait_until_settled()
+
+
 def _step_forward(context: Context) -> None:
     """Each node notices the step in its own tick, so a shard can be later than its owner."""
+    time.sleep(context.random.random())
     op.step_clocks(context, is_forward=True)
 
 
@@ -48,6 +60,6 @@ GUARANTEE_SCENARIOS: Final = {
         "failed_leader": (3, [_isolate_then_kill_a_leader]),
         "stalled_reader": (1, [op.stall_reader]),
         "clock_steps": (1, [_step_both_ways, op.step_restored_clock]),
-        "clock_steps_in_a_cluster": (4, [_step_forward] * 8),
+        "clock_steps_in_a_cluster": (4, [_stagger_ticks, *[_step_forward] * 12]),
     }.items()
 }
