@@ -12,9 +12,16 @@ from sprawl.security.authenticator import RuleAuthenticator
 
 
 def releases_messages(
-    subscription: SubscriptionInfo, topic: str, rules: RuleAuthenticator | None
+    subscription: SubscriptionInfo,
+    topic: str,
+    rules: RuleAuthenticator | None,
+    *,
+    if_unknown: bool = False,
 ) -> bool:
-    """Return True if a subscription names the topic, and its creator may do more than read it."""
+    """Return True if a subscription names the topic, and its creator may do more than read it.
+
+    Returns ``if_unknown`` while the cluster's users are not current on this node.
+    """
     name, creator = subscription.name, subscription.creator
     if subscribed_names(topic).isdisjoint(subscription.config.topics):
         return False
@@ -23,7 +30,7 @@ def releases_messages(
     try:
         principal = rules.current_rights(creator)
     except Unavailable:
-        return False
+        return if_unknown
     if principal is rights.ANONYMOUS:
         # The creator was revoked. A credential that was granted the name takes its place.
         return rules.is_granted_to_others(principal, name)

@@ -122,12 +122,16 @@ class Claims:
         # It needs the rights of a worker, but may read the topic through a pattern.
         config = dataclasses.replace(subscription.config, topics=(topic,))
         named = SubscriptionInfo(subscription.name, config, 0, creator=subscription.creator)
-        return self.releases(named, topic)
+        # Unknown rights keep the messages. A reader's hold is released once they are known.
+        return self.releases(named, topic, if_unknown=True)
 
-    def releases(self, subscription: SubscriptionInfo, topic: str) -> bool:
+    def releases(
+        self, subscription: SubscriptionInfo, topic: str, *, if_unknown: bool = False
+    ) -> bool:
         """Return True if a subscription's acknowledgements can cause a removal from a topic."""
-        releases_any = self._view.settings.any_subscription_releases
-        return releases_any or releases_messages(subscription, topic, self._rules)
+        return self._view.settings.any_subscription_releases or releases_messages(
+            subscription, topic, self._rules, if_unknown=if_unknown
+        )
 
     def has_subscriptions(self, topic: str) -> bool:
         """Return True if a subscription may read the topic. Any node knows this."""
