@@ -442,7 +442,7 @@ class Settings:
     strict_access: bool = _option(
         False,
         "boolean",
-        "apply the strict access rules (if unset: on with -authFile, in clusters created by 0.6.0 or later)",
+        "strict access rules (if unset: on with -authFile, in clusters created since 0.6.0)",
         "SPRAWL_STRICT_ACCESS",
     )
     user_cache_ttl_s: float = _option(

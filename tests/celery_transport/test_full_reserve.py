@@ -14,6 +14,7 @@ from sprawl.errors import StorageFull, Unavailable
 @pytest.fixture
 def publisher(monkeypatch):
     monkeypatch.setattr(_worker, "current_task_id", lambda: "id")
+    monkeypatch.setattr(_worker, "current_task_property", lambda _: None)
     monkeypatch.setattr(_publisher.Publisher, "_fail_fast_until_s", 0)
     session = Mock(outage_wait_s=0, priority_steps=(0,))
     return _publisher.Publisher(session, Mock())

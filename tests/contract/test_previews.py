@@ -252,7 +252,9 @@ def test_a_dry_run_needs_the_rights_changes_nothing_and_predicts_the_effects(wor
         return world.request(endpoint.method, path + query, json=body, headers=headers)
 
     assert send("?dry_run=true", **bearer(observer)).status_code == 403
-    assert send("?dry_run=perhaps").status_code == 400
+    assert send(f"?dry_run=invalid-{route}").status_code == 400
+    # A thread writes the audit file, so the earlier records may not be in it yet.
+    until(lambda: f'"invalid-{route}"' in (world.admin.file.parent / "audit").read_text())
     state, audited = world.state(), world.audited()
     dry = send("?dry_run=true")
     assert (summary(dry), dry.json()["dry_run"], dry.status_code) == (expected, True, 200)

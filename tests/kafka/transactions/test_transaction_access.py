@@ -41,8 +41,9 @@ def test_another_credential_cannot_use_or_see_an_id(client):
     assert not owner.send("orders", "a")
     assert other.abort() == other.describe().error_code == DENIED
     other.ports = owner.ports = [other.port]
-    assert not other.ask(LIST, 0, {}).transaction_states
-    assert owner.name in {one.transactional_id for one in owner.ask(LIST, 0, {}).transaction_states}
+    for caller in (other, owner):
+        listed = {one.transactional_id for one in caller.ask(LIST, 0, {}).transaction_states}
+        assert (owner.name in listed) is (caller is owner)
     assert not owner.commit()
     # The id stays with its owner after an admin has fenced it.
     client("root", name=owner.name).started()
