@@ -77,6 +77,7 @@ class Connection(asyncio.BufferedProtocol):
         self._is_reading_in_place = False
         self._is_blocked = False
         self._is_closing = False
+        self._is_aborted = False
         self._is_read_paused = False
         self._is_write_paused = False
 
@@ -207,7 +208,7 @@ class Connection(asyncio.BufferedProtocol):
             self._login.close()
             self._native.forget()
             if self._direct_write_fd is not None:
-                self._send_buffers.forget(self._socket)
+                self._send_buffers.forget(self._socket, is_aborted=self._is_aborted)
             self._set_unsent(0)
 
     def close(self, reason: str = "") -> None:
@@ -220,6 +221,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def abort(self) -> None:
         """Close immediately."""
+        self._is_aborted = True
         self._stop_serving()
         self._transport.abort()
 

@@ -105,18 +105,20 @@ class KafkaServer:
         """Close the remaining connections immediately."""
         for connection in tuple(self._connections):
             connection.abort()
+        self._send_buffers.close()
 
     def _follow_strict_access(self, *, is_strict: bool) -> None:
         """Close the connections that were accepted before the node knew its cluster's default."""
         if is_strict != self._is_strict:
             self._is_strict = is_strict
-            self.abort()
+            for connection in tuple(self._connections):
+                connection.abort()
 
     def _check_timeouts(self) -> None:
         self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()
         for connection in tuple(self._connections):
             connection.check_timeouts(now_s)
-        self._send_buffers.shrink_drained()
+        self._send_buffers.shrink_drained(now_s)
 
     def _log_close(self, address: str, reason: str) -> None:
         if self._log_lines_left > 0:

@@ -135,3 +135,23 @@ def test_stalled_consumers_do_not_pin_the_memory_tier(tmp_path):
         for consumer, sent in stalled:
             assert values(consumer.receive(*sent).responses[0].partitions[0]) == [wanted] * count
         until(lambda: metric(node, "sprawl_unsent_bytes") == 0)
+
+
+@pytest.mark.medium
+def test_a_consumer_that_half_closes_still_gets_its_large_response(node, wire, topic):
+    payloads = [bytes([number]) * 500_000 for number in range(4)]
+    for payload in payloads:
+        wire.produce(topic, batch(payload))
+    request = fetch_request(topic, 0, max_bytes=KAFKA_TURN_BYTES_MAX)
+    with connect(node) as consumer:
+        consumer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
+        # Reading this response enlarges the node's send buffer.
+        consumer.call(FETCH, 11, request)
+        sent = consumer.send(FETCH, 11, request)
+        consumer.socket.recv(1, socket.MSG_PEEK)
+        consumer.socket.shutdown(socket.SHUT_WR)
+        # The node closes the connection during these round trips.
+        for _ in range(3):
+            wire.metadata(topic)
+        assert values(consumer.receive(*sent).responses[0].partitions[0]) == payloads
+        assert consumer.socket.recv(1) == b""
