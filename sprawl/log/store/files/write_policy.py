@@ -26,6 +26,7 @@ class WritePolicy:
         self._extent_sizes: Final = deque[int](maxlen=_RECENT_EXTENTS)
         self._read_bytes = 0
         self._buffered_files_left = 0
+        self._is_direct = False
 
     def record_append(self, size_bytes: int) -> None:
         """Record the size of an appended extent."""
@@ -42,5 +43,10 @@ class WritePolicy:
             self._buffered_files_left = _BUFFERED_FILES_AFTER_READS
         if self._buffered_files_left:
             self._buffered_files_left -= 1
-            return False
-        return sum(self._extent_sizes.copy()) >= _RECENT_EXTENTS * LOG_DIRECT_EXTENT_BYTES_MIN
+            self._is_direct = False
+        else:
+            # Direct writes shrink the commits. Switching back would then have to allocate the page
+            # cache of every recycled file, so the threshold has hysteresis.
+            size_min = LOG_DIRECT_EXTENT_BYTES_MIN // (2 if self._is_direct else 1)
+            self._is_direct = sum(self._extent_sizes.copy()) >= _RECENT_EXTENTS * size_min
+        return self._is_direct

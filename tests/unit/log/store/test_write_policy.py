@@ -20,6 +20,15 @@ def test_only_sustained_large_commits_select_direct_io() -> None:
     assert not policy_after(*[3 * MIB] * 32, *[MIB] * 32).choose_direct_io()
 
 
+def test_direct_io_continues_until_commits_are_half_as_large() -> None:
+    policy, choices = policy_after(), []
+    for size in (MIB, 2 * MIB, MIB, MIB - 1, MIB):
+        for _ in range(32):
+            policy.record_append(size)
+        choices.append(policy.choose_direct_io())
+    assert choices == [False, True, True, False, False]
+
+
 def test_a_lagging_consumer_keeps_the_next_files_buffered() -> None:
     policy = policy_after(*[3 * MIB] * 32)
     policy.record_read(MIB)
