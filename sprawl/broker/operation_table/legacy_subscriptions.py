@@ -1,6 +1,6 @@
 """The legacy API's subscriptions, which acknowledge on send and expire after an idle hour.
 
-The caller waits for durability.
+A change is durable on return.
 """
 
 from contextlib import suppress
@@ -19,6 +19,8 @@ from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.groups.offsets import is_group_subscription
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
@@ -67,22 +69,33 @@ async def subscribe(
         # Another request may have changed the subscription during the waits.
         if (authorized_config(), _topics_of(delivery, name)) == (config, before):
             break
-    delivery.put(name, config, replaces=True, offsets=offsets, positions=positions, creator=creator)
+    outcome = delivery.put(
+        name, config, replaces=True, offsets=offsets, positions=positions, creator=creator
+    )
     it.broker.push.sync_subscription(name)
+    changed = None if outcome == "same" else delivery.table.get(name)
+    await wait_until_in_effect(changed, broker.wait_durable())
     return name, config.topics
 
 
-def unsubscribe(it: Execution, name: str) -> None:
+async def unsubscribe(it: Execution, name: str) -> None:
     """Delete a temporary subscription. One shared by a consumer group is left to expire."""
+    deleted = _delete(it, name)
+    await wait_until_in_effect(deleted, it.broker.wait_durable())
+
+
+def _delete(it: Execution, name: str) -> LiveSubscription | None:
+    """Apply an unsubscribe request, and return the subscription if it was deleted."""
     delivery = it.broker.delivery
     delivery.require_local_slot(name)
     access.require_manage(it.principal, delivery, name, Operation.DELETE)
     if name not in delivery:
         it.broker.logged_subscriptions.unsubscribe(name)
-        return
+        return None
     if is_group_subscription(name):
-        return
-    if not delivery.table.get(name).config.idle_expiry_s:
+        return None
+    live = delivery.table.get(name)
+    if not live.config.idle_expiry_s:
         raise NotAllowed(
             f"subscription {name!r} is permanent; delete it with DELETE /v1/subscriptions/{name}"
         )
@@ -90,6 +103,7 @@ def unsubscribe(it: Execution, name: str) -> None:
     # The logging state is in memory, so it is missing after a restart.
     with suppress(NotFound):
         it.broker.logged_subscriptions.unsubscribe(name)
+    return live
 
 
 def _authorized_config(

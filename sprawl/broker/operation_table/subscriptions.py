@@ -1,7 +1,5 @@
 """The operations that create, change and delete subscriptions. A change is durable on return."""
 
-import asyncio
-import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -28,6 +26,7 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
+from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotAvailable, SprawlError
 from sprawl.features import Feature, describe_requirement, require_feature
@@ -154,11 +153,7 @@ async def _put(it: Execution, op: _Put) -> None:
 
 
 async def _wait_until_in_effect(it: Execution, live: LiveSubscription | None) -> None:
-    """Wait until a change is durable, and no node serves pulls from before it."""
-    until_s = 0 if live is None else live.delegated_until_s
-    await it.broker.wait_propagated()
-    if (left_s := until_s - time.monotonic()) > 0:
-        await asyncio.sleep(left_s)
+    await wait_until_in_effect(live, it.broker.wait_propagated())
 
 
 async def _describe(

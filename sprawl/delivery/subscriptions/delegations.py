@@ -4,8 +4,9 @@ This is the owner's side; ``delegate`` is the other. A delegation is never
 revoked. A change that must apply to all later requests waits until the granted ones have expired.
 """
 
+import asyncio
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Collection
 from typing import Final
 
 from sprawl.delivery.rpc.coordination import Coordination
@@ -20,6 +21,14 @@ def allows_direct_pulls(config: SubscriptionConfig) -> bool:
     return config.consumers_settle and not (
         config.max_rate or config.fair or config.on_full == "disconnect"
     )
+
+
+async def wait_until_in_effect(live: LiveSubscription | None, committed: Awaitable[None]) -> None:
+    """Wait until a change to ``live`` is ``committed``, and no node serves pulls from before it."""
+    until_s = 0 if live is None else live.delegated_until_s
+    await committed
+    if (left_s := until_s - time.monotonic()) > 0:
+        await asyncio.sleep(left_s)
 
 
 class Delegations:

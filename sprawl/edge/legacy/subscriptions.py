@@ -33,7 +33,6 @@ async def subscribe(call: Call) -> Response:
     name, subscribed = await legacy_subscriptions.subscribe(
         call.execution(), _parse_topics(fields), subscription_id, group
     )
-    await call.broker.wait_durable()
     return json_response(
         {
             "id": name,
@@ -59,8 +58,7 @@ async def delete(call: Call) -> Response:
 
 
 async def _unsubscribe(call: Call, subscription_id: str) -> Response:
-    legacy_subscriptions.unsubscribe(call.execution(), subscription_id)
-    await call.broker.wait_durable()
+    await legacy_subscriptions.unsubscribe(call.execution(), subscription_id)
     return json_response({"id": subscription_id, "status": "unsubscribed"})
 
 

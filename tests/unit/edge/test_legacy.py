@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -303,6 +304,18 @@ async def test_second_unsubscribe_is_404(
         404,
         "subscription_not_found",
     )
+
+
+@pytest.mark.parametrize("path", ["/subscribe", "/unsubscribe"])
+async def test_a_change_responds_after_delegations_expire(
+    client: httpx.AsyncClient, context: Context, path: str
+) -> None:
+    await client.post("/subscribe", json={"topic": "t", "id": "mine"})
+    until_s = time.monotonic() + 0.1
+    context.broker.delivery.table.get("mine").delegated_until_s = until_s
+    (await client.post(path, json={"topic": "added", "id": "mine"})).raise_for_status()
+    # The event loop rounds its timers to milliseconds.
+    assert time.monotonic() > until_s - 0.01
 
 
 async def test_deliveries_are_reported_per_subscription_and_rate_limited(
