@@ -79,6 +79,12 @@ def _request_layout(key: int, version: int, has_rows: bool) -> StructLayout:
     return _layout_of(schema, has_rows)
 
 
+@cache
+def _response_layouts(key: int, version: int) -> tuple[StructLayout, StructLayout]:
+    schema: Any = _response_schema(key, version)
+    return _layout_of(schema.__header_schema__), _layout_of(schema)
+
+
 class Decoder:
     """Reads one request. Raises ProtocolError if it is malformed."""
 
@@ -108,7 +114,10 @@ def encode_response(
     key: int, version: int, correlation_id: int, values: Mapping[str, Any] | bytes
 ) -> bytes:
     """Encode a response frame, including its length prefix."""
-    return encode_frame(_response_schema(key, version), {"correlation_id": correlation_id}, values)
+    header_layout, layout = _response_layouts(key, version)
+    header = header_layout.encode({"correlation_id": correlation_id})
+    body = values if isinstance(values, bytes) else layout.encode(values)
+    return b"".join(((len(header) + len(body)).to_bytes(4), header, body))
 
 
 def decode_response(key: int, version: int, data: bytes) -> Any:

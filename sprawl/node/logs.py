@@ -39,6 +39,8 @@ _STANDARD_RECORD_ATTRIBUTES: Final = frozenset(
 # Cc control, Cf format (bidirectional marks, zero width), Cs surrogates, Zl and Zp line ends.
 _UNSAFE_UNICODE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
 _FRAMES_MAX: Final = 6
+# Printable ASCII that needs no quotes and is shorter than any credential.
+_is_plain: Final = re.compile(r"[!#-<>-~]{1,19}").fullmatch
 _COLOURS: Final[Mapping[int, str]] = {logging.WARNING: "\x1b[33m", logging.ERROR: "\x1b[31m"}
 
 
@@ -92,7 +94,10 @@ class TextFormatter(logging.Formatter):
         time = _format_current_time(self._clock)
         if self._is_terminal:
             time = time[11:19]
-        pairs = [f"{name}={_value_text(value)}" for name, value in _extra_fields(record).items()]
+        pairs = [
+            f"{name}={value if type(value) is str and _is_plain(value) else _value_text(value)}"
+            for name, value in _extra_fields(record).items()
+        ]
         line = " ".join([_format_message(record), *pairs])
         level = f"{record.levelname:<7}"
         if self._has_colour and record.levelno in _COLOURS:

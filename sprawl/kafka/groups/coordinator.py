@@ -234,6 +234,10 @@ class GroupCoordinator:
 
     def check_commit(self, name: str, identity: Identity, *, has_member_epoch: bool) -> None:
         """Raise Rejected unless the sender may commit offsets now."""
+        is_inactive = name not in self._active
+        if identity.generation < 0 and is_inactive and not self._store.stored(name).members:
+            # Anyone may commit to an empty group, so its state machine need not be restored.
+            return
         if isinstance(group := self._group(name), MixedGroup):
             group.check_commit(identity, has_member_epoch=has_member_epoch)
         else:

@@ -48,6 +48,25 @@ def test_a_text_line_has_time_level_message_and_fields() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        ("topic-0:1", "topic-0:1"),
+        ("a\\b", "a\\b"),
+        ("", '""'),
+        ("a=b", '"a=b"'),
+        ('a"b', '"a\\"b"'),
+        ("a\n", "a\\n"),
+        ("a\x7f", "a\\x7f"),
+        ("eyJaaaaaaaa.bbbbbbbb", "***"),
+    ],
+)
+def test_short_values_are_quoted_escaped_and_masked(value: str, text: str) -> None:
+    log, stream, _ = configured()
+    log.info("event", extra={"a": value})
+    assert stream.getvalue().endswith(f" event a={text}\n")
+
+
 def test_a_json_line_is_one_object() -> None:
     log, stream, _ = configured("json")
     log.warning("slow %s", "reader", extra={"topic": "t\n", "bytes": 5})
