@@ -36,6 +36,10 @@ impl Log {
     /// Returns the highest offset from which a partition has `count` records, or 0 if it has fewer.
     fn offset_of_newest(&self, handle: u32, count: u64) -> u64 {
         let (partition, recovered) = (self.partition(handle), &self.storage.recovered);
+        // Only the last recovery's skipped offsets are known, so the search can count too many.
+        if self.storage.partitions.readable(handle) <= count {
+            return 0;
+        }
         let end = partition.last_stable_offset();
         // Markers, aborted records and the offsets that recovery skipped do not count.
         let has_enough = |from: u64| {
