@@ -364,8 +364,9 @@ class CloudTier:
         )
 
     def problems(self) -> dict[str, str]:
-        """Return the unreadable data and the harmful rules in the bucket, by problem code."""
-        return dict(chain(self._unreadable.problems(), self._audit.rules.problems()))
+        """Return the lost or unreadable data and the harmful bucket rules, by problem code."""
+        sources = self._unreadable, self._audit.rules, self._uploads.builder
+        return dict(chain.from_iterable(one.problems() for one in sources))
 
     def _covered_lsn(self) -> int:
         return max(self._connection.planner.covered_lsn, self._uploads.window_tracker.covered_lsn)

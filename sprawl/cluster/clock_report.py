@@ -27,7 +27,10 @@ _TEXTS: Final[dict[str, tuple[str, str]]] = {
     ClockFault.UNSTABLE: ("keeps jumping", _SYNCHRONIZE),
     ClockFault.SKEWED: ("differs from that of most nodes", _SYNCHRONIZE),
     ClockFault.UNCONFIRMED: ("is {offset}, and no majority of the nodes confirms it", _SYNCHRONIZE),
-    ClockFault.BEHIND: ("is {offset}, which cannot go back", _CORRECT_OR_ACCEPT),
+    ClockFault.BEHIND: (
+        "is {offset}, which cannot go back; if a node started with a fast clock, TTLs ended early",
+        _CORRECT_OR_ACCEPT,
+    ),
     ClockFault.TOO_FAR_AHEAD: ("is {offset}, which is too far to follow", _CORRECT_OR_ACCEPT),
     ClockFault.TTLS: (
         "is {offset}; a jump is unsafe: deleted topics or messages with a TTL would expire early",

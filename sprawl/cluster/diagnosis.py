@@ -105,6 +105,13 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
     "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
+    "corrupt_batch_omitted": (
+        "warning",
+        (
+            "Readers get no gap, and can see older values of its keys. Search the node's log for "
+            '"an upload omits". Publish the values again or restore a backup. A restart clears this.'
+        ),
+    ),
     "commit_discarded": (
         "warning",
         (

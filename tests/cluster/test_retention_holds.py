@@ -101,6 +101,7 @@ def test_a_limit_bounds_a_job_without_a_last_attempt(node):
     queue.respond("nack", queue.take(1), delay_s=DAY_S)
     add(node, "endless", "a")
     until(lambda: queue.stat("lost") == 1)
+    until(lambda: (queue.stat("diagnosis") or {}).get("code") == "messages_lost")
 
 
 def test_a_limit_waits_until_a_dead_letter_is_stored(node):

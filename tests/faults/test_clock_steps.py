@@ -211,3 +211,16 @@ def test_celery_countdowns_follow_forward_steps(deployment):
             late_s = (deployment.after(0) - due).total_seconds()
             assert late_s > -1
             assert_in_time([late_s], _LATE_S_MAX)
+
+
+def test_ttls_that_a_fast_clock_ends_at_a_start_are_reported(nodes, tmp_path):
+    deployment = Deployment(nodes, tmp_path, 1)
+    deployment.queue.publish("expires", ttl_s=_HOUR_S)
+    assert deployment.node.stop() == 0
+    deployment.step(2 * _HOUR_S)
+    deployment.node.start()
+    until(lambda: deployment.queue.stat("lost") == 1)
+    deployment.step(-2 * _HOUR_S)
+    deployment.wait_for_suspects(deployment.nodes)
+    report = ctl(deployment.node, "doctor").stdout
+    assert "TTLs ended early" in report and "messages_lost" in report

@@ -106,6 +106,8 @@ def test_uploaded_windows_leave_the_disk_when_the_deferred_messages_are_purged(n
     ).raise_for_status()
     request_upload(node)
     until_uploaded(objects, 1)
+    # The purge of a live topic would stop at the open transaction.
+    call(node, "DELETE", "topics/orders")
     call(node, "POST", "topics/orders:purge")
     until(lambda: not tiers(node)["disk"]["messages"])
     assert (payloads(node, "payments"), tiers(node)["cloud"]["state"]) == (["a"], "ok")

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from sprawl.broker.effects.backlogs import TopicBacklogs
-from sprawl.broker.effects.model import Count, Effects, Subject
+from sprawl.broker.effects.model import Count, Effect, Effects, Subject
 from sprawl.broker.effects.retention import add_retention_effects
 from sprawl.broker.effects.schedules import add_topic_schedule_effects
 from sprawl.broker.services import BrokerServices
@@ -48,6 +48,15 @@ async def preview_topic_purge(
     effects = Effects()
     await _add_removal_effects(broker, principal, name, below, "the purge", effects)
     return effects
+
+
+def blocked_purge_effect(name: str) -> Effect:
+    """Describe a purge that stops at the last stable offset."""
+    text = (
+        f"topic {name} keeps the messages from the start of an open transaction on: "
+        "purge it again after the transaction has ended"
+    )
+    return Subject("topic", name).effect("stop", text)
 
 
 async def preview_topic_delete(

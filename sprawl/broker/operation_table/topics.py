@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from sprawl._native import slot_of
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.effects.topics import (
+    blocked_purge_effect,
     log_effects,
     preview_topic_delete,
     preview_topic_edit,
@@ -17,6 +18,7 @@ from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
+from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.features import Feature
 from sprawl.security import rights
@@ -84,8 +86,13 @@ async def _preview_delete(it: Execution, op: requests.DeleteTopic) -> Effects:
 
 
 async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
-    await it.broker.topics.check_purge(op.topic, op.below, op.topic_id)
-    return await preview_topic_purge(it.broker, it.principal, op.topic, op.below)
+    plan = await it.broker.topics.plan_purge(op.topic, op.below, op.topic_id)
+    below = plan.offsets if plan.blocked_count else op.below
+    effects = await preview_topic_purge(it.broker, it.principal, op.topic, below)
+    if plan.blocked_count:
+        effects.add(blocked_purge_effect(op.topic))
+    it.validated = plan
+    return effects
 
 
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
@@ -95,7 +102,12 @@ async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
 
 
 async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
-    it.status = 200 if await it.broker.topics.purge(op.topic, op.below, op.topic_id) else 202
+    # The topic may have been recreated during the preview, so its plan is not reused.
+    plan = await it.broker.topics.plan_purge(op.topic, op.below, op.topic_id)
+    was_reported = isinstance(it.validated, PurgePlan) and it.validated.blocked_count
+    if plan.blocked_count and not was_reported:
+        it.warnings.append(blocked_purge_effect(op.topic).text)
+    it.status = 200 if await it.broker.topics.purge(op.topic, plan.offsets) else 202
 
 
 _removal: Final = partial(

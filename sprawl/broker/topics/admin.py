@@ -6,12 +6,12 @@ Every change is durable, and has reached the other nodes, when its method return
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl._native import slot_of, topic_id_text
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests.topics import PutMode, PutTopic
+from sprawl.broker.operations.requests.topics import PartitionDescription, PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.tiers import Disk
@@ -41,7 +41,16 @@ from sprawl.limits import PARTITIONS_MAX, PUBLISH_TIMEOUT_S
 _DELETED_BY_ADMIN: Final = "$deleted_by_admin"
 _REMOVAL_WAIT_S: Final = 10
 _REMOVAL_POLL_S: Final = 0.1
+_MARKER_POLLS: Final = 10
 _METADATA_POLL_S: Final = 0.01
+
+
+class PurgePlan(NamedTuple):
+    """The offsets below which a purge removes messages, one per partition."""
+
+    offsets: list[int]
+    blocked_count: int
+    """The number of partitions in which an open transaction stops the purge early."""
 
 
 class TopicAdmin:
@@ -159,28 +168,38 @@ class TopicAdmin:
             await self._wait_propagated()
         return topic
 
-    async def check_purge(
+    async def plan_purge(
         self, name: str, below: Sequence[int] | None, topic_id: str | None
-    ) -> Sequence[int]:
-        """Return the offsets below which ``purge`` would remove messages, or raise as it does."""
+    ) -> PurgePlan:
+        """Plan a purge of each partition up to its offset in ``below``, or to its end.
+
+        It stops at the last stable offset, so that no transaction commits without its first records.
+        Raises Conflict if the topic's id is not ``topic_id``, and InvalidRequest for an unknown
+        offset or partition.
+        """
         known_id = find_topic(self._engine, name)["topic_id"]
         reject_redrive_topic(name)
         topic_id = topic_id or known_id
-        current = await leader_offsets(self._router, name)
-        if {current.topic_id, find_topic(self._engine, name)["topic_id"]} != {topic_id}:
-            raise Conflict(_id_mismatch_message(name, topic_id))
-        ends = [one.end_offset for one in current.partitions]
-        offsets = ends if below is None else below
-        _check_purge_offsets(name, offsets, ends)
-        return offsets
+        partitions = await self._leader_partitions(name, topic_id)
+        ends = [one.end_offset for one in partitions]
+        wanted = ends if below is None else below
+        _check_purge_offsets(name, wanted, ends)
+        # The markers of a transaction are written after its commit has returned.
+        for _ in range(_MARKER_POLLS):
+            if not _count_blocked(partitions, wanted):
+                break
+            await asyncio.sleep(_REMOVAL_POLL_S)
+            partitions = await self._leader_partitions(name, topic_id)
+        offsets = [one.stable_end for one in partitions]
+        if below is not None:
+            offsets = list(map(min, offsets, below))
+        return PurgePlan(offsets, _count_blocked(partitions, wanted))
 
-    async def purge(self, name: str, below: Sequence[int] | None, topic_id: str | None) -> bool:
-        """Purge each partition up to its offset in ``below``, or to its end.
+    async def purge(self, name: str, offsets: Sequence[int]) -> bool:
+        """Purge below the ``offsets`` that ``plan_purge`` has just returned.
 
-        Returns False if the partition leaders are still applying the purge. Raises Conflict if the
-        topic's id is not ``topic_id``, and InvalidRequest for an unknown offset or partition.
+        Returns False if the partition leaders are still applying the purge.
         """
-        offsets = await self.check_purge(name, below, topic_id)
         self._engine.topic_purge(name, offsets)
         await self._wait_propagated()
         with suppress(TimeoutError, SprawlError):
@@ -210,6 +229,12 @@ class TopicAdmin:
         if isinstance(count, int) and current < count <= PARTITIONS_MAX:
             slots = [slot_of(name, number) for number in range(count)]
             await self._peers.spread_leaders(slots, self._engine.unused_slots(slots))
+
+    async def _leader_partitions(self, name: str, topic_id: str) -> list[PartitionDescription]:
+        current = await leader_offsets(self._router, name)
+        if {current.topic_id, find_topic(self._engine, name)["topic_id"]} != {topic_id}:
+            raise Conflict(_id_mismatch_message(name, topic_id))
+        return current.partitions
 
     async def _is_purged(self, name: str, below: Sequence[int]) -> bool:
         """Return True if this node and the partition leaders have applied a purge."""
@@ -250,6 +275,11 @@ async def await_metadata(
                 await asyncio.sleep(_METADATA_POLL_S)
             return True
     return False
+
+
+def _count_blocked(partitions: Sequence[PartitionDescription], below: Sequence[int]) -> int:
+    """Count the partitions in which an open transaction starts below the offset in ``below``."""
+    return sum(one.stable_end < offset for one, offset in zip(partitions, below, strict=False))
 
 
 def _check_purge_offsets(name: str, offsets: Sequence[int], ends: Sequence[int]) -> None:

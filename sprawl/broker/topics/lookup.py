@@ -13,7 +13,7 @@ from struct import Struct
 from typing import Final
 
 from sprawl._native import slot_of, topic_id_parse
-from sprawl.broker.engine import Engine, TopicInfo, TopicSummary
+from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo, TopicSummary
 from sprawl.broker.operations.requests.topics import (
     PartitionDescription,
     TopicDescription,
@@ -52,11 +52,17 @@ def describe_topic(topic: TopicInfo, cluster: ClusterView) -> TopicDescription:
             one["low_offset"],
             one["high_offset"],
             is_empty=one["oldest_ns"] is None,
+            last_stable_offset=_open_transaction_offset(one),
         )
         for one, slot in zip(topic["partitions"], slots, strict=True)
     ]
     config = {**topic["config"], "replicas": min(len(slot.replicas) for slot in slots)}
     return TopicDescription(topic["topic_id"], topic["created_ns"], config, partitions)
+
+
+def _open_transaction_offset(partition: PartitionInfo) -> int | None:
+    offset = partition.get("last_stable_offset", partition["high_offset"])
+    return offset if offset < partition["high_offset"] else None
 
 
 def list_topics(engine: Engine, page_token: str) -> TopicList:

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from sprawl._native import SegmentManifest, last_entries
+from sprawl._native import SegmentManifest, last_entries, topic_id_text
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
@@ -109,6 +109,12 @@ class SegmentBuilder:
         self._pacing: Final = pacing
         # More requests that carry a whole window could exceed `WORKER_REQUEST_BYTES_MAX`.
         self._window_copies: Final = asyncio.Semaphore(2)
+        self._omitted_batch = ""
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        """Yield the problem code and its detail, if an upload has left a loss without a gap."""
+        if self._omitted_batch:
+            yield "corrupt_batch_omitted", self._omitted_batch
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
@@ -237,17 +243,19 @@ class SegmentBuilder:
                 "names to accept the loss, and restart the node",
                 retry_after_s=1,
             )
-        if peers is None or not self._find_windows(stored):
+        if not self._find_windows(stored):
             return b""
         entries = await asyncio.to_thread(
             lambda: sorted(self._windows.batches_at(stored, start, end), key=itemgetter(4))
         )
         intact: list[bytes] = []
-        for topic_id, partition, offset, _, _, length in entries:
+        for topic_id, partition, offset, records, _, length in entries:
             if topic_id > INTERNAL_TOPIC_ID_MAX:
-                data = await peers.read_entry(topic_id, partition, offset)
+                data = b"" if peers is None else await peers.read_entry(topic_id, partition, offset)
                 if len(data) == length:
                     intact.append(data)
+                else:
+                    self._report_omitted(topic_id, partition, offset, offset + records)
         _log.warning(
             "log positions %d to %d are corrupt on this node; other nodes have %d of %d batches",
             start,
@@ -256,6 +264,16 @@ class SegmentBuilder:
             len(entries),
         )
         return b"".join(intact)
+
+    def _report_omitted(self, topic_id: int, partition: int, first: int, end: int) -> None:
+        """Report a lost batch of a compacted topic, whose readers get no gap after the upload."""
+        engine = self._engine
+        if engine.may_have_compacted(topic_id) and engine.is_needed(topic_id, partition, end):
+            self._omitted_batch = (
+                f"an upload omits the corrupt batch at offset {first} of topic id "
+                f"{topic_id_text(topic_id)} partition {partition}, which is compacted"
+            )
+            _log.error("%s", self._omitted_batch)
 
     async def _request_build(
         self,

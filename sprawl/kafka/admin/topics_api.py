@@ -239,6 +239,14 @@ async def _delete_records(call: Call, topic: TopicClient, request: Any) -> Field
         await confirm_slot_table(call.node.view, call.node.peers, table_epoch)
     if any(below):
         await topic.purge(current.topic_id, below)
+    if blocked := {
+        one.partition for one in current.partitions if one.stable_end < below[one.partition]
+    }:
+        # The purge stops at a transaction that is still open.
+        purged = await topic.offsets()
+        for result in results:
+            if (number := result["partition_index"]) in blocked:
+                result["low_watermark"] = purged.partitions[number].start_offset
     return {"partitions": results}
 
 

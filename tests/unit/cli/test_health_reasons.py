@@ -62,3 +62,9 @@ def test_an_ignored_problem_is_reported_and_hides_no_other(run, others, expected
     code, output = run({"problems": problems}, "doctor", "--ignore", "disk_nearly_full")
     assert code == expected
     assert "disk_nearly_full" in output
+
+
+@pytest.mark.parametrize("has_authentication", [False, True])
+def test_doctor_warns_about_proxies_without_authentication(run, has_authentication):
+    code, output = run({"authentication": has_authentication}, "doctor")
+    assert (code, "-tcpProxies" in output) == (0, not has_authentication)

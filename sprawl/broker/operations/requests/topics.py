@@ -22,6 +22,13 @@ class PartitionDescription(Struct, array_like=True, frozen=True):
     start_offset: int
     end_offset: int
     is_empty: bool
+    last_stable_offset: Annotated[int, Meta(ge=0)] | None = None
+    """Set only while a transaction is open, and never by a node before 0.6.0."""
+
+    @property
+    def stable_end(self) -> int:
+        """The offset below which no record belongs to an open transaction."""
+        return self.end_offset if self.last_stable_offset is None else self.last_stable_offset
 
 
 class TopicDescription(Struct, array_like=True, frozen=True):

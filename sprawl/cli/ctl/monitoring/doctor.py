@@ -37,13 +37,18 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``auth_files_differ`` fails the separate ``rules`` check.
 # ``bucket_rule_harmful`` loses nothing while every topic's retention is shorter than the rule's.
 # ``commit_discarded`` is normal after a power failure.
+# ``corrupt_batch_omitted`` lasts until a restart, which waits for this command.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
-    ("bucket_rule_harmful", "commit_discarded"),
+    ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted"),
 )
 _NOT_STRICT: Final = (
     "-strictAccess is off, so any reader of a topic can use other applications' subscriptions "
     "and consumer groups"
+)
+_NO_AUTHENTICATION: Final = (
+    "authentication is off, so the clients of a proxy on a node's host can delete data "
+    "unless -tcpProxies lists it"
 )
 _UPGRADE_NOTES: Final = {
     "in_progress": "not every node is known to run the new version; see sprawlctl cluster",
@@ -249,7 +254,9 @@ class _Report:
     async def check_access(self, url: str, client: Client) -> None:
         with suppress(SprawlError):
             caller = read(await client.get("/v1/whoami"), _Caller)
-            if caller.authentication and caller.strict_access is False:
+            if not caller.authentication:
+                self._add_check_result(url, "access", "warning", _NO_AUTHENTICATION)
+            elif caller.strict_access is False:
                 self._add_check_result(url, "access", "warning", _NOT_STRICT)
 
     def print(self, output: str) -> None:

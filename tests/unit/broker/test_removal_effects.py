@@ -1,0 +1,11 @@
+"""The effects of removing a member."""
+
+import pytest
+
+from sprawl.broker.effects.cluster import preview_member_removal
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_a_forced_removal_warns_that_offsets_may_be_reused(is_forced):
+    effects = preview_member_removal("n2", [], is_forced=is_forced)
+    assert any("offsets may be reused" in text for text in effects.texts) == is_forced
