@@ -70,7 +70,8 @@ def check_overview(page, cluster):
     page.wait(lambda: [text.split()[0] for text in page.texts(".stats dd")[:2]] == ["227", "3"])
     assert page.texts("td.name") == ["packing", "secret"]
     page.find("[aria-label=Backlog] canvas")
-    assert len([text for text in page.texts("td[data-label=CPU]") if text.endswith("%")]) == 4
+    cells = page.texts("td[data-label='Process CPU']")
+    assert len([text for text in cells if text.endswith("%")]) == 4
     page.click("3", "a.dead-letters")
     page.wait(lambda: len(page.values()) == 3)
 
@@ -121,6 +122,7 @@ def check_leader_moves(page, cluster):
 
         wait_for(has_moved)
     sign_in(page, cluster.nodes[3], "", "ops")
+    page.click("Forecast, anomalies and leader moves", "summary")
     page.expect("Manual", "td[data-label=Cause]")
     page.expect("above the mean load", "td[data-label=Reason]")
 

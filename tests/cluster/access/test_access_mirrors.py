@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.api.imports import IMPORT, SOURCE, import_body, record
+from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
@@ -28,7 +29,8 @@ def test_a_copier_needs_the_manage_right(secured):
         assert statuses("app", node, offset) == [403, 403, 403]
         assert statuses("manager", node, offset) == [403, 200, 403]
         assert statuses("copier", node, offset) == [200, 200, 200]
-    assert len(secured.ok("observer", "GET", "/v1/mirrors")["mirrors"]) == 1
+    # The coordinator lists the mirrors, and may learn of a new topic later than its leader.
+    until(lambda: len(secured.ok("observer", "GET", "/v1/mirrors")["mirrors"]) == 1)
     assert secured.ok("outsider", "GET", "/v1/mirrors")["mirrors"] == []
     secured.ok("manager", "DELETE", f"/v1/topics/{topic}")
     secured.ok("admin", "DELETE", "/v1/consumer-groups/copied")

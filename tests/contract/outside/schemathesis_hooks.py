@@ -40,3 +40,6 @@ def before_call(_: Any, case: Any, __: Any) -> None:
     wait = case.query.get("wait") if isinstance(case.query, dict) else None
     if isinstance(wait, int | float) and not isinstance(wait, bool):
         case.query["wait"] = min(wait, 0.5)
+    wait = case.body.get("wait_s") if isinstance(case.body, dict) else None
+    if isinstance(wait, int | float) and not isinstance(wait, bool):
+        case.body["wait_s"] = min(wait, 0.5)

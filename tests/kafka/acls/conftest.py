@@ -50,10 +50,12 @@ class User:
 
     def status(self, method, path, **body):
         """Return the status that every node responds with."""
-        (status,) = {
-            self.request(method, path, one, **body).status_code for one in self.secured.nodes
-        }
+        (status,) = self.statuses(method, path, **body)
         return status
+
+    def statuses(self, method, path, **body):
+        """Return the statuses of all nodes, which differ while a change spreads."""
+        return {self.request(method, path, one, **body).status_code for one in self.secured.nodes}
 
 
 @pytest.fixture(

@@ -62,7 +62,7 @@ def test_only_a_related_change_ends_a_reader(secured, path):
         with for_all_users(secured, f"deny read topic {user.name}.b", "deny read group other"):
             secured.call("PATCH", f"/v1/users/{user.name}", read=["other"], mode="remove")
             # Once another connection has lost the right, this one has been checked too.
-            until(lambda: user.status("GET", "/v1/topics/other/messages") == 403)
+            until(lambda: user.statuses("GET", "/v1/topics/other/messages") == {403})
             wait_s = int(REVOCATION_GRACE_S) + 2
             secured.call("GET", f"/v1/topics/{topic}/messages?from=latest&wait={wait_s}")
             secured.call("POST", f"/v1/topics/{topic}/messages", still="reading")

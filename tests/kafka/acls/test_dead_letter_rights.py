@@ -178,7 +178,7 @@ def test_a_quota_neither_pays_for_them_nor_blocks_them(secured, queue):
     quotas = {"partitions": 1, "stored_bytes": 1_000}
     user = secured.user(publish=queue.own, manage=queue.own, quotas=quotas)
     own = f"/v1/topics/{queue.name}.own/messages"
-    until(lambda: user.status("POST", own, text="x" * 2_000) == 507)
+    until(lambda: user.statuses("POST", own, text="x" * 2_000) == {507})
     queue.subscribe()
     queue.fail_one()
     assert user.request("GET", "/v1/whoami").json()["usage"]["partitions"] == 1

@@ -60,6 +60,16 @@ fn get(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: n\r\n\r\n")
 }
 
+/// Receives a request. If it is offered to the driver, declines it as a node without a delegation does.
+fn receive_for_owner(edge: &mut Edge, client: &mut Connection, request: &str, out: &mut Vec<u8>) -> Step {
+    match edge.receive(client, request.as_bytes(), NOW, out) {
+        Step::Cold(offered) if offered.has_remote_owner => {
+            edge.forward_request(client, request.as_bytes(), None, NOW, out)
+        }
+        step => step,
+    }
+}
+
 /// Two nodes. The client connects to "a", which forwards to "b".
 struct Pair {
     a: Edge,
@@ -235,7 +245,7 @@ enum Routing {
 fn routing_of(edge: &mut Edge, line: &str, body: &str) -> Routing {
     let mut client = Connection::new(1, true);
     let request = format!("{line} HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let step = edge.receive(&mut client, request.as_bytes(), NOW, &mut Vec::new());
+    let step = receive_for_owner(edge, &mut client, &request, &mut Vec::new());
     match step {
         Step::Cold(_) => Routing::Served,
         _ => client.take_forwarded().map_or(Routing::Waits, |(member, _)| Routing::To(member)),
@@ -695,7 +705,7 @@ fn a_forwarded_pull_has_no_write_timeout() {
     let (mut edge, mut client) = (edge("b", 2, &table(None)), Connection::new(1, true));
     let pull =
         "POST /v1/subscriptions/jobs:pull HTTP/1.1\r\nHost: n\r\nContent-Length: 14\r\n\r\n{\"wait_s\": 30}";
-    edge.receive(&mut client, pull.as_bytes(), NOW, &mut Vec::new());
+    receive_for_owner(&mut edge, &mut client, pull, &mut Vec::new());
     assert!(client.is_forwarding() && !client.awaits_receipt());
 }
 
@@ -967,7 +977,7 @@ fn an_ack_with_an_unknown_outcome_advises_a_retry() {
     for is_silent in [false, true] {
         let (mut edge, mut client) = (edge("b", 2, &table(None)), Connection::new(1, true));
         let mut out = Vec::new();
-        edge.receive(&mut client, ack.as_bytes(), NOW, &mut out);
+        receive_for_owner(&mut edge, &mut client, &ack, &mut out);
         assert!(client.is_forwarding() && out.is_empty());
         if is_silent {
             edge.give_up(&mut client, NOW, &mut out);
@@ -1142,7 +1152,7 @@ fn a_pull_is_retried_with_its_remaining_wait() {
         "POST /v1/subscriptions/jobs:pull HTTP/1.1\r\nHost: n\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    edge.receive(&mut client, pull.as_bytes(), NOW, &mut Vec::new());
+    receive_for_owner(&mut edge, &mut client, &pull, &mut Vec::new());
     client.take_forwarded();
     edge.log.set_slots(table(Some("orphan")), "b");
     let mut out = Vec::new();
