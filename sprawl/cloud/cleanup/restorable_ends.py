@@ -78,7 +78,7 @@ class RestorableEnds:
         return now_ns
 
     async def advance_point(self, point_ns: int) -> bool:
-        """Try to advance the point to ``point_ns``, and return whether it is there. Raises SprawlError."""
+        """Advance the recovery point, and return whether it has reached ``point_ns``. Raises SprawlError."""
         if self._recovery_point.point_ns < point_ns:
             await self._flush_metadata()
         return self._recovery_point.point_ns >= point_ns

@@ -206,7 +206,7 @@ impl Log {
     /// topic's messages need the leader of its first partition.
     ///
     /// # Errors
-    /// Those of [`Log::put_topic`].
+    /// Returns the same errors as [`Log::put_topic`].
     pub fn check_put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<(), Problem> {
         ids::valid_topic(name)?;
         check_config(config)?;

@@ -389,7 +389,7 @@ fn day_text(ns: i64) -> String {
 struct Open {
     writer: SerializedFileWriter<Vec<u8>>,
     key: FileKey,
-    /// Has hashed the file up to the end of the last row group.
+    /// The running hash of the file, up to the end of the last row group.
     hasher: FileHasher,
     groups: Vec<Group>,
     /// Until the file is closed, ranges and runs count removed records as rows.

@@ -301,7 +301,7 @@ class Bootstrap:
         responses = [one for one in self._siblings() if one is not None]
         views = [self.sibling_group, *(one.voters for one in responses)]
         if None in self._siblings():
-            # Two majorities share a node, whose view then names the first node of the other one.
+            # Two majorities share a node, whose view then names the first node of the other majority.
             responding = {self.me, *self._sibling_ids()}
             if not all(map(responding.issuperset, views)):
                 return False

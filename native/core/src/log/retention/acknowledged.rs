@@ -60,14 +60,14 @@ impl Log {
             .collect()
     }
 
-    /// Has the next [`Log::acknowledged_partitions`] list a topic in which a subscription has progressed.
+    /// Schedules a topic for the next [`Log::acknowledged_partitions`], after a subscription has progressed.
     pub fn note_progress(&mut self, topic_id: u64) {
         if let Some(topic) = self.find_acknowledged_topic(topic_id) {
             self.retention.schedule.acknowledged_due.set(topic, true);
         }
     }
 
-    /// Has [`Log::acknowledged_partitions`] list a topic again, in turn with the others that wait.
+    /// Adds a topic to those that [`Log::acknowledged_partitions`] polls in rotation.
     pub fn revisit_acknowledged(&mut self, topic_id: u64) {
         if let Some(topic) = self.find_acknowledged_topic(topic_id) {
             self.retention.schedule.acknowledged_waiting.set(topic, true);

@@ -27,7 +27,7 @@ pub struct RetentionSchedule {
     /// The topics in `acknowledged` whose records or subscription progress have changed since they were
     /// last listed.
     pub(super) acknowledged_due: TopicSet,
-    /// Those that wait for something without a notification, such as a consumer group's commit.
+    /// Topics that are polled, because events such as a consumer group's commit send no notification.
     pub(super) acknowledged_waiting: TopicSet,
     pub(super) due: TopicSet,
     deadlines: BTreeSet<(i64, u32)>,
