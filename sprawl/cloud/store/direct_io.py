@@ -9,6 +9,7 @@ import fcntl
 import mmap
 import os
 import sys
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import FileIO
@@ -22,6 +23,8 @@ _CHUNK_BYTES: Final = 2 * MIB
 # A multiple of every device's block size. Anonymous mappings are aligned to a page.
 _BLOCK_BYTES: Final = 64 * KIB
 _O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
+# The kernel zeroes each new buffer, which costs as much as filling it, so a few are kept.
+_idle_buffers: Final = deque[mmap.mmap](maxlen=4)
 
 
 def write_all(file: FileIO, data: memoryview) -> None:
@@ -37,7 +40,7 @@ def write_all(file: FileIO, data: memoryview) -> None:
 
 
 def read_chunks(file: FileIO) -> Iterator[bytes | memoryview]:
-    """Yield the contents of a file that was just opened. Each chunk overwrites the previous one."""
+    """Yield the contents of a file that was just opened. A chunk is valid until the next."""
     if (size := os.fstat(file.fileno()).st_size) >= _CHUNK_BYTES:
         with _bypassing_cache(file) as buffer:
             while count := file.readinto(buffer[: _transfer_size(size - file.tell())]):
@@ -53,18 +56,25 @@ def _transfer_size(remaining_bytes: int) -> int:
 @contextmanager
 def _bypassing_cache(file: FileIO) -> Iterator[memoryview]:
     """Yield an aligned buffer. The block ends early, without an error, if direct I/O is rejected."""
-    flags = fcntl.fcntl(file, fcntl.F_GETFL)
+    flags, buffer = fcntl.fcntl(file, fcntl.F_GETFL), _take_buffer()
     try:
         with _ignoring_einval():
             fcntl.fcntl(file, fcntl.F_SETFL, flags | _O_DIRECT)
-        buffer = mmap.mmap(-1, _CHUNK_BYTES, flags=mmap.MAP_PRIVATE)
-        if sys.platform == "linux":
-            with suppress(OSError):
-                buffer.madvise(mmap.MADV_HUGEPAGE)
         with _ignoring_einval():
             yield memoryview(buffer)
     finally:
+        _idle_buffers.append(buffer)
         fcntl.fcntl(file, fcntl.F_SETFL, flags)
+
+
+def _take_buffer() -> mmap.mmap:
+    with suppress(IndexError):
+        return _idle_buffers.pop()
+    buffer = mmap.mmap(-1, _CHUNK_BYTES, flags=mmap.MAP_PRIVATE)
+    if sys.platform == "linux":
+        with suppress(OSError):
+            buffer.madvise(mmap.MADV_HUGEPAGE)
+    return buffer
 
 
 @contextmanager

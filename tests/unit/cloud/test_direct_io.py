@@ -48,3 +48,15 @@ def test_other_errors_are_raised(tmp_path):
 
     with FullFile(tmp_path / "object", "x") as file, pytest.raises(OSError, match="No space"):
         write_all(file, memoryview(bytes(3 * MIB)))
+
+
+def test_open_reads_do_not_share_a_buffer(tmp_path):
+    contents = [random.randbytes(size) for size in (5 * MIB, 2 * MIB + 1)]
+    for number, data in enumerate(contents):
+        with io.FileIO(tmp_path / str(number), "x") as file:
+            write_all(file, memoryview(data))
+    with io.FileIO(tmp_path / "0") as first, io.FileIO(tmp_path / "1") as second:
+        readers = [read_chunks(first), read_chunks(second)]
+        chunks = [next(reader) for reader in readers]
+        for data, chunk, reader in zip(contents, chunks, readers, strict=True):
+            assert bytes(chunk) + b"".join(map(bytes, reader)) == data
