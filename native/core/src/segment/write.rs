@@ -233,13 +233,10 @@ pub fn build_replicated(
                 converted_bytes = 0;
                 yield_point();
             }
-            files.put(
-                source,
-                &log[source.at..source.at + source.length],
-                |_| true,
-                &mut rows,
-                &mut scratch,
-            )?;
+            let bytes = &log[source.at..source.at + source.length];
+            // Verifying the batch here also loads it into the CPU's cache for the conversion.
+            verify_batch(&bytes[ENVELOPE_LEN..], source.at)?;
+            files.put(source, bytes, |_| true, &mut rows, &mut scratch)?;
         }
     }
     files.finish(&mut rows)?;
@@ -258,6 +255,14 @@ pub fn build_replicated(
     Ok(Segments { covers, segments })
 }
 
+/// Checks the CRC of the batch whose envelope is at byte `at` of the window.
+fn verify_batch(batch: &[u8], at: usize) -> Result<(), SegmentError> {
+    match Header::parse(batch) {
+        Ok(Some(header)) if header.has_valid_crc(batch) => Ok(()),
+        _ => Err(SegmentError::new(format!("envelope at byte {at} of the window: its batch is corrupt"))),
+    }
+}
+
 /// Returns the values of the `topic` and `topic_id` columns.
 fn topic_texts(topics: &[&Topic<'_>]) -> Vec<(ByteArray, ByteArray)> {
     let texts =
@@ -265,8 +270,8 @@ fn topic_texts(topics: &[&Topic<'_>]) -> Vec<(ByteArray, ByteArray)> {
     topics.iter().map(texts).collect()
 }
 
-/// Returns the sorted client batches and the covered sequences. `void` holds the truncated ranges,
-/// once they have been computed.
+/// Returns the sorted client batches, whose CRCs are not verified yet, and the covered sequences.
+/// `void` holds the truncated ranges, once they have been computed.
 fn sources(
     log: &[u8],
     topics: &[&Topic<'_>],
@@ -322,7 +327,6 @@ fn sources(
                     .filter(|h| {
                         h.length == batch.len() && h.original_count() == i64::from(envelope.records_count)
                     })
-                    .filter(|h| h.has_valid_crc(batch))
                     .ok_or_else(|| fault("its batch is corrupt"))?;
                 let topic = *ranks
                     .get(&envelope.topic_id)
