@@ -45,7 +45,7 @@ class PageRead(NamedTuple):
 class _Pending(NamedTuple):
     read: PageRead
     size_bytes: int
-    expiry: asyncio.TimerHandle
+    expires_s: float
 
 
 class _PendingSet(NamedTuple):
@@ -65,7 +65,9 @@ class ReadAhead:
         self, read_page: Callable[[ReadRequest, Callable[[Page | None], None]], None]
     ) -> None:
         self._read_page: Final = read_page
+        # In order of expiry. One timer serves all pages, because each request renews two of them.
         self._pending: dict[_Position, _Pending] = {}
+        self._has_expiry_timer = False
         self._pending_sets: dict[KafkaConnection, _PendingSet] = {}
         # When each connection, by id, last asked for a set. The oldest is first.
         self._set_requested_s: OrderedDict[int, float] = OrderedDict()
@@ -82,7 +84,7 @@ class ReadAhead:
         if previous is not None and page is not None and want.offset < page.end:
             self._keep(_position_of(want), previous, page.memory_bytes)
             if page.end < want.end:
-                self._start(want._replace(offset=page.end, since_ns=0, records=0), is_large=True)
+                self._start(_request_at(want, page.end), is_large=True)
         else:
             self._start(want, is_large=page is not None)
 
@@ -201,21 +203,39 @@ class ReadAhead:
         read.future.add_done_callback(partial(self._charge_page, position))
 
     def _add(self, position: _Position, read: PageRead, size_bytes: int) -> None:
-        expiry = asyncio.get_running_loop().call_later(KAFKA_READ_AHEAD_S, self._take, position)
-        self._pending[position] = _Pending(read, size_bytes, expiry)
+        expires_s = time.monotonic() + KAFKA_READ_AHEAD_S
+        self._pending[position] = _Pending(read, size_bytes, expires_s)
         self._free_bytes -= size_bytes
+        if not self._has_expiry_timer:
+            self._has_expiry_timer = True
+            asyncio.get_running_loop().call_later(KAFKA_READ_AHEAD_S, self._expire, expires_s)
 
     def _take(self, position: _Position) -> PageRead:
         pending = self._pending.pop(position)
-        pending.expiry.cancel()
         self._free_bytes += pending.size_bytes
         return pending.read
+
+    def _expire(self, due_s: float) -> None:
+        """Discard the expired pages, and set the timer for the next one."""
+        # A timer can fire slightly early.
+        now_s = max(due_s, time.monotonic())
+        for position, (_, _, expires_s) in tuple(self._pending.items()):
+            if expires_s > now_s:
+                asyncio.get_running_loop().call_later(expires_s - now_s, self._expire, expires_s)
+                return
+            self._take(position)
+        self._has_expiry_timer = False
 
     def _read(self, want: ReadRequest) -> PageRead:
         started_s = time.monotonic()
         read: asyncio.Future[Page | None] = asyncio.get_running_loop().create_future()
         self._read_page(want, lambda page: None if read.done() else read.set_result(page))
         return PageRead(read, started_s)
+
+
+def _request_at(want: ReadRequest, offset: int) -> ReadRequest:
+    """Return the request for a full page at another offset of the same partition."""
+    return ReadRequest(want.topic_id, want.partition, offset, since_ns=0, end=want.end, records=0)
 
 
 def _position_of(want: ReadRequest) -> _Position:

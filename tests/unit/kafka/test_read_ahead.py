@@ -92,6 +92,30 @@ async def test_unused_pages_are_limited_and_expire(monkeypatch):
     assert await pages.page(want(0)).future == KAFKA_READ_AHEAD_BYTES_MAX // DISK_PAGE_BUFFER_BYTES
 
 
+async def test_a_renewed_page_expires_later_than_the_others(monkeypatch):
+    timers, now_s = [], 0
+    monkeypatch.setattr(read_ahead, "time", SimpleNamespace(monotonic=lambda: now_s))
+    pages = ReadAhead(lambda _, done: done(None))
+
+    def loaded():
+        return [offset for offset in (0, 1) if (1, 0, offset) in pages._pending]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio.get_running_loop(), "call_later", lambda *timer: timers.append(timer))
+        pages.prefetch(want(0))
+        pages.prefetch(want(1))
+        now_s = 0.25
+        pages.prefetch(want(0))
+        for expected_delay_s, expected in ((1, [0]), (0.25, [])):
+            [(delay_s, expire, now_s)] = timers
+            timers.clear()
+            expire(now_s)
+            assert (delay_s, loaded()) == (expected_delay_s, expected)
+        assert not timers
+        pages.prefetch(want(1))
+        assert len(timers) == 1
+
+
 @pytest.mark.parametrize(("connections", "served"), [(1, 1), (5, 5), (16, 16), (48, 48), (99, 48)])
 async def test_connections_divide_the_limit(monkeypatch, connections, served):
     monkeypatch.setattr(read_ahead, "KAFKA_READ_AHEAD_S", 600)
