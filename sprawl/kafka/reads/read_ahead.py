@@ -81,12 +81,13 @@ class ReadAhead:
         to stay on the partition, so its page is kept if it has the offset, and a large one follows.
         """
         page = None if previous is None else previous.future.result()
+        is_only_consumer = self._free_bytes == KAFKA_READ_AHEAD_BYTES_MAX
         if previous is not None and page is not None and want.offset < page.end:
             self._keep(_position_of(want), previous, page.memory_bytes)
             if page.end < want.end:
-                self._start(_request_at(want, page.end), is_large=True)
+                self._start(_request_at(want, page.end), page, is_only_consumer=is_only_consumer)
         else:
-            self._start(want, is_large=page is not None)
+            self._start(want, page, is_only_consumer=is_only_consumer)
 
     def page(self, want: ReadRequest) -> PageRead:
         """Take the prefetched page if it is recent enough, or else start a read."""
@@ -183,15 +184,18 @@ class ReadAhead:
         if position not in self._pending and self._free_bytes >= size_bytes:
             self._add(position, read, size_bytes)
 
-    def _start(self, want: ReadRequest, *, is_large: bool) -> None:
+    def _start(self, want: ReadRequest, previous: Page | None, *, is_only_consumer: bool) -> None:
         position = _position_of(want)
         if (pending := self._pending.get(position)) is not None:
             # Renew its expiry, because a slow consumer may still be on the previous page.
             self._add(position, self._take(position), pending.size_bytes)
             return
-        for factor in LARGE_PAGE_FACTORS if is_large else ():
-            # The larger the page, the more room it must leave for other consumers.
-            if self._free_bytes >= factor * (size_bytes := factor * DISK_PAGE_BUFFER_BYTES):
+        for factor in () if previous is None else LARGE_PAGE_FACTORS:
+            size_bytes = factor * DISK_PAGE_BUFFER_BYTES
+            # The larger the page, the more room it must leave for other consumers. A lone consumer
+            # may exceed that, by doubling its page size.
+            may_double = is_only_consumer and previous and size_bytes <= 2 * previous.memory_bytes
+            if self._free_bytes >= (1 if may_double else factor) * size_bytes:
                 self._reserve_and_read(want._replace(records=LARGE_PAGE + factor), size_bytes)
                 return
         if self._free_bytes >= DISK_PAGE_BUFFER_BYTES:

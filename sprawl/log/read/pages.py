@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 LARGE_PAGE: Final = 1 << 62
 """A request for ``LARGE_PAGE + n`` records gets a page of ``n`` times the normal size."""
-LARGE_PAGE_FACTORS: Final = (4, 2)
+LARGE_PAGE_FACTORS: Final = (8, 4, 2)
 
 ReportCorruption = Callable[[CorruptRange], object]
 """Records a range of unreadable offsets."""
@@ -201,7 +201,7 @@ def _locate(
         (b for b in windows.batches_since(topic_id, partition, since_ns) if b.end > offset)
         if since_ns
         # One lookup must also find the first batch that does not fit.
-        else windows.batches(topic_id, partition, offset, bytes_max + bytes_max // 2)
+        else windows.batches(topic_id, partition, offset, bytes_max + DISK_PAGE_BYTES // 2)
     )
     first = next(found, None)
     if find_cloud_range is not None:

@@ -30,9 +30,9 @@ def reading(results):
     return ReadAhead(lambda _, done: asyncio.get_running_loop().call_soon(done, next(remaining)))
 
 
-def finished_read(end):
+def finished_read(end, factor=1):
     future = asyncio.get_running_loop().create_future()
-    future.set_result(SimpleNamespace(end=end, memory_bytes=DISK_PAGE_BUFFER_BYTES))
+    future.set_result(SimpleNamespace(end=end, memory_bytes=factor * DISK_PAGE_BUFFER_BYTES))
     return PageRead(future, time.monotonic())
 
 
@@ -73,6 +73,19 @@ async def test_a_consumer_that_stays_on_a_partition_gets_large_pages_in_advance(
     pages.prefetch(want(5), finished_read(10))
     pages.prefetch(want(995), finished_read(1000))
     assert requests == [want(0), want(10)._replace(records=LARGE_PAGE + 4)]
+
+
+@pytest.mark.parametrize(
+    ("previous", "has_other_consumer", "expected"),
+    [(2, False, 4), (4, False, 8), (8, False, 8), (4, True, 4), (8, True, 2), (20, False, 4)],
+)
+async def test_only_a_lone_consumer_gets_the_largest_pages(previous, has_other_consumer, expected):
+    requests = []
+    pages = ReadAhead(lambda request, _: requests.append(request))
+    if has_other_consumer:
+        pages.prefetch(want(500))
+    pages.prefetch(want(5), finished_read(10, previous))
+    assert requests[-1] == want(10)._replace(records=LARGE_PAGE + expected)
 
 
 async def test_pages_shrink_as_consumers_use_up_the_limit():
