@@ -2949,6 +2949,20 @@ class Subscription:
     def start_position(self, partition_id: tuple[int, int]) -> int | None:
         """Return the offset at which it started to read a partition, or None if that is remote."""
 
+    @staticmethod
+    def unmatched_ranges(
+        workers: Sequence[Subscription],
+        partition_id: tuple[int, int],
+        first: int,
+        end: int,
+        count_max: int,
+    ) -> tuple[list[tuple[int, int]], int | None]:
+        """Return the offset ranges that each of the distinct ``workers`` has filtered out.
+
+        That includes the offsets before a start position. After about ``count_max`` ranges or a
+        million offsets, it also returns the offset at which to continue.
+        """
+
     def backlog_in(self, partition_id: tuple[int, int]) -> tuple[int, bool] | None:
         """Return a local partition's unsettled messages, and whether that count is exact."""
 

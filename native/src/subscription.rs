@@ -440,6 +440,24 @@ impl Subscription {
         self.lock().subscription.progress_in(partition_id).map(Progress::start_position)
     }
 
+    #[staticmethod]
+    fn unmatched_ranges(
+        workers: Vec<Py<Self>>,
+        partition_id: PartitionId,
+        first: u64,
+        end: u64,
+        count_max: usize,
+    ) -> (Vec<(u64, u64)>, Option<u64>) {
+        let Some(worker) = workers.first() else { return (vec![(first, end)], None) };
+        let inner = worker.get().engine.get().lock();
+        let removed = inner.edge.log.storage.settled.of(partition_id.0, partition_id.1);
+        let states: Vec<_> = workers.iter().map(|it| it.get().lock()).collect();
+        let progress: Vec<_> =
+            states.iter().filter_map(|it| it.subscription.progress_in(partition_id)).collect();
+        let (ranges, next) = Progress::unmatched_ranges(&progress, first..end, removed, count_max);
+        (ranges.into_iter().map(|range| (range.start, range.end)).collect(), next)
+    }
+
     fn backlog_in(&self, partition_id: PartitionId) -> Option<(u64, bool)> {
         let inner = self.engine.get().lock();
         self.lock().subscription.backlog_in(&inner.edge.log, partition_id)

@@ -122,6 +122,8 @@ def test_filter_results_survive_a_crash_and_count_once(nodes):
         add(node, topic, 30)
     # The first job stays open, so the restart reads the rejected ones again.
     rare.respond("ack", rare.pull()[1:])
+    unfiltered = Queue(node, "unfiltered", topics=["wrong"])
+    unfiltered.respond("ack", unfiltered.take(30))
     until(lambda: not wrong.pull() and not payloads(node, "wrong"))
     node.kill()
     node.start()
@@ -223,19 +225,6 @@ def test_a_seek_reports_the_jobs_that_are_not_due(node):
     assert effect["text"].endswith(
         f"5 unread messages of subscription {queue.name} including 2 not due yet"
     )
-
-
-def test_a_filter_on_a_job_queue_warns_that_other_jobs_are_deleted(node):
-    call(node, "PUT", "topics/routed", retention={"acknowledged": True})
-
-    def warnings(name, **config):
-        response = call(node, "PUT", f"subscriptions/{name}", topics=["routed"], **config)
-        return response.headers.get("sprawl-warning", "")
-
-    assert "match no subscription's filter" in warnings("routed-a", filter=TENANT)
-    assert not warnings("routed-a", filter=TENANT)
-    assert not warnings("routed-all")
-    assert not warnings("routed-b", filter=TENANT)
 
 
 @pytest.mark.long

@@ -72,7 +72,7 @@ class AcknowledgedRetention:
                 ranges = []
             elif search := self._searches.get(one.partition):
                 search.idle_rounds, search.due_round = 0, self._round
-            if one.removable_end < one.settled_end:
+            if max(one.start, one.needed_from("group")) < one.settled_end:
                 # A group's commit reaches only its coordinator.
                 self._engine.revisit_acknowledged(one.partition[0])
             if ranges or one.removable_end > one.start:

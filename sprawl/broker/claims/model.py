@@ -14,18 +14,20 @@ Range = tuple[int, int]
 class Claim(Struct, frozen=True, array_like=True):
     """The messages of a partition that one consumer, or its delays, failures or transactions need.
 
-    A ``failure`` is a message that waits for a retry or for its dead letter.
+    A ``failure`` is a message that waits for a retry or for its dead letter. An ``unmatched`` one
+    was rejected by the filter of every worker.
 
     - ``name``: the subscription or the group; empty for the other kinds.
     - ``offset``: the first offset that it needs. None means unknown, which keeps every message.
-    - ``count``: an upper bound on the messages that it needs. Only ``Claims.of_topic`` sets it.
+    - ``count``: an upper bound on the messages that it needs, or a lower one if they are unmatched.
+      Only ``Claims.of_topic`` sets it.
     - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
       None for a claim that can only delay one.
     - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
     - ``is_bound``: whether ``count`` may include messages that a subscription has settled.
     """
 
-    kind: Literal["subscription", "group", "delay", "failure", "transaction"]
+    kind: Literal["subscription", "group", "delay", "failure", "transaction", "unmatched"]
     name: str
     offset: int | None
     count: int = 0
@@ -76,7 +78,7 @@ class PartitionClaims(Struct, frozen=True, array_like=True):
     @property
     def removable_end(self) -> int:
         """The log start offset that acknowledged retention calls for."""
-        return max(self.start, min(self.settled_end, self.needed_from("group")))
+        return max(self.start, min(self.settled_end, self.needed_from("group", "unmatched")))
 
     def needed_from(self, *kinds: str) -> int:
         """Return the first offset that a claim of these kinds may need, or else ``end``."""
@@ -95,3 +97,9 @@ def intersect_ranges(left: Sequence[Range], right: Sequence[Range]) -> list[Rang
         at_left += left_end <= right_end
         at_right += right_end <= left_end
     return common
+
+
+def subtract_ranges(ranges: Sequence[Range], others: Sequence[Range], end: int) -> list[Range]:
+    """Return the offsets below ``end`` that are only in ``ranges``. Both lists are sorted."""
+    starts, ends = [0, *(stop for _, stop in others)], [*(start for start, _ in others), end]
+    return intersect_ranges(ranges, list(zip(starts, ends, strict=True)))

@@ -13,10 +13,16 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from sprawl._native import slot_of
+from sprawl._native import Subscription, slot_of
 from sprawl.broker.claims.excess import Excess
 from sprawl.broker.claims.groups import GroupOffsets, slowest_groups
-from sprawl.broker.claims.model import Claim, PartitionClaims, Range, intersect_ranges
+from sprawl.broker.claims.model import (
+    Claim,
+    PartitionClaims,
+    Range,
+    intersect_ranges,
+    subtract_ranges,
+)
 from sprawl.broker.claims.release import releases_messages
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -77,6 +83,7 @@ class Claims:
         if topic is None or (bounds := self._engine.partition_bounds(partition)) is None:
             return PartitionClaims(partition, 0, 0, [])
         (start, stable_offset, end), table, claims = bounds, self._delivery.table, []
+        workers = []
         for number, one in subscribers_by_id(self._delivery, topic).items():
             live, release_start = table.find(number), None
             if live is None or (offset := live.native.kept_from(partition)) is None:
@@ -84,11 +91,14 @@ class Claims:
                 offset = None
             elif self.releases(one, topic):
                 release_start = live.native.start_position(partition)
+                workers.append(live.native)
             holds = one.config.hold_retention
             claims.append(Claim("subscription", one.name, offset, 0, release_start, holds))
         if stable_offset < end:
             claims.append(Claim("transaction", "", stable_offset, holds_retention=True))
         found = PartitionClaims(partition, start, end, claims)
+        if (offset := _first_unmatched(found, workers)) is not None:
+            claims.append(Claim("unmatched", "", offset))
         held = self._engine.delay_hold(partition)
         if held is not None and (offset := max(held, found.settled_end)) < end:
             claims.append(Claim("delay", "", offset, holds_retention=True))
@@ -181,7 +191,13 @@ class Claims:
             return [], None
         first = max(first, found.start, release_start)
         end = found.needed_from("group", "transaction")
-        return self.settled_ranges(found.partition, first, end, count_max)
+        ranges, next_offset = self.settled_ranges(found.partition, first, end, count_max)
+        if not ranges:
+            return ranges, next_offset
+        unmatched, more = Subscription.unmatched_ranges(
+            self._workers(found), found.partition, ranges[0][0], ranges[-1][1], count_max
+        )
+        return subtract_ranges(ranges, unmatched, more or end), more or next_offset
 
     def settled_ranges(
         self, partition: Partition, first: int, end: int, count_max: int
@@ -297,6 +313,11 @@ class Claims:
 
         def with_count(claim: Claim) -> Claim:
             first = max(claim.offset or 0, found.start)
+            if claim.kind == "unmatched" and first < end:
+                ranges, _ = Subscription.unmatched_ranges(
+                    self._workers(found), found.partition, first, end, _COUNTED_MESSAGES_MAX
+                )
+                return replace(claim, count=sum(stop - start for start, stop in ranges))
             live = subscriptions.get(claim.name) if claim.kind == "subscription" else None
             if live is None or first >= end:
                 return replace(claim, count=max(end - first, 0))
@@ -315,6 +336,12 @@ class Claims:
 
         return replace(found, claims=[with_count(one) for one in found.claims])
 
+    def _workers(self, found: PartitionClaims) -> list[Subscription]:
+        """Return the loaded subscriptions whose claims can cause a removal."""
+        names = {one.name for one in found.claims if one.release_start is not None}
+        loaded = self._loaded_subscriptions(found.partition)
+        return [live.native for name in names if (live := loaded.get(name)) is not None]
+
     def _loaded_subscriptions(self, partition: Partition) -> dict[str, LiveSubscription | None]:
         """Return a partition's subscriptions by name, with None for one whose progress is not here."""
         topic, found = topic_name(self._engine, partition[0]), {}
@@ -324,3 +351,12 @@ class Claims:
             # A subscription that was deleted and created again briefly has two ids.
             found[one.name] = live if is_loaded and one.name not in found else None
         return found
+
+
+def _first_unmatched(found: PartitionClaims, workers: list[Subscription]) -> int | None:
+    """Return a lower bound for the settled messages that no worker's filter has matched, if any."""
+    first, end = max(found.start, found.release_start or 0), found.needed_from("subscription")
+    if not workers or first >= end:
+        return None
+    ranges, more = Subscription.unmatched_ranges(workers, found.partition, first, end, 1)
+    return ranges[0][0] if ranges else more

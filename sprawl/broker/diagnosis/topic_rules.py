@@ -115,6 +115,19 @@ def _messages_before_start(seen: TopicObservation) -> Diagnosis | None:
     )
 
 
+def _unmatched_messages(seen: TopicObservation) -> Diagnosis | None:
+    if not (seen.retention.is_acknowledged and (count := seen.counts("unmatched").total())):
+        return None
+    return finding(
+        "unmatched_messages",
+        f"Acknowledged retention keeps at least {format_messages(count)} that no worker's filter "
+        "has matched.",
+        "Create a subscription whose filter matches them. To discard them instead, purge the topic "
+        "or give it a retention age.",
+        warns=True,
+    )
+
+
 def _delay_holds_retention(seen: TopicObservation) -> Diagnosis | None:
     if not exceeds_limits(seen.retention, seen.records, seen.size_bytes, len(seen.partitions)):
         return None
@@ -140,5 +153,6 @@ _RULES: Final = (
     _no_worker,
     _retention_blocked,
     _messages_before_start,
+    _unmatched_messages,
     _delay_holds_retention,
 )

@@ -76,7 +76,9 @@ class TopicDiagnoses(Struct, frozen=True):
             (is_large and subscribers)
             or (
                 retention.is_acknowledged
-                and not any(self.claims.releases(it, name) for it in subscribers)
+                and not any(
+                    self.claims.releases(it, name) for it in subscribers if not it.config.headers
+                )
             )
             or exceeds_limits(retention, records, size_bytes, topic["partitions"])
         ):

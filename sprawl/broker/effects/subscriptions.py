@@ -17,8 +17,6 @@ from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.names import reads_topic, subscribed_names
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic
-from sprawl.broker.topics.subscribers import subscribers_by_id
-from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
@@ -61,10 +59,6 @@ async def preview_subscription_put(
     if adds_topics and config.start != "earliest":
         async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
             await _add_start_effects(broker, principal, name, old, config, effects)
-    if config.headers and (
-        old is None or (old.headers, old.topics) != (config.headers, config.topics)
-    ):
-        effects.add(*_filter_effects(broker, principal, name, config))
     if old is not None and old.push is not None and config.push is None:
         webhook = subscription_subject(name, old)
         effects.add(webhook.effect("stop", f"{webhook} stops sending messages to its URL"))
@@ -201,25 +195,6 @@ async def _add_start_effects(
             effects.add(subject.effect("skip", text, count))
     if len(added) > _TOPICS_COUNTED_MAX:
         effects.add_unknown(subject.resource, f"the other topics of {subject}", name)
-
-
-def _filter_effects(
-    broker: BrokerServices, principal: Principal | None, name: str, config: SubscriptionConfig
-) -> Iterator[Effect]:
-    """Yield the topics that may delete a message once this subscription's filter has skipped it."""
-    creator = principal.name if principal else ""
-    for topic in config.topics[:_TOPICS_COUNTED_MAX]:
-        found = broker.engine.topic_get(topic)
-        if found is None or not Retention.of(found["config"]).is_acknowledged:
-            continue
-        others = subscribers_by_id(broker.delivery, topic).values()
-        releases = broker.claims.releases(SubscriptionInfo(name, config, 0, creator=creator), topic)
-        if releases and all(one.config.headers or one.name == name for one in others):
-            text = (
-                f"acknowledged retention deletes the messages of topic {topic} that match no "
-                "subscription's filter; create every subscription before publishing its messages"
-            )
-            yield Subject("topic", topic).effect("delete", text)
 
 
 def _may_discard(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:

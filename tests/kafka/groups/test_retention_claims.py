@@ -234,6 +234,38 @@ def test_messages_before_a_latest_start_stay_until_a_worker_has_finished_them(sp
         node.start()
 
 
+def test_a_job_that_no_filter_matches_stays_until_a_worker_has_finished_it(sprawl):
+    def only(kind):
+        return {"headers": {"kind": kind}}
+
+    topic = Topic.create(sprawl, ACKNOWLEDGED)
+    workers = {kind: topic.subscribe(filter=only(kind)) for kind in ("mail", "sms")}
+    for kind in ("mail", "sms", "push", "sms", "mail", "fax", "mail", "sms"):
+        topic.publish([kind] * 30, **only(kind))
+    for kind, worker in workers.items():
+        assert topic.finish(worker, 90) == [kind] * 90
+        assert topic.call("POST", f"subscriptions/{worker}:pull", max=1)["messages"] == []
+    topic.await_starts(60)
+    crash(sprawl, node := leader_of(sprawl, topic.name))
+    await_retention(sprawl)
+    until(lambda: "at least 60 messages" in topic.diagnosis().get("detail", ""), topic.diagnosis)
+    assert (topic.starts(), topic.diagnosis()["code"]) == ([60], "unmatched_messages")
+
+    push = topic.subscribe(filter=only("push"))
+    assert topic.finish(push, 30) == ["push"] * 30
+    assert topic.call("POST", f"subscriptions/{push}:pull", max=1)["messages"] == []
+    topic.await_starts(150)
+    # A wider filter does not apply to the messages that the worker has passed.
+    topic.call("PUT", f"subscriptions/{push}?replace=true", topics=[topic.name])
+    await_retention(sprawl)
+    assert topic.starts() == [150]
+    topic.call("POST", f"subscriptions/{push}:seek", **{"from": "earliest"})
+    assert topic.finish(push, 30) == ["fax"] * 30
+    until(lambda: topic.starts() >= [180], topic.starts)
+    if not node.is_running:
+        node.start()
+
+
 def test_a_seek_to_latest_releases_the_skipped_messages(sprawl):
     topic = Topic.create(sprawl, ACKNOWLEDGED)
     topic.publish(range(5))

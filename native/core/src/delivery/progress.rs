@@ -33,6 +33,7 @@ mod delayed;
 mod encoding;
 mod expired_leases;
 mod failures;
+mod filtered;
 mod held_ranges;
 mod inspect;
 mod invalid;
@@ -78,6 +79,7 @@ use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
 use cancellation::{Cancellations, Recovery};
+use filtered::FilteredOffsets;
 use key_order::KeyOrder;
 use key_queues::Held;
 use last_errors::LastErrors;
@@ -121,6 +123,8 @@ pub struct Progress {
     /// Whether compaction may remove records from the partition.
     pub(super) is_compacted: bool,
     pub(super) filter_history: FilterHistory,
+    /// The records that the filter has rejected while the topic had acknowledged retention.
+    filtered: FilteredOffsets,
     /// Delayed records that are not open yet.
     schedule: Option<Box<Schedule>>,
     /// When to check for delayed and parked records that are due.
@@ -191,6 +195,7 @@ impl Progress {
             pages: Pages::default(),
             is_compacted: false,
             filter_history: FilterHistory::default(),
+            filtered: FilteredOffsets::default(),
             schedule: None,
             release_ns: i64::MAX,
             batch_ns: 0,
@@ -231,6 +236,7 @@ impl Progress {
             open,
             pages,
             filter_history,
+            filtered: old.filtered,
             cancelled,
             settlements,
             has_job_state,
@@ -249,6 +255,7 @@ impl Progress {
         self.pass(next);
         self.since_ns = 0;
         self.forget_settlements_from(self.next);
+        self.forget_filtered_from(self.next);
     }
 
     /// Returns `true` if the formats of feature level 12 are written.

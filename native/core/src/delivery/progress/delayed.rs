@@ -169,6 +169,12 @@ impl Progress {
         self.schedule.as_ref()?.next_unloaded().filter(|_| self.next >= self.resumed.end)
     }
 
+    /// Returns `true` if a delayed record in [`Progress::reload_range`] has yet to be released.
+    pub(crate) fn awaits_reload(&self, offset: u64, due_ns: i64) -> bool {
+        !self.is_promoted(offset)
+            && self.schedule.as_ref().is_some_and(|it| it.is_pending(Due { ns: due_ns, offset }))
+    }
+
     /// Registers a delayed record in [`Progress::reload_range`].
     pub(crate) fn reload_delayed(&mut self, offset: u64, due_ns: i64) {
         let is_pending = !self.is_cancelled(offset) && !self.is_promoted(offset);

@@ -105,6 +105,7 @@ impl Progress {
         for (offset, text) in self.last_errors.by_offset() {
             self.pages.note_error(*offset, text.len());
         }
+        self.filtered.blocks.keys().for_each(|block| self.pages.note(EntryId::Filtered(*block)));
         self.settlements.ranges.keys().for_each(|start| self.pages.note(EntryId::Settled(*start)));
     }
 
@@ -112,6 +113,7 @@ impl Progress {
     pub(crate) fn forget_history_below(&mut self, start_offset: u64) {
         self.cancelled.forget_below(start_offset.min(self.floor()));
         self.forget_settlements_below(start_offset);
+        self.forget_filtered_below(start_offset);
         if self.last_errors.bytes() > 0 {
             self.forget_last_errors(0..self.floor());
         }

@@ -1,6 +1,7 @@
 //! The format of a progress page: a list of changes to the paged state.
 //! See `docs/design/formats.md`.
 
+use super::filtered::BLOCK_LEN;
 use super::key_queues::Backlog;
 use super::parking::Parked;
 use super::{Attempts, LeaseInfo, Origin, Saved, Settlement};
@@ -20,6 +21,7 @@ const ERROR: u8 = 3;
 const SAME_ERROR: u8 = 4;
 const NO_RANGE: u8 = 5;
 const RANGE: u8 = 6;
+const FILTERED: u8 = 7;
 
 /// The stored form of an open record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +39,7 @@ pub(super) enum EntryId {
     Promoted(u64),
     Backlog(u64),
     Open(u64),
+    Filtered(u64),
     Error(u64),
     Settled(u64),
 }
@@ -51,6 +54,7 @@ impl EntryId {
         | Self::Promoted(number)
         | Self::Backlog(number)
         | Self::Open(number)
+        | Self::Filtered(number)
         | Self::Error(number)
         | Self::Settled(number)) = self;
         number
@@ -72,6 +76,8 @@ pub(super) enum Change<'a> {
     /// The key, and its backlog.
     Backlog(u64, Option<Backlog>),
     Open(u64, Option<PagedRecord>),
+    /// The first offset of a block, and a bit for each record that the filter has rejected.
+    Filtered(u64, u64),
     /// The offset, and the record's last error.
     Error(u64, Option<&'a str>),
     /// The start of a range of settled records, and its end with their cause.
@@ -94,6 +100,7 @@ impl Change<'_> {
             Self::Promoted(offset, _) => EntryId::Promoted(offset),
             Self::Backlog(key, _) => EntryId::Backlog(key),
             Self::Open(offset, _) => EntryId::Open(offset),
+            Self::Filtered(block, _) => EntryId::Filtered(block),
             Self::Error(offset, _) => EntryId::Error(offset),
             Self::Settled(start, _) => EntryId::Settled(start),
         }
@@ -147,6 +154,11 @@ pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>, with_flags: 
             }
             Change::Promoted(offset, is_present) => {
                 write_tag(&mut out, 5 + u64::from(is_present), &mut previous, offset);
+            }
+            Change::Filtered(block, bits) => {
+                write_tag(&mut out, EXTENDED, &mut previous, block);
+                out.push(FILTERED);
+                leb128::write(&mut out, bits);
             }
             Change::Backlog(key, None) => {
                 out.push(3);
@@ -202,6 +214,7 @@ fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u
     Some(match read_u8(rest)? {
         NOT_OPEN => Change::Open(offset, None),
         OPEN => Change::Open(offset, Some(read_record(rest, previous)?)),
+        FILTERED if offset % BLOCK_LEN == 0 => Change::Filtered(offset, leb128::read(rest)?),
         NO_ERROR => Change::Error(offset, None),
         ERROR => {
             previous.error = std::str::from_utf8(read_sized(rest)?).ok()?;

@@ -1,7 +1,7 @@
 //! Stores the parts of the progress that can grow large, at a cost that depends only on the changes.
 //!
-//! Parked records, cancellations, promotions, stored backlogs, last errors, the causes of settlements, and the
-//! open records if there are many, form the *paged state*. Its changes are
+//! Parked records, cancellations, promotions, stored backlogs, last errors, the causes of settlements,
+//! filtered offsets, and the open records if there are many, form the *paged state*. Its changes are
 //! appended as immutable, numbered pages. The progress record names the range of pages in effect, and has the
 //! latest changes until they fill a page. Pages are written before the record that names them and
 //! deleted after the one that drops them, so every prefix of the log is consistent.
@@ -118,7 +118,7 @@ impl<'a> PagedState<'a> {
         parked.len()
             + promoted.len()
             + keys.queues.stored_keys().len()
-            + if self.has_job_state { job_state_count } else { 0 }
+            + if self.has_job_state { job_state_count + self.progress.filtered.blocks.len() } else { 0 }
     }
 
     /// Iterates over the paged state, starting at an entry.
@@ -137,6 +137,8 @@ impl<'a> PagedState<'a> {
         let backlogs = start(EntryId::Backlog, true).map(|from| keys.queues.stored_keys().range(from..));
         let open = start(EntryId::Open, open.is_paged())
             .map(|from| merge(open.range(from..), keys.early.range(from..)));
+        let filtered = start(EntryId::Filtered, self.has_job_state)
+            .map(|from| self.progress.filtered.blocks.range(from..));
         let errors =
             start(EntryId::Error, self.has_job_state).map(|from| last_errors.by_offset().range(from..));
         let settled =
@@ -146,6 +148,7 @@ impl<'a> PagedState<'a> {
             .chain(promoted.into_iter().flatten().map(|offset| Change::Promoted(*offset, true)))
             .chain(backlogs.into_iter().flatten().map(move |key| self.entry(EntryId::Backlog(*key))))
             .chain(open.into_iter().flatten().map(|(offset, open)| Change::Open(*offset, Some(open.into()))))
+            .chain(filtered.into_iter().flatten().map(|(block, bits)| Change::Filtered(*block, *bits)))
             .chain(errors.into_iter().flatten().map(|(offset, text)| Change::Error(*offset, Some(text))))
             .chain(settled.into_iter().flatten().map(|(start, range)| Change::Settled(*start, Some(*range))))
     }
@@ -169,6 +172,7 @@ impl<'a> PagedState<'a> {
                 let open = progress.open.get(offset).or_else(|| progress.keys.early.get(&offset));
                 Change::Open(offset, open.filter(|_| progress.open.is_paged()).map(Into::into))
             }
+            EntryId::Filtered(block) => Change::Filtered(block, progress.filtered.bits(block)),
             EntryId::Error(offset) => {
                 Change::Error(offset, progress.last_errors.by_offset().get(&offset).map(|it| &**it))
             }
@@ -341,6 +345,7 @@ impl Progress {
                 }
             }
             Change::Open(offset, record) => self.load_record(offset, record),
+            Change::Filtered(block, bits) => self.filtered.set_bits(block, bits),
             Change::Error(offset, Some(text)) => self.last_errors.insert(offset, text),
             Change::Error(offset, None) => _ = self.last_errors.remove(offset),
             Change::Settled(start, Some(range)) => _ = self.settlements.ranges.insert(start, range),
@@ -377,6 +382,7 @@ impl Progress {
         self.forget_last_errors(end..u64::MAX);
         if self.since_ns == 0 {
             self.forget_settlements_from(end);
+            self.forget_filtered_from(end);
         }
         self.cancelled.split_off(end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
 

@@ -151,6 +151,13 @@ impl Progress {
         self.keys.queues.loading().first().map(|(from, _)| self.keys.rescan.position.max(*from))
     }
 
+    /// Returns `true` if a record without a delay is unsettled, and in the evicted part of its key's backlog.
+    pub(crate) fn is_in_overflow(&self, offset: u64, key: u64) -> bool {
+        let overflow = self.keys.queues.get(key).and_then(|queue| queue.overflow);
+        overflow.is_some_and(|rest| (rest.from..=rest.last).contains(&offset))
+            && !self.keys.out_of_order.contains_key(&offset)
+    }
+
     /// Registers a record without a delay that a rescan has found. `key` is its key hash, or 0.
     /// Returns `true` if the rescan was looking for it.
     pub fn offer_rescanned(&mut self, policy: &Policy, offset: u64, key: u64) -> bool {

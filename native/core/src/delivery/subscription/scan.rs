@@ -271,6 +271,14 @@ impl Scan<'_> {
         is_match
     }
 
+    /// Keeps acknowledged retention from taking a record that the filter has rejected for a finished one.
+    fn note_filtered(&mut self, offset: u64) {
+        let config = self.log.topics().get(self.source.topic).config.as_deref();
+        if config.is_some_and(|it| it.retention_acknowledged) && !self.source.progress.is_cancelled(offset) {
+            self.source.progress.note_filtered(offset, self.log.storage.settled_offsets(self.source.handle));
+        }
+    }
+
     fn count_filtered(&mut self, count: u64) {
         self.filtered += count;
         self.source.progress.filter_history.rejected += count;
@@ -363,6 +371,7 @@ impl Scan<'_> {
         if !self.matches_filter(record) {
             // The filter has changed since the record was scanned.
             self.source.progress.settle(offset);
+            self.note_filtered(offset);
             self.count_filtered(1);
             self.unwritten = Unwritten::Settled;
             false
@@ -483,8 +492,12 @@ impl Scan<'_> {
                 || self.source.progress.is_cancelled(offset)
                 || settled.is_some_and(|it| it.contains(offset));
             if is_unwanted && !self.source.progress.resumed.outlives_ttl(offset) {
+                let is_held = self.source.progress.is_in_held_range(offset, key);
                 self.source.progress.uncount_held(offset, key);
                 let count = self.source.progress.skip_and_count(offset, key);
+                if !is_match && !is_expired && (count > 0 || is_held) {
+                    self.note_filtered(offset);
+                }
                 self.count_filtered(if is_match { 0 } else { count });
                 continue;
             }

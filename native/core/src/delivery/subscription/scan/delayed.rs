@@ -105,10 +105,13 @@ impl Scan<'_> {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
                 let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
-                if let Some(due_ns) = due_ns.filter(|_| range.contains(&offset) && self.filter.takes(&record))
-                {
+                let Some(due_ns) = due_ns.filter(|_| range.contains(&offset)) else { continue };
+                if self.filter.takes(&record) {
                     self.source.progress.reload_delayed(offset, due_ns);
                     count += 1;
+                } else if self.source.progress.awaits_reload(offset, due_ns) {
+                    // The filter may have changed during the delay.
+                    self.note_filtered(offset);
                 }
             }
             self.index_ahead(&batch, page, count);

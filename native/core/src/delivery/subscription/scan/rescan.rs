@@ -55,16 +55,18 @@ impl Scan<'_> {
             for record in batch::records(batch.bytes, &mut scratch).expect("stored batches were verified") {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
-                if (from..end).contains(&offset)
-                    && delay::due_ns(record.headers, info.append_ns).is_none()
-                    && !self.is_expired(&info, &record)
-                    && self.filter.takes(&record)
+                if !(from..end).contains(&offset)
+                    || delay::due_ns(record.headers, info.append_ns).is_some()
+                    || self.is_expired(&info, &record)
                 {
-                    count += usize::from(self.source.progress.offer_rescanned(
-                        self.policy,
-                        offset,
-                        key_hash(&record),
-                    ));
+                    continue;
+                }
+                let key = key_hash(&record);
+                if self.filter.takes(&record) {
+                    count += usize::from(self.source.progress.offer_rescanned(self.policy, offset, key));
+                } else if self.source.progress.is_in_overflow(offset, key) {
+                    // The filter may have changed while the record was held.
+                    self.note_filtered(offset);
                 }
             }
             self.index_ahead(&batch, page, count);

@@ -1,0 +1,198 @@
+//! Remembers which records the filter has rejected, so that acknowledged retention can keep those that
+//! no worker has received.
+//!
+//! The offsets are stored as a bitmap, because workers with different filters can reject every other record.
+
+use super::page_format::EntryId;
+use super::Progress;
+use crate::offset_set::OffsetSet;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The offsets in one block of the bitmap.
+pub(super) const BLOCK_LEN: u64 = 64;
+/// The blocks that one search visits.
+const SEARCHED_BLOCKS_MAX: usize = 16_384;
+/// The old blocks that are checked for each new one, which keeps obsolete blocks a minority.
+const PRUNED_BLOCKS: usize = 4;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct FilteredOffsets {
+    /// The nonzero bits of each block, by its first offset.
+    pub blocks: BTreeMap<u64, u64>,
+    /// The offset at which the next check for obsolete blocks starts.
+    prune_from: u64,
+}
+
+impl FilteredOffsets {
+    pub fn bits(&self, block: u64) -> u64 {
+        self.blocks.get(&block).copied().unwrap_or_default()
+    }
+
+    pub fn set_bits(&mut self, block: u64, bits: u64) {
+        if bits == 0 {
+            self.blocks.remove(&block);
+        } else {
+            self.blocks.insert(block, bits);
+        }
+    }
+}
+
+fn block_of(offset: u64) -> u64 {
+    offset - offset % BLOCK_LEN
+}
+
+/// Returns the bits of a block that stand for the offsets below `end`.
+fn bits_below(end: u64, block: u64) -> u64 {
+    match end.saturating_sub(block) {
+        count @ 0..BLOCK_LEN => (1 << count) - 1,
+        _ => u64::MAX,
+    }
+}
+
+impl Progress {
+    /// Notes that the filter has rejected a record. `removed` has the partition's settled ranges.
+    pub(crate) fn note_filtered(&mut self, offset: u64, removed: &OffsetSet) {
+        let block = block_of(offset);
+        let bits = self.filtered.bits(block);
+        if bits == 0 {
+            self.prune_filtered(removed);
+        }
+        self.update_filtered(block, bits | (1 << (offset - block)));
+    }
+
+    fn update_filtered(&mut self, block: u64, bits: u64) {
+        if self.filtered.bits(block) != bits {
+            self.filtered.set_bits(block, bits);
+            self.pages.note(EntryId::Filtered(block));
+        }
+    }
+
+    /// Checks the next few blocks in rotation, and drops those whose records are all removed.
+    fn prune_filtered(&mut self, removed: &OffsetSet) {
+        for _ in 0..PRUNED_BLOCKS {
+            let Some((&block, _)) = self.filtered.blocks.range(self.filtered.prune_from..).next() else {
+                self.filtered.prune_from = 0;
+                return;
+            };
+            self.filtered.prune_from = block + BLOCK_LEN;
+            if removed.count(block..block + BLOCK_LEN) == BLOCK_LEN {
+                self.update_filtered(block, 0);
+            }
+        }
+    }
+
+    /// Drops the blocks below the log start offset.
+    pub(super) fn forget_filtered_below(&mut self, start_offset: u64) {
+        while let Some((&block, _)) = self.filtered.blocks.range(..block_of(start_offset)).next() {
+            self.update_filtered(block, 0);
+        }
+    }
+
+    /// Forgets the rejections from `offset` on, because the filter will examine those records again.
+    pub(super) fn forget_filtered_from(&mut self, offset: u64) {
+        let first = block_of(offset);
+        while let Some((&block, _)) = self.filtered.blocks.last_key_value().filter(|(at, _)| **at > first) {
+            self.update_filtered(block, 0);
+        }
+        self.update_filtered(first, self.filtered.bits(first) & bits_below(offset, first));
+    }
+
+    /// Returns the sorted ranges of `offsets` that each of `workers` has rejected or started after, and the
+    /// offset at which to continue if there may be more. It stops after about `count_max` ranges.
+    #[must_use]
+    pub fn unmatched_ranges(
+        workers: &[&Self],
+        offsets: Range<u64>,
+        removed: &OffsetSet,
+        count_max: usize,
+    ) -> (Vec<Range<u64>>, Option<u64>) {
+        let earliest = workers.iter().min_by_key(|it| (it.start_position(), it.filtered.blocks.len()));
+        let first = earliest.map_or(u64::MAX, |it| it.start_position()).min(offsets.end).max(offsets.start);
+        let mut ranges: Vec<_> = std::iter::once(offsets.start..first).filter(|it| !it.is_empty()).collect();
+        let blocks = earliest.into_iter().flat_map(|it| it.filtered.blocks.range(block_of(first)..));
+        for (count, (&block, _)) in blocks.take_while(|(block, _)| **block < offsets.end).enumerate() {
+            if count >= SEARCHED_BLOCKS_MAX || (count > 0 && ranges.len() >= count_max) {
+                return (ranges, Some(block));
+            }
+            let mut bits = bits_below(offsets.end, block) & !bits_below(first, block);
+            for worker in workers {
+                bits &= worker.filtered.bits(block) | bits_below(worker.start_position(), block);
+            }
+            while bits != 0 {
+                let offset = block + u64::from(bits.trailing_zeros());
+                bits &= bits - 1;
+                if removed.contains(offset) {
+                    continue;
+                }
+                match ranges.last_mut() {
+                    Some(last) if last.end == offset => last.end += 1,
+                    _ => ranges.push(offset..offset + 1),
+                }
+            }
+        }
+        (ranges, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::delivery::progress::Policy;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    const END: u64 = 300;
+
+    proptest! {
+        #[test]
+        fn unmatched_offsets_are_those_that_no_worker_received(
+            models in prop::collection::vec(
+                (0..END / 2, prop::collection::btree_set(0..END, 0..250), 0..2 * END),
+                0..4,
+            ),
+            first in 0..END,
+            count_max in 1..50_usize,
+        ) {
+            let removed: OffsetSet = std::iter::once(64..140).collect();
+            let restore = |(start, rejected, seek_to): &(u64, BTreeSet<u64>, u64)| {
+                let mut progress = Progress::new(0);
+                progress.seek(*start, 0);
+                progress.mark_start_position();
+                for offset in rejected.range(*start..) {
+                    progress.note_filtered(*offset, &removed);
+                }
+                progress.pass(END);
+                progress.seek(*seek_to.max(start), 0);
+                Progress::decode(&progress.encode(&Policy::default())).expect("the progress is valid")
+            };
+            let workers: Vec<_> = models.iter().map(restore).collect();
+            let workers: Vec<_> = workers.iter().collect();
+            let (mut found, mut next) = (Vec::new(), Some(first));
+            while let Some(from) = next {
+                let ranges;
+                (ranges, next) = Progress::unmatched_ranges(&workers, from..END, &removed, count_max);
+                found.extend(ranges.into_iter().flatten().filter(|offset| !removed.contains(*offset)));
+            }
+            let is_unmatched = |at: &u64| {
+                let skips = |(start, rejected, seek_to): &(u64, BTreeSet<u64>, u64)| {
+                    at < start || rejected.contains(at) && at < seek_to
+                };
+                !removed.contains(*at) && models.iter().all(skips)
+            };
+            prop_assert_eq!(found, (first..END).filter(is_unmatched).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn blocks_of_removed_records_do_not_accumulate() {
+        let (mut progress, mut removed) = (Progress::new(0), OffsetSet::new());
+        for offset in (0..100_000).step_by(2) {
+            progress.note_filtered(offset, &removed);
+            removed.insert(1..offset.max(2));
+        }
+        assert!(progress.filtered.blocks.len() < 8);
+        progress.forget_filtered_below(200_000);
+        assert!(progress.filtered.blocks.is_empty());
+    }
+}
