@@ -2003,9 +2003,14 @@ class Engine:
     def partition_limits(self, partition_id: tuple[int, int]) -> tuple[int, int, int, int] | None:
         """Describe the limits that this node applies to a partition, ignoring delays and failures.
 
-        Returns the start offset for the count limit, the size limit, the append time for the age
-        limit (each 0 without that limit), and the offset from which no limit applies.
+        Returns the count limit, the size limit, the append time for the age limit (each 0 without
+        that limit), and the offset from which no limit applies.
         """
+
+    def offset_of_newest(
+        self, partition_id: tuple[int, int], count: int, jumps: Sequence[tuple[int, int]]
+    ) -> int:
+        """Return the highest offset that ``count`` records follow outside ``jumps``, or else 0."""
 
     def batch_sizes(
         self, partition_id: tuple[int, int], offset: int, count_max: int

@@ -26,23 +26,42 @@ def start_offset(node, topic):
     return ask(node, f"/v1/topics/{topic}")["partitions"][0]["low_offset"]
 
 
+def count_for_a_new_subscription(node):
+    """Return how many of the due messages in the topic ``jobs`` have not been removed."""
+    reader = Queue(node, "late", topics=["jobs"])
+    count = 0
+    while messages := reader.pull(max=1_000, wait_s=0.5):
+        count += len(messages)
+    call(node, "DELETE", f"subscriptions/{reader.name}")
+    return count
+
+
+def test_offsets_that_crashes_have_skipped_do_not_count_towards_a_limit(broker):
+    call(broker, "PUT", "topics/jobs", durability="memory")
+    queue = Queue(broker, "worker", topics=["jobs"])
+    jobs.publish(broker, "jobs", "far", delay_s=30 * 86_400)
+    for count in (40, 3, 3):
+        for number in range(count):
+            jobs.publish(broker, "jobs", str(number))
+        # This write is synced, and with it the earlier messages.
+        jobs.publish(broker, "synced", "synced")
+        broker.kill()
+        broker.start()
+    jobs.publish(broker, "jobs", "last")
+    queue.respond("ack", queue.take(47))
+    call(broker, "PUT", "topics/jobs", retention={"count": 20})
+    until(lambda: count_for_a_new_subscription(broker) < 47, interval_s=2)
+    # The first batch after each jump is kept as well.
+    assert 20 <= count_for_a_new_subscription(broker) <= 23
+
+
 def test_finished_jobs_behind_a_far_delay_are_removed_down_to_the_limit(broker):
     call(broker, "PUT", "topics/jobs", retention={"count": 10})
     queue = Queue(broker, "worker", topics=["jobs"])
     job = jobs.publish(broker, "jobs", "far", delay_s=30 * 86_400)
     publish_lines(broker, "jobs", [{"payload": str(number)} for number in range(100)])
     queue.respond("ack", queue.take(100))
-    late = 0
-
-    def count_for_a_new_subscription():
-        nonlocal late
-        late += 1
-        reader = Queue(broker, f"late-{late}", topics=["jobs"])
-        count = len(reader.pull(max=1_000))
-        call(broker, "DELETE", f"subscriptions/{reader.name}")
-        return count
-
-    until(lambda: count_for_a_new_subscription() == 10, interval_s=2)
+    until(lambda: count_for_a_new_subscription(broker) == 10, interval_s=2)
     call(broker, "POST", f"messages/{job}:promote")
     assert ([one["payload"] for one in queue.take(1)], queue.stat("lost")) == (["far"], 0)
 

@@ -41,7 +41,13 @@ impl Engine {
     fn partition_limits(&self, partition_id: (u64, u16)) -> Option<(u64, u64, i64, u64)> {
         let log = &self.lock().edge.log;
         let limits = log.partition_limits(log.topics().find_partition(partition_id.0, partition_id.1)?)?;
-        Some((limits.count_offset, limits.bytes_max, limits.cutoff_ns, limits.end))
+        Some((limits.count_max, limits.bytes_max, limits.cutoff_ns, limits.end))
+    }
+
+    fn offset_of_newest(&self, partition_id: (u64, u16), count: u64, jumps: Vec<(u64, u64)>) -> u64 {
+        let log = &self.lock().edge.log;
+        let handle = log.topics().find_partition(partition_id.0, partition_id.1);
+        handle.map_or(0, |handle| log.offset_of_newest(handle, count, &jumps))
     }
 
     fn batch_sizes(

@@ -1,7 +1,7 @@
 """Find what a partition's limits would remove if none of its messages were held.
 
-The engine applies the age and size limits only at the log start offset. Behind a held message, they
-need the size and append time of each batch. ``Excess`` reads those once, from memory and the indexes.
+The engine applies the limits only at the log start offset. Behind a held message, they need the end
+offset, size and append time of each batch. ``Excess`` reads those once, from memory and the indexes.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from sprawl.broker.claims.model import Range
 from sprawl.broker.engine import Engine
 from sprawl.delivery.state.records import Partition
 from sprawl.log.read.lookups import BatchSize, LogLookups
@@ -21,6 +22,8 @@ _STEPS_MAX: Final = 16
 # The boundaries kept for a partition. Beyond that, every second one is dropped.
 _BOUNDARIES_MAX: Final = 1_024
 _PARTITIONS_MAX: Final = 1_024
+# A crash or a restore skips at least twice this many offsets.
+_JUMP_OFFSETS_MIN: Final = 1 << 23
 
 
 class _Boundary(NamedTuple):
@@ -36,6 +39,8 @@ class BatchBoundaries:
     """Some batch boundaries of a partition, in order. The first and the last one are always kept."""
 
     boundaries: list[_Boundary] = field(default_factory=lambda: [_Boundary(0, 0, 0)])
+    # The offsets that may have been skipped. Each range includes the batch that follows the jump.
+    _jumps: list[Range] = field(default_factory=list)
     # The number of batches between boundaries, and since the one before the last.
     _stride: int = 1
     _pending_count: int = 0
@@ -50,6 +55,8 @@ class BatchBoundaries:
         boundaries = self.boundaries
         _, total_bytes, newest_ns = boundaries[-1]
         for end, size, append_ns in batches:
+            if end - self.end >= _JUMP_OFFSETS_MIN:
+                self._jumps.append((self.end, end))
             total_bytes, newest_ns = total_bytes + size, max(newest_ns, append_ns)
             if self._pending_count:
                 boundaries.pop()
@@ -58,6 +65,12 @@ class BatchBoundaries:
             if len(boundaries) > _BOUNDARIES_MAX:
                 del boundaries[1:-1:2]
                 self._stride *= 2
+
+    def jumps(self, start: int, end: int) -> list[Range]:
+        """Return the ranges up to ``end`` that may have no records, and forget those below ``start``."""
+        self._jumps = [one for one in self._jumps if one[1] > start]
+        unread = [(self.end, end)] if end - self.end >= _JUMP_OFFSETS_MIN else []
+        return self._jumps + unread
 
     def take_excess(self, bytes_max: int, cutoff_ns: int) -> int:
         """Return an offset below which each batch exceeds a limit, and forget those batches.
@@ -100,21 +113,32 @@ class Excess:
         """
         if (limits := self._engine.partition_limits(partition)) is None:
             return 0
-        offset, bytes_max, cutoff_ns, end = limits
-        if bytes_max or cutoff_ns:
-            known = self._by_partition.pop(partition, None)
-            if known is None or known.end < start:
-                known = BatchBoundaries()
-            self._by_partition[partition] = known
-            if len(self._by_partition) > _PARTITIONS_MAX:
-                del self._by_partition[next(iter(self._by_partition))]
+        count_max, bytes_max, cutoff_ns, end = limits
+        offset, known = 0, None
+        if bytes_max or cutoff_ns or self._partition_end(partition) - start >= _JUMP_OFFSETS_MIN:
+            known = self._boundaries(partition, start)
             for _ in range(_STEPS_MAX):
                 if not (batches := await self._read(partition, max(known.end, start))):
                     break
                 known.extend(batches)
                 offset = max(offset, known.take_excess(bytes_max, cutoff_ns))
             offset = max(offset, known.take_excess(bytes_max, cutoff_ns))
+        if count_max:
+            jumps = known.jumps(start, self._partition_end(partition)) if known else []
+            offset = max(offset, self._engine.offset_of_newest(partition, count_max, jumps))
         return min(offset, end)
+
+    def _partition_end(self, partition: Partition) -> int:
+        return 0 if (bounds := self._engine.partition_bounds(partition)) is None else bounds[2]
+
+    def _boundaries(self, partition: Partition, start: int) -> BatchBoundaries:
+        known = self._by_partition.pop(partition, None)
+        if known is None or known.end < start:
+            known = BatchBoundaries([_Boundary(start, 0, 0)])
+        self._by_partition[partition] = known
+        if len(self._by_partition) > _PARTITIONS_MAX:
+            del self._by_partition[next(iter(self._by_partition))]
+        return known
 
     async def _read(self, partition: Partition, offset: int) -> list[BatchSize]:
         batches = self._engine.batch_sizes(partition, offset, _STEP_BATCHES)

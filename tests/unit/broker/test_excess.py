@@ -27,3 +27,11 @@ def test_an_age_limit_stops_at_the_first_batch_that_is_too_young():
     known = excess.BatchBoundaries()
     known.extend(zip(accumulate([2, 3, 4, 5]), [1] * 4, [10, 30, 20, 40], strict=True))
     assert [known.take_excess(0, cutoff_ns) for cutoff_ns in (10, 25, 31, 41)] == [0, 2, 9, 14]
+
+
+def test_jumps_include_the_offsets_that_are_not_read_yet():
+    known, jump = excess.BatchBoundaries(), 1 << 24
+    known.extend((end, 1, 1) for end in (5, jump + 7, jump + 9, 2 * jump + 10))
+    second = jump + 9, 2 * jump + 10
+    assert known.jumps(0, 2 * jump + 50) == [(5, jump + 7), second]
+    assert known.jumps(jump + 7, 4 * jump) == [second, (2 * jump + 10, 4 * jump)]

@@ -1,6 +1,7 @@
 //! Describes what a partition's limits would remove if no record were held.
 //!
-//! `sprawl/broker/claims/excess.py` finds the offsets for the age and size limits from the batch sizes.
+//! `sprawl/broker/claims/excess.py` finds the offsets for the age and size limits from the batch sizes, and
+//! the offset jumps that the count limit must ignore.
 
 use crate::log::clock::seconds;
 use crate::log::Log;
@@ -8,8 +9,8 @@ use crate::log::Log;
 /// The limits of a led partition.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionLimits {
-    /// The count limit allows the removal of the records below this offset.
-    pub count_offset: u64,
+    /// The count limit, or 0.
+    pub count_max: u64,
     /// The size limit, or 0.
     pub bytes_max: u64,
     /// The age limit allows the removal of batches that were appended before this time; 0 without one.
@@ -24,9 +25,9 @@ impl Log {
     pub fn partition_limits(&self, handle: u32) -> Option<PartitionLimits> {
         let (topic, clock) = (self.topics().get(self.partition(handle).topic), &self.storage.clock);
         let config = topic.config.as_deref().filter(|_| self.applies_limits(handle))?;
-        let (count, age_s) = (config.retention_count, config.retention_age_s);
+        let age_s = config.retention_age_s;
         Some(PartitionLimits {
-            count_offset: if count > 0 { self.offset_of_newest(handle, count) } else { 0 },
+            count_max: config.retention_count,
             bytes_max: config.retention_bytes,
             cutoff_ns: if age_s > 0 { clock.downtime.kept_since(clock.now_ns(), seconds(age_s)) } else { 0 },
             end: self.removable_end(handle),
@@ -34,17 +35,22 @@ impl Log {
     }
 
     /// Returns the highest offset from which a partition has `count` records, or 0 if it has fewer.
-    fn offset_of_newest(&self, handle: u32, count: u64) -> u64 {
-        let (partition, recovered) = (self.partition(handle), &self.storage.recovered);
-        // Only the last recovery's skipped offsets are known, so the search can count too many.
+    /// `jumps` are disjoint ranges without records, such as those that a recovery has skipped.
+    #[must_use]
+    pub fn offset_of_newest(&self, handle: u32, count: u64, jumps: &[(u64, u64)]) -> u64 {
         if self.storage.partitions.readable(handle) <= count {
             return 0;
         }
+        let partition = self.partition(handle);
         let end = partition.last_stable_offset();
-        // Markers, aborted records and the offsets that recovery skipped do not count.
+        // Markers and aborted records do not count either.
+        let unhidden_count = |from: u64, to: u64| {
+            let from = from.min(to);
+            (to - from).saturating_sub(partition.hidden_count(from..to))
+        };
         let has_enough = |from: u64| {
-            let empty = partition.hidden_count(from..end) + recovered.jumped_offsets(handle, from, end);
-            (end - from).saturating_sub(empty) >= count
+            let jumped = jumps.iter().map(|&(first, to)| unhidden_count(first.max(from), to.min(end)));
+            unhidden_count(from, end).saturating_sub(jumped.sum::<u64>()) >= count
         };
         let (mut low, mut high) = (0, end);
         while low < high {
