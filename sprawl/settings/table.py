@@ -131,6 +131,12 @@ class Settings:
         low=1,
         high=86_400,
     )
+    strict_transaction_ttl: bool = _option(
+        False,
+        "boolean",
+        "abort a transaction that outlasts its topic's TTL (if unset: on in clusters created since 0.6.0)",
+        "SPRAWL_STRICT_TRANSACTION_TTL",
+    )
     seeds: tuple[str, ...] = _option(
         (),
         "seeds",

@@ -120,14 +120,15 @@ def test_uncommitted_records_do_not_count_towards_a_count_limit(make_history):
 
 @pytest.mark.long
 def test_only_committed_messages_are_lost_to_a_ttl(make_history):
-    history = make_history(ttl_s=2)
+    # The interleaved transactions must commit within the TTL.
+    history = make_history(ttl_s=10)
     queue = subscribe(history, order="none")
     history.interleave()
     history.write("a", "expires while open")
-    time.sleep(3)
-    history.commit("a")
+    time.sleep(11)
+    history.abort("a")
     assert queue.pull() == []
-    until(lambda: (queue.stat("lost"), queue.stat("backlog")) == (6, 0), lambda: queue.stat("lost"))
+    until(lambda: (queue.stat("lost"), queue.stat("backlog")) == (5, 0), lambda: queue.stat("lost"))
     assert read_pages(history)[:2] == ([], [])
 
 

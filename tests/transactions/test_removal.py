@@ -1,19 +1,20 @@
-"""A purge stops at an open transaction, and a TTL that ends in one is reported."""
+"""A purge stops at an open transaction, and a TTL that ends in one aborts it."""
 
 from datetime import timedelta
 
 import httpx
 import pytest
 
-from tests.support.api.calls import ask, call, payloads, store
-from tests.support.api.queues import Queue
+from tests.support.api.calls import call, payloads, store
 from tests.support.cloud.transactions import PARTITIONS, nodes, start, start_producer
 from tests.support.kafka.nodes import connect
+from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
 __all__ = ["nodes"]
 
 _DELETE_RECORDS = 21
+_INVALID_TXN_STATE = 48
 
 
 def purge(node, **params):
@@ -54,17 +55,40 @@ def test_a_purge_stops_at_an_open_transaction(nodes, size):
 
 @pytest.mark.long
 @pytest.mark.parametrize("size", [1, 4])
-def test_a_record_that_expires_before_its_commit_counts_as_lost(nodes, size):
+def test_a_transaction_whose_first_record_has_expired_cannot_commit(nodes, size):
     cluster = start(nodes, size)
     node, producer = cluster[-1], start_producer(cluster, 2)
-    call(node, "PUT", "topics/brief", ttl_s=3)
-    queue = Queue(node, "worker", topics=["brief"])
-    assert not producer.send("brief", "expires")
-    until(lambda: not ask(node, "/v1/topics/brief")["messages"])
-    assert not producer.send("brief", "last")
+    for topic in ("brief", "timer"):
+        call(node, "PUT", f"topics/{topic}", ttl_s=3)
+
+    def outlast_the_ttl():
+        store(node, "timer", "timer")
+        until(lambda: not payloads(node, "timer"))
+
+    # The TTL counts from the first write to its topic.
+    assert not producer.send("orders", "early")
+    outlast_the_ttl()
+    assert not producer.send("brief", "in time")
     assert not producer.commit()
-    (message,) = queue.take(1)
-    assert message["payload"] == "last"
-    queue.respond("ack", [message])
-    until(lambda: queue.stat("lost") == 1)
-    until(lambda: (queue.stat("diagnosis") or {}).get("code") == "messages_lost")
+
+    assert not producer.send("brief", "expires")
+    outlast_the_ttl()
+    assert not producer.send("brief", "last")
+    assert not producer.send("orders", "last")
+    assert producer.commit() == _INVALID_TXN_STATE
+    store(node, "orders", "after", params={"partition": 0})
+    until(lambda: sorted(payloads(node, "orders")) == ["after", "early"])
+    assert payloads(node, "brief") == []
+
+
+@pytest.mark.long
+def test_without_the_strict_rule_doctor_reports_a_commit_after_a_ttl(nodes):
+    (node,) = start(nodes, 1, SPRAWL_STRICT_TRANSACTION_TTL="false")
+    producer = start_producer([node], 2)
+    call(node, "PUT", "topics/orders", ttl_s=1)
+    assert not producer.send("orders", "expires")
+    store(node, "orders", "timer", params={"partition": 1})
+    until(lambda: not payloads(node, "orders"))
+    assert not producer.commit()
+    until(lambda: "-strictTransactionTtl" in ctl(node, "doctor").stdout)
+    assert "longer than the TTL of topic orders" in node.log.read_text()

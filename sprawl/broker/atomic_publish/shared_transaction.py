@@ -2,10 +2,12 @@
 
 import asyncio
 import secrets
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from typing import Final, Protocol
 
+import orjson
 from msgspec import msgpack
 
 from sprawl.broker.atomic_publish.batches import Layout, group_by_partition, located
@@ -114,7 +116,10 @@ class SharedTransaction:
                 return
             if len(self._requests) < len(layout.batch_numbers):
                 layout = group_by_partition(self._requests, unkeyed)
+        started_s = time.monotonic()
         appended = await self._append(producer, layout)
+        if isinstance(appended, Appended):
+            appended = expiry_failure(layout, time.monotonic() - started_s) or appended
         if isinstance(appended, AppendFailure):
             self._scheduler.isolate_topics(
                 layout.batches[number].topic for number in appended.batch_numbers
@@ -219,6 +224,21 @@ class SharedTransaction:
     def _take_requests(self) -> Sequence[TransactionRequest]:
         requests, self._requests = self._requests, ()
         return requests
+
+
+def expiry_failure(layout: Layout, elapsed_s: float) -> AppendFailure | None:
+    """Return a failure if a message's own TTL may have ended. The coordinator checks the topics' TTLs."""
+    if elapsed_s < 1:
+        return None
+    numbers = [
+        number
+        for number, batch in enumerate(layout.batches)
+        if any(
+            0 < (orjson.loads(text).get("ttl_s") or 0) <= elapsed_s for _, text in batch.messages
+        )
+    ]
+    cause = Conflict("the TTL of a message ended before the commit", code="transaction_aborted")
+    return AppendFailure(retry_error(cause), numbers) if numbers else None
 
 
 def _partitions(layout: Layout) -> tuple[TopicPartition, ...]:

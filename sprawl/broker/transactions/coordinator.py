@@ -52,6 +52,7 @@ _log: Final = logging.getLogger("sprawl.transactions")
 # How long a request waits for the previous transaction's markers before its client must retry.
 _COMPLETION_WAIT_S: Final = 2.0
 _RETRY_S: Final = 0.1
+_EXPIRED_COMMIT_WARNING_NS: Final = 86_400 * SECOND_NS
 _MILLISECOND_NS: Final = SECOND_NS // 1000
 
 _Transition = Callable[[TransactionRecord | None], TransactionRecord]
@@ -97,6 +98,7 @@ class Coordinator:
         self._change_waiters: Final[dict[str, asyncio.Event]] = {}
         self._offset_watches: Final = WeakValueDictionary[str, asyncio.Event]()
         self._totals: Final = Counter[str]()
+        self._expired_commit_ns: int | None = None
 
     def start(self) -> None:
         """Resume the loaded transactions, and follow later changes."""
@@ -118,6 +120,11 @@ class Coordinator:
         oldest_ms = max((self.age_ms(table.by_id[name]) for name in table.open_ids), default=0)
         totals = (self._totals[kind] for kind in ("committed", "aborted", "timed_out"))
         return CoordinatorStats(len(table.by_id), len(table.open_ids), oldest_ms, *totals)
+
+    def has_expired_commit(self) -> bool:
+        """Return whether a transaction has recently committed after the TTL of one of its topics."""
+        at_ns = self._expired_commit_ns
+        return at_ns is not None and self._now_ns() < at_ns + _EXPIRED_COMMIT_WARNING_NS
 
     def age_ms(self, record: TransactionRecord) -> int:
         """Return the age of an open transaction, or 0."""
@@ -152,7 +159,13 @@ class Coordinator:
         def add(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)
             return state_machine.add_participants(
-                record, producer, wanted.partitions, wanted.groups, self._now_ns(), writer
+                record,
+                producer,
+                wanted.partitions,
+                wanted.groups,
+                self._now_ns(),
+                writer,
+                notes_later_topics=cluster.supports(Feature.TRANSACTION_TTLS),
             )
 
         await self._apply(name, add, may_be_stale=True)
@@ -186,10 +199,18 @@ class Coordinator:
         bumps_epoch: bool,
         summary: HttpSummary | None = None,
     ) -> Producer:
-        """Durably decide an outcome, and return the next producer. The markers follow."""
+        """Durably decide an outcome, and return the next producer. The markers follow.
+
+        With ``-strictTransactionTtl``, a commit is rejected if a TTL may have ended one of its records.
+        """
 
         def end(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)
+            if is_commit and record and (reason := self._expiry_reason(record, producer)):
+                if self._has_strict_ttl():
+                    return self._aborted(record, reason, is_fencing=False)
+                _log.warning("Committing the transaction of %r although %s", name[:256], reason)
+                self._expired_commit_ns = self._now_ns()
             return state_machine.end_transaction(
                 record,
                 producer,
@@ -200,7 +221,35 @@ class Coordinator:
                 summary=summary,
             )
 
-        return (await self._apply(name, end)).producer
+        record = await self._apply(name, end)
+        if is_commit and not record.is_committed:
+            # The request now meets an aborted transaction, which rejects it.
+            record = await self._apply(name, end)
+        return record.producer
+
+    def _has_strict_ttl(self) -> bool:
+        view = self._slots.view
+        if view.settings.is_given("strict_transaction_ttl"):
+            return view.settings.strict_transaction_ttl
+        return view.created_level >= Feature.STRICT_DEFAULTS
+
+    def _expiry_reason(self, record: TransactionRecord, producer: Producer) -> str:
+        """Describe the TTL that may have ended a record of the producer's transaction, if any."""
+        now_ns = self._now_ns()
+        if (
+            (record.state, record.producer) != ("Ongoing", producer)
+            # No TTL is shorter.
+            or now_ns - record.started_ns < SECOND_NS
+            or not self._slots.view.cluster.supports(Feature.TRANSACTION_TTLS)
+        ):
+            return ""
+        topics = self._slots.engine.topics_for_segment(
+            list({one.topic_id for one in record.partitions})
+        )
+        histories = {topic_id: history for topic_id, _, history in topics}
+        expired_id = state_machine.find_expired_topic(record, histories, now_ns)
+        name = next((name for topic_id, name, _ in topics if topic_id == expired_id), None)
+        return f"it was open for longer than the TTL of topic {name}" if name else ""
 
     # Requests of the HTTP API and of participants
 

@@ -87,6 +87,8 @@ class TransactionRecord(Struct, array_like=True, frozen=True, gc=False):
     """The number of transactions that it ends, as their clients count them."""
     writer: Writer | None = None
     """The last caller that added to the open transaction. It can be an admin instead of the owner."""
+    later_topics: tuple[tuple[int, int], ...] = ()
+    """The id of each topic that was added after the open transaction began, and that time."""
 
     @property
     def is_ending(self) -> bool:

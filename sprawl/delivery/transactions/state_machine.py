@@ -11,7 +11,7 @@ A transition returns the next record, returns the same object for a repeated req
 - confirm that it is still the coordinator before it reports an outcome without a write.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -98,6 +98,8 @@ def add_participants(
     groups: Iterable[str],
     now_ns: int,
     writer: Writer | None = None,
+    *,
+    notes_later_topics: bool = False,
 ) -> TransactionRecord:
     """Add partitions and consumer groups to the producer's transaction, and begin it if needed."""
     record = _require_producer(record, producer)
@@ -112,6 +114,11 @@ def add_participants(
             f"a transaction has at most {TRANSACTION_PARTITIONS_MAX} partitions and "
             f"{TRANSACTION_GROUPS_MAX} consumer groups",
         )
+    later_topics = record.later_topics
+    if notes_later_topics and record.state == "Ongoing":
+        added = {one.topic_id for one in all_partitions[len(record.partitions) :]}
+        added.difference_update(one.topic_id for one in record.partitions)
+        later_topics += tuple((topic_id, now_ns) for topic_id in sorted(added))
     return replace(
         record,
         state="Ongoing",
@@ -120,6 +127,7 @@ def add_participants(
         partitions=all_partitions,
         groups=all_groups,
         writer=writer,
+        later_topics=later_topics,
         previous_producer=None,
     )
 
@@ -213,6 +221,7 @@ def complete(record: TransactionRecord, now_ns: int) -> TransactionRecord:
         partitions=(),
         groups=(),
         writer=None,
+        later_topics=(),
         ending_producer=None,
     )
 
@@ -238,6 +247,24 @@ def deadline_ns(record: TransactionRecord) -> int:
         # It has no receipt that a retry could need.
         return record.updated_ns + HTTP_TRANSACTION_ABORTED_RETENTION_S * SECOND_NS
     return record.updated_ns + record.retention_ms * SECOND_NS // 1000
+
+
+def find_expired_topic(
+    record: TransactionRecord, ttl_histories: Mapping[int, Sequence[tuple[int, int]]], now_ns: int
+) -> int | None:
+    """Return the id of a topic whose TTL may have ended a record of the ongoing transaction.
+
+    A TTL history has ascending pairs of the time of a change and the TTL in seconds, or 0.
+    """
+    added_ns_by_topic = dict(record.later_topics)
+    for topic_id, history in ttl_histories.items():
+        added_ns, until_ns = added_ns_by_topic.get(topic_id, record.started_ns), now_ns
+        for since_ns, ttl_s in reversed(history):
+            first_ns = max(since_ns, added_ns)
+            if ttl_s and first_ns < until_ns and first_ns + ttl_s * SECOND_NS <= now_ns:
+                return topic_id
+            until_ns = since_ns
+    return None
 
 
 def _next_epoch(producer: Producer, new_producer_id: NewProducerId) -> Producer:

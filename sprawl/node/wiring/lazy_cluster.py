@@ -82,6 +82,7 @@ class LazyCluster:
         settings, view, directory = context.settings, context.view, context.directory
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
         self.invalid_subscription: Callable[[], str] = str
+        self.has_expired_commit: Callable[[], bool] = bool
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self.capacity: CapacityMonitor | None = None
         self.has_discarded_commit = False
@@ -412,6 +413,10 @@ class LazyCluster:
             problems["commit_discarded"] = (
                 "the last commit before the node's restart was incomplete or corrupt, "
                 "and was discarded as a torn write"
+            )
+        if self.has_expired_commit():
+            problems["transaction_outlasted_ttl"] = (
+                "a transaction committed although its first records may have expired"
             )
         if self._server_certificate and (detail := self._server_certificate.clients.describe()):
             problems["client_certificate_expiring"] = detail

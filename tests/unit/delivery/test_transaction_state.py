@@ -226,3 +226,28 @@ def test_pending_offsets_survive_a_reload_and_apply_only_to_their_epoch():
     groups.store_pending_offsets("g", producer, {"t": {0: Commit(5)}})
     groups.delete("g")
     assert not log.records
+
+
+@pytest.mark.parametrize(
+    ("history", "is_expired"),
+    [
+        ([], False),
+        ([(0, 10)], True),
+        ([(0, 11)], False),
+        # The TTL changed before the topic was added, or since.
+        ([(0, 1), (20, 0)], False),
+        ([(0, 5), (21, 0)], True),
+        ([(0, 0), (25, 5)], True),
+        ([(0, 0), (26, 5)], False),
+    ],
+)
+def test_a_ttl_counts_from_when_its_topic_was_added(history, is_expired):
+    record = TransactionRecord("id", Producer(1, 0), 60_000, 0, "", 0)
+    for topic_id, at_s in ((1, 2), (2, 20), (2, 29)):
+        partitions = [TopicPartition(topic_id, at_s, 0)]
+        record = machine.add_participants(
+            record, record.producer, partitions, (), at_s * SECOND_NS, notes_later_topics=True
+        )
+    histories = {2: [(since_s * SECOND_NS, ttl_s) for since_s, ttl_s in history]}
+    found = machine.find_expired_topic(record, histories, 30 * SECOND_NS)
+    assert found == (2 if is_expired else None)

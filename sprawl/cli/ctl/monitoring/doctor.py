@@ -39,6 +39,7 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``commit_discarded`` is normal after a power failure.
 # ``corrupt_batch_omitted`` lasts until a restart, which waits for this command.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
+    ("transaction_outlasted_ttl",),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
     ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted"),
 )
