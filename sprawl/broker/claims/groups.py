@@ -24,8 +24,9 @@ async def slowest_groups(
         committed = groups.offsets_in(name, topic).items()
         offsets = {number: one.offset for number, one in committed if one.offset >= 0}
         is_subscribed = name in groups.memberships.subscribers(topic)
-        for number in partitions if offsets or is_subscribed else ():
+        has_members = has_joined or topic in groups.topics_of(name)
+        for number in partitions if committed or is_subscribed else ():
             # Members get every partition, but commit only where they have received a record.
-            if has_joined or number in offsets:
+            if has_members or number in offsets:
                 found.setdefault(number, []).append((offsets.get(number, 0), name))
     return {number: nsmallest(count_max, claims) for number, claims in found.items()}

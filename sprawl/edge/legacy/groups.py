@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from sprawl.broker.groups.access import require_delete_group, require_group
 from sprawl.broker.groups.offsets import commit_offset, reset_offset
+from sprawl.broker.groups.placeholder_offsets import store_placeholder_offsets
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions import access
 from sprawl.broker.topics.names import check_topic_name
@@ -68,6 +69,7 @@ async def put(call: Call) -> Response:
     outcome = _authorized_groups(call, name, topics).put(
         name, topics, consumers, metadata, registered_count=count
     )
+    store_placeholder_offsets(call.broker.engine, call.broker.groups, name, topics)
     # Build the response first: the group may change, move or be deleted during the wait.
     group = _describe(call, _authorized_groups(call, name).get(name))
     await call.broker.wait_propagated()

@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from sprawl import jobs
+from sprawl.broker.groups.placeholder_offsets import store_placeholder_offsets
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import Member, Membership
@@ -387,6 +388,8 @@ class GroupCoordinator:
         if isinstance(group, MixedGroup):
             group.update_targets(self._loop.time())
         snapshot = group.snapshot()
+        left_topics = self._store.stored(group.name).topics - snapshot.topics
+        store_placeholder_offsets(self._node.engine, self._node.groups, group.name, left_topics)
         self._store.save(snapshot)
         if group.is_dirty and snapshot.state in ("Stable", "Empty"):
             fields = {"generation": snapshot.generation, "members": len(snapshot.members)}

@@ -173,16 +173,38 @@ def test_a_group_that_restarts_gets_all_its_messages(sprawl, victim):
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_a_running_group_keeps_its_messages_before_its_first_commit(sprawl, protocol):
-    topic = Topic.create(sprawl, ACKNOWLEDGED)
-    topic.publish(range(5))
-    member = sprawl.member(unique("billing"), topic.name, group_protocol=protocol)
+def test_a_group_keeps_its_messages_before_its_first_commit(sprawl, protocol):
+    topic, group = Topic.create(sprawl, ACKNOWLEDGED, partitions=2), unique("billing")
+    topic.publish(range(3))
+    topic.publish(range(3, 5), partition=1)
+    member = sprawl.member(group, topic.name, group_protocol=protocol)
     eventually(lambda: len(member.values) == 5, member)
     topic.finish(topic.subscribe(), 5)
     await_retention(sprawl)
-    assert topic.starts() == [0]
+    assert topic.starts() == [0, 0]
+
     member.consumer.close()
-    topic.await_starts(5)
+    crash(sprawl, node := sprawl.coordinator(group))
+    await_retention(sprawl)
+    assert topic.starts() == [0, 0]
+    member = sprawl.member(group, topic.name, group_protocol=protocol)
+    eventually(lambda: len(member.values) == 5 and member.try_commit(), member)
+    topic.await_starts(3, 2)
+    if not node.is_running:
+        node.start()
+
+
+def test_a_group_of_the_legacy_api_keeps_its_messages_before_its_first_commit(sprawl):
+    topic, group = Topic.create(sprawl, ACKNOWLEDGED, partitions=2), unique("billing")
+    body = {"group_id": group, "topic": topic.name, "members": ["a"]}
+    sprawl.call("POST", "/consumer-groups", json=body).raise_for_status()
+    for partition in range(2):
+        topic.publish(["job"], partition)
+    topic.finish(topic.subscribe(), 2)
+    await_retention(sprawl)
+    assert topic.starts() == [0, 0]
+    topic.call("DELETE", f"consumer-groups/{group}")
+    topic.await_starts(1, 1)
 
 
 def test_a_consumer_that_assigns_a_partition_keeps_only_that_one_until_it_is_deleted(sprawl):

@@ -41,7 +41,11 @@ class Harness:
                 peers=None,
                 disk_waits=AsyncMock(),
                 delivery=SimpleNamespace(serves=bool),
-                engine=SimpleNamespace(mark=int, topic_id_and_partitions=lambda _: (1, 64)),
+                engine=SimpleNamespace(
+                    mark=int,
+                    topic_id_and_partitions=lambda _: (1, 64),
+                    has_acknowledged_topic=lambda _: False,
+                ),
             )
         )
         self.coordinator._loop = SimpleNamespace(
