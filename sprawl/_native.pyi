@@ -1716,6 +1716,9 @@ class Engine:
         The value is negative if node time is behind.
         """
 
+    def take_expired_in_downtime(self) -> list[tuple[str, int]]:
+        """Return how many messages of each topic have expired in downtime since the last call."""
+
     def has_ttls(self) -> bool:
         """Return whether a stored message, or a deleted topic of a cluster, has yet to expire."""
 

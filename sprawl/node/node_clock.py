@@ -7,6 +7,8 @@ retention never counts it, even after a crash.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from heapq import nlargest
+from operator import itemgetter
 from typing import Final, Protocol
 
 from sprawl.broker.node_view import ClockState
@@ -25,6 +27,7 @@ _ADJUSTMENT_TICKS: Final = 15
 _POLL_TICKS: Final = 5
 # A message with a TTL suggests that more will arrive, possibly while node time jumps.
 _RECENT_TTL_TICKS: Final = 600
+_LOGGED_TOPICS_MAX: Final = 20
 
 AddDowntime = Callable[[int, int], Awaitable[None]]
 """Durably records a downtime interval, which retention does not count."""
@@ -61,6 +64,8 @@ class NodeClock:
         self.now_ns: Final = time.now_ns
         self.peers: Peers | None = None
         self.has_ttls: Callable[[], bool] = lambda: False
+        self.take_expired_in_downtime: Callable[[], list[tuple[str, int]]] = list
+        """Returns the topics with messages that have just expired in downtime, and their counts."""
         self.save_lag: Callable[[int], Awaitable[object]] | None = None
         """Persists the value for ``restore_lag``."""
         self.on_step: list[Callable[[], None]] = []
@@ -187,6 +192,7 @@ class NodeClock:
     async def tick(self) -> None:
         """Adjust node time toward the wall clock, or report why that is not safe."""
         self._ticks += 1
+        self._log_expired_in_downtime()
         if self.has_ttls():
             self._ttls_until_tick = self._ticks + _RECENT_TTL_TICKS
         if not self.is_synchronized:
@@ -201,6 +207,18 @@ class NodeClock:
                 await self._jump(to_ns)
             await self._follow_step()
             await self._publish()
+
+    def _log_expired_in_downtime(self) -> None:
+        """Report the TTLs that a fast clock would have ended. Readers get no gap for them."""
+        if not (counts := self.take_expired_in_downtime()):
+            return
+        largest = nlargest(_LOGGED_TOPICS_MAX, counts, key=itemgetter(1))
+        _log.warning(
+            "messages expired during a stop or a clock jump, which was too early if the system "
+            "clock is fast: %d in all; %s",
+            sum(count for _, count in counts),
+            ", ".join(f"{count} in topic {name}" for name, count in largest),
+        )
 
     async def accept(self) -> None:
         """Trust the wall clock: jump if it is ahead, or run at half speed until it catches up.

@@ -11,7 +11,7 @@ from tests.celery_transport.deployment import broker_url
 from tests.faults.cluster import assert_in_time
 from tests.faults.faults import set_clock
 from tests.support.api.queues import Queue, payloads
-from tests.support.api.tiers import WAIT_S, ask, post, read
+from tests.support.api.tiers import WAIT_S, ask, post, publish_lines, read
 from tests.support.needs import faked_clock, faketime
 from tests.support.nodes.cluster import Nodes, close_and_report
 from tests.support.nodes.sharded import slot_rows, until_settled
@@ -216,10 +216,13 @@ def test_celery_countdowns_follow_forward_steps(deployment):
 def test_ttls_that_a_fast_clock_ends_at_a_start_are_reported(nodes, tmp_path):
     deployment = Deployment(nodes, tmp_path, 1)
     deployment.queue.publish("expires", ttl_s=_HOUR_S)
+    lines = [{"payload": "unsubscribed", "ttl_s": hours * _HOUR_S} for hours in (1, 1, 3)]
+    publish_lines(deployment.node, "events", lines)
     assert deployment.node.stop() == 0
     deployment.step(2 * _HOUR_S)
     deployment.node.start()
     until(lambda: deployment.queue.stat("lost") == 1)
+    until(lambda: "2 in topic events" in deployment.node.log.read_text())
     deployment.step(-2 * _HOUR_S)
     deployment.wait_for_suspects(deployment.nodes)
     report = ctl(deployment.node, "doctor").stdout

@@ -28,6 +28,13 @@ impl Engine {
         log.partitions().has_expiry_backlog(&log.storage.clock)
     }
 
+    fn take_expired_in_downtime(&self) -> Vec<(String, u64)> {
+        let log = &mut self.lock().edge.log;
+        let counts = log.storage.partitions.take_expired_in_downtime();
+        let name_of = |id: u64| Some(log.topics().get(log.topics().find_id(id)?).name_str().to_owned());
+        counts.into_iter().filter_map(|(id, count)| Some((name_of(id)?, count))).collect()
+    }
+
     fn recheck_retention(&self) {
         self.lock().edge.log.retention.schedule.mark_all_due();
     }

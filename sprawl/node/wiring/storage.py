@@ -71,6 +71,7 @@ def open_storage(
         math.ceil(settings.default_retention_age_s), settings.default_retention_bytes
     )
     clock.has_ttls = storage.engine.has_ttls
+    clock.take_expired_in_downtime = storage.engine.take_expired_in_downtime
     clock.report_lead_to(storage.engine.set_clock_lead)
     return storage
 

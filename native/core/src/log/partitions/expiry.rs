@@ -348,6 +348,9 @@ impl Partitions {
             self.expiry.evicted_until = self.expiry.evicted_until.max(counted);
             let expiring = first.remove();
             self.apply_expiry(handle, generation, expiring, topics);
+            if self.expiry.is_in_downtime(second_ns) {
+                self.count_expired_in_downtime(handle, expiring.records, topics);
+            }
         }
         self.expiry.evicted_until = self.expiry.evicted_until.max((until_ns + SECOND_NS, 0));
     }
@@ -396,6 +399,18 @@ impl Partitions {
         }
     }
 
+    fn count_expired_in_downtime(&mut self, handle: u32, count: u64, topics: &Topics) {
+        if count > 0 {
+            let topic_id = topics.get(self[handle].topic).id;
+            *self.expiry.expired_in_downtime.entry(topic_id).or_default() += count;
+        }
+    }
+
+    /// Takes the number of records whose TTL has ended while node time did not run, by topic id.
+    pub fn take_expired_in_downtime(&mut self) -> Vec<(u64, u64)> {
+        std::mem::take(&mut self.expiry.expired_in_downtime).into_iter().collect()
+    }
+
     /// Counts a batch's records that have expired since `since_ns`. Returns `true` if no live
     /// record remains.
     fn expire_batch(
@@ -413,7 +428,7 @@ impl Partitions {
         // The leader may not have known of a shorter topic TTL, so the first pass also counts
         // earlier expiries.
         let is_first = since_ns == envelope.expiry_ns;
-        let (mut over, mut live, mut next_ns) = (0, 0, 0);
+        let (mut over, mut in_downtime, mut live, mut next_ns) = (0, 0, 0, 0);
         self.each_expiry(
             handle,
             &envelope,
@@ -424,11 +439,13 @@ impl Partitions {
                     next_ns = earlier(next_ns, expiry_ns);
                 } else if offset >= partition.retained_start && (is_first || expiry_ns >= since_ns) {
                     over += 1;
+                    in_downtime += u64::from(self.expiry.is_in_downtime(expiry_ns));
                 }
             },
             topics,
         );
         self.count_expired(handle, over, topics);
+        self.count_expired_in_downtime(handle, in_downtime, topics);
         if live > 0 {
             self.schedule_expiry(handle, base, next_ns);
         }

@@ -32,6 +32,11 @@ pub(crate) struct ExpirySchedule {
     pub(super) evicted_until: (i64, u32),
     /// A second, and the partitions whose evicted data was expired through it ahead of the others.
     pub(super) ahead: (i64, HashSet<u32>),
+
+    /// The start and the end of the latest downtime interval.
+    pub(crate) downtime: (i64, i64),
+    /// The records that have expired in that interval and are not reported yet, by topic id.
+    pub(super) expired_in_downtime: BTreeMap<u64, u64>,
 }
 
 impl ExpirySchedule {
@@ -43,6 +48,11 @@ impl ExpirySchedule {
     /// Returns the latest time up to which expiry has been applied in any tier.
     pub(crate) fn newest_applied_ns(&self) -> i64 {
         self.until_ns.max(self.evicted_until.0 - SECOND_NS)
+    }
+
+    /// Returns whether an expiry, which may have been rounded up to a second, is in the latest downtime.
+    pub(super) fn is_in_downtime(&self, expiry_ns: i64) -> bool {
+        (whole_second(self.downtime.0) + 1..=whole_second(self.downtime.1)).contains(&expiry_ns)
     }
 
     /// Adds to a partition's count of unreadable offsets.

@@ -184,9 +184,15 @@ impl Storage {
 
     /// Records a downtime interval and extends all idempotency keys by its length.
     pub fn add_downtime(&mut self, start_ns: i64, end_ns: i64) {
+        // A clock that is off by less than this is not considered wrong.
+        const REPORTED_DOWNTIME_NS_MIN: i64 = 5_000_000_000;
         let start_ns = self.clock.downtime.add(start_ns, end_ns);
         if start_ns < end_ns {
             self.dedup.extend_by_downtime(start_ns, end_ns);
+        }
+        // Recovery also adds the intervals of earlier runs.
+        if end_ns.saturating_sub(start_ns.max(self.clock.now_ns())) >= REPORTED_DOWNTIME_NS_MIN {
+            self.partitions.expiry.downtime = (start_ns, end_ns);
         }
     }
 
