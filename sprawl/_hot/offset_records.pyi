@@ -20,9 +20,10 @@ def replacements(
     topics: list[tuple[str, tuple[int, int], tuple[tuple[Any, ...], ...]]],
     at_ns: int,
     new_committed: Callable[[int, int, int, str, int], _Committed],
-    changes: list[str] | None,
-) -> dict[_Place, _Committed] | None:
-    """Return the commits of a request by place, or None unless each only replaces a stored offset.
+    key_prefix: bytes,
+    changes: bytearray | None,
+) -> tuple[dict[_Place, _Committed], list[tuple[bytes, bytes | None]]] | None:
+    """Return a request's commits and records, or None unless each only replaces a stored offset.
 
-    ``Groups.replace_offsets`` describes the arguments.
+    Each key starts with ``key_prefix``. ``Groups.replace_offsets`` describes the other arguments.
     """

@@ -34,7 +34,7 @@ from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_
 from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.pending_offsets import PendingOffset, PendingOffsets
 from sprawl.delivery.state.decoding import decode_or_log
-from sprawl.delivery.state.records import Records, slot_of_subscription
+from sprawl.delivery.state.records import Records, key_in_slot, slot_of_subscription
 from sprawl.delivery.transactions.records import Producer
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
 from sprawl.limits import (
@@ -430,6 +430,9 @@ class Groups:
         """Atomically append records to a group's slot."""
         slot = slot_of_group(name)
         self._records.write_all(slot, records)
+        self._mark_changed(name, slot)
+
+    def _mark_changed(self, name: str, slot: int) -> None:
         self._changed_names[name] = None
         self.changes_count += 1
         self._slots_with_groups.add(slot)
@@ -662,18 +665,23 @@ class Groups:
             self._write_offsets(name, commits)
 
     def replace_offsets(
-        self, name: str, topics: list[TopicCommits], changes: list[str] | None = None
+        self, name: str, topics: list[TopicCommits], changes: bytearray | None = None
     ) -> bool:
         """Like ``store_offsets``, but return False without a change if any limit would apply.
 
         Each partition must occur once, have an offset with metadata of the same size, and not jump.
-        ``changes`` receives ``topic:partition=offset`` for each offset that moves.
+        ``changes`` receives ``topic:partition=offset`` and a comma for each offset that moves.
         """
-        commits = replacements(self._offsets, name, topics, self._now_ns(), Committed, changes)
-        if not commits:
+        slot, at_ns = slot_of_group(name), self._now_ns()
+        prefix = key_in_slot(slot)
+        found = replacements(self._offsets, name, topics, at_ns, Committed, prefix, changes)
+        if found is None:
             return False
-        self._write(name, offset_records(commits, self._offsets))
-        self._offsets.update(commits)
+        commits, records = found
+        self._records.write_prefixed(slot, records)
+        self._mark_changed(name, slot)
+        # No key is new, so the order stays valid. The ordered update is several times slower.
+        dict.update(self._offsets, commits)
         return True
 
     def store_pending_offsets(

@@ -90,9 +90,13 @@ class Records:
 
     def write_all(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Append records to a slot in order. A few small records are written atomically."""
-        self.ensure_markers()
         prefix = key_in_slot(slot)
-        self._append(slot, [(prefix + key, value) for key, value in records])
+        self.write_prefixed(slot, [(prefix + key, value) for key, value in records])
+
+    def write_prefixed(self, slot: int, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Like ``write_all``, for records whose keys already start with ``key_in_slot(slot)``."""
+        self.ensure_markers()
+        self._append(slot, records)
 
     def write_keys(self, keys: AckKeys) -> None:
         """Append the ack signing keys. Coordinator only."""

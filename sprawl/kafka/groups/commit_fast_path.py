@@ -37,7 +37,7 @@ def try_commit(
     """Append the offsets and return the response's future, or return None without any change."""
     request, node = call.request, call.node
     # The commit of a client that is not a member counts as a reset.
-    changes: list[str] | None = [] if request.generation_id_or_member_epoch < 0 else None
+    changes = bytearray() if request.generation_id_or_member_epoch < 0 else None
     try:
         topics = _check(coordinator, call)
         if not topics or not node.groups.replace_offsets(request.group_id, topics, changes):
@@ -54,7 +54,7 @@ def try_commit(
             response.set_result(encode(_results(call, is_durable=is_durable)))
 
     def audit(_: object) -> None:
-        details = {"offsets": ",".join(changes or ())}
+        details = {"offsets": (changes or b"").decode().removesuffix(",")}
         audit_change(call, "reset_offsets", request.group_id, details, is_durable=is_durable)
 
     if changes:

@@ -52,6 +52,14 @@ def test_every_version_replaces_offsets_and_is_audited(sprawl, version):
     eventually(lambda: any(re.search(record, node.log) for node in sprawl.nodes))
 
 
+def test_the_audit_record_lists_every_offset_that_moves(sprawl):
+    client = connect(sprawl, 8, topic := sprawl.topic(3))
+    assert commit(sprawl, client, topic, (0, 1), (1, 1), (2, 1)) == [0, 0, 0]
+    assert commit(sprawl, client, topic, (2, 40), (1, 1), (0, -1)) == [0, 0, 0]
+    record = f'{client.fields["group_id"]} offsets="{topic}:2=40,{topic}:0=-1"'
+    eventually(lambda: any(record in node.log for node in sprawl.nodes))
+
+
 def test_each_partition_gets_its_own_error(sprawl):
     client = connect(sprawl, 8, topic := sprawl.topic())
     unknown, too_large = ErrorCode.unknown_topic_or_partition, ErrorCode.offset_metadata_too_large

@@ -86,6 +86,16 @@ def test_names_are_paged_in_order_while_groups_change(monkeypatch):
     assert list(groups.sorted_names()) == sorted(groups.names()) == ["f", "g2", "g3", "h"]
 
 
+def test_replacing_offsets_keeps_the_order_of_their_cleanup():
+    groups = Log().open()
+    for topic in "abc":
+        groups.store_offsets("g", {topic: {0: Commit(1)}})
+    groups._offsets.move_to_end(("g", "a", 0))
+    assert groups.replace_offsets("g", [(topic, (0, 1), ((0, 2, None),)) for topic in "ab"])
+    found = [(topic, one.offset) for (_, topic, _), one in groups._offsets.items()]
+    assert found == [("b", 2), ("c", 1), ("a", 2)]
+
+
 _ROWS = st.tuples(
     st.integers(0, 1),
     st.integers(-2, 2) | st.integers(-(2**63), 2**63 - 1),
