@@ -112,7 +112,7 @@ impl Log {
         let detail = format!(
             "topic {name} is being protected for the sources of these dead letters; retry the import"
         );
-        self.dead_letters.awaited.insert(name, missing);
+        self.dead_letters.awaited.entry(name).or_default().extend(missing);
         Err(Problem::new(Code::NoLeader, detail))
     }
 
@@ -184,5 +184,39 @@ impl Log {
             patterns().any(|it| has_dead_letter_suffix(it) && matches(it))
         };
         self.allows_sources(topic, is_named, |source| patterns().any(|it| pattern_covers(it, source)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::{Config, Setup};
+    use crate::slot_table::SlotTable;
+    use std::sync::Arc;
+
+    #[test]
+    fn rejected_imports_into_one_topic_keep_all_their_sources() {
+        let setup = Setup {
+            memory_bytes_max: 1 << 20,
+            chunk_bytes: 1 << 16,
+            dedup_keys_max: 10,
+            topics_max: 10,
+            seed: 1,
+            auto_create: false,
+            delete_grace_s: 1,
+            disk_lsn: None,
+        };
+        let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
+        log.dead_letters.is_enabled = true;
+        log.put_topic(b"billing.dead", &Config::default(), 1).unwrap();
+        let topic = log.topic(b"billing.dead").unwrap();
+        for source in ["cards", "refunds"] {
+            let origins = BTreeSet::from([(b"billing".to_vec(), source.as_bytes().to_vec())]);
+            assert!(log.require_stored_sources(topic, &origins).is_err());
+        }
+        assert_eq!(
+            log.dead_letters.awaited["billing.dead"],
+            BTreeSet::from(["cards", "refunds"].map(String::from))
+        );
     }
 }
