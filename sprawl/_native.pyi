@@ -1370,8 +1370,11 @@ class Engine:
     ) -> None:
         """Let the engine forget the job ids below ``offset``. None means no subscription."""
 
-    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int]]:
-        """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys."""
+    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int, int | None]]:
+        """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys.
+
+        The last field is the topic's earlier partition count, if that explains the choice.
+        """
 
     def job_ids_checkpoint(
         self, now_ns: int

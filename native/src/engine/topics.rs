@@ -85,9 +85,12 @@ fn list_candidates<'a>(
 
 #[pymethods]
 impl Engine {
-    fn take_partitioner_mismatches(&self) -> Vec<(String, &'static str, u32, u32)> {
+    fn take_partitioner_mismatches(&self) -> Vec<(String, &'static str, u32, u32, Option<u32>)> {
         let pending = std::mem::take(&mut self.lock().edge.partitioner_mismatches.pending);
-        pending.into_iter().map(|it| (it.topic, it.partitioner.as_str(), it.partition, it.expected)).collect()
+        pending
+            .into_iter()
+            .map(|it| (it.topic, it.partitioner.as_str(), it.partition, it.expected, it.earlier_count))
+            .collect()
     }
 
     fn topic_entry(&self, name: &str) -> Option<TopicEntry> {

@@ -1,4 +1,4 @@
-"""Warn about Kafka producers that put a key in another partition than HTTP publishes do."""
+"""Warn about Kafka producers that use another partitioner or an earlier partition count."""
 
 import logging
 from typing import Final
@@ -15,18 +15,31 @@ async def log_partitioner_mismatches(engine: Engine) -> None:
     """Log the first mismatch that the engine finds in each topic, until cancelled."""
 
     async def log_new() -> None:
-        for topic, partitioner, partition, expected in engine.take_partitioner_mismatches():
-            advice = _PRODUCER_ADVICE
-            if partitioner != "murmur2":
-                advice = f"set the topic's partitioner to murmur2, and {advice}"
-            _log.warning(
-                "a Kafka producer put a key of topic %s in partition %d, but HTTP publishes put it "
-                "in partition %d (%s), so its messages are not ordered if both write; %s",
-                topic,
-                partition,
-                expected,
-                partitioner,
-                advice,
-            )
+        for topic, partitioner, partition, expected, count in engine.take_partitioner_mismatches():
+            if count is None:
+                _log_other_partitioner(topic, partitioner, partition, expected)
+            else:
+                _log.warning(
+                    "a Kafka producer seems to use the earlier partition count (%d) of topic %s "
+                    "more than ten minutes after partitions were added, so subscriptions may deliver "
+                    "its keys out of order; restart it, or lower its metadata.max.age.ms",
+                    count,
+                    topic,
+                )
 
     await jobs.every("broker.partitioner-warnings", _INTERVAL_S, log_new)
+
+
+def _log_other_partitioner(topic: str, partitioner: str, partition: int, expected: int) -> None:
+    advice = _PRODUCER_ADVICE
+    if partitioner != "murmur2":
+        advice = f"set the topic's partitioner to murmur2, and {advice}"
+    _log.warning(
+        "a Kafka producer put a key of topic %s in partition %d, but HTTP publishes put it "
+        "in partition %d (%s), so its messages are not ordered if both write; %s",
+        topic,
+        partition,
+        expected,
+        partitioner,
+        advice,
+    )

@@ -364,7 +364,7 @@ class PlainEngine:
     def partitions_with_job_ids(self, count_max: int) -> list[tuple[int, int]]:
         return []
 
-    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int]]:
+    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int, int | None]]:
         return []
 
     def has_key_lookups(self) -> bool:

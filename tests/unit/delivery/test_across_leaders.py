@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from sprawl._native import partition_of_key, slot_of
+from sprawl._native import encode_batch, partition_of_key, slot_of
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
 # The subscription's owner is node a.
@@ -101,6 +101,31 @@ async def test_a_backlog_over_several_resizes_is_ordered_also_after_a_seek(log):
             await log.ack(message)
             acked[message["key"]] += 1
         await log.done(log.owner.all.seek("work", "earliest"))
+
+
+@pytest.mark.parametrize("refresh_s", [300, 600])
+async def test_order_holds_until_a_kafka_producer_refreshes_its_metadata(log, refresh_s):
+    await resize(log, 1)
+    await log.subscribe("jobs", order="key")
+    await resize(log, 4)
+    await log.settle(refresh_s)
+    await publish(log, 0)
+    while batch := await log.pull():
+        await log.ack(*batch)
+    stale = encode_batch([(key.encode(), f"{key}/1".encode(), None, 0) for key in KEYS])
+    head = (
+        "POST /v1/topics/jobs/messages HTTP/1.1\r\nHost: n\r\nSprawl-Partition: 0\r\n"
+        f"Content-Type: application/x-sprawl-batch\r\nContent-Length: {len(stale)}\r\n\r\n"
+    )
+    leader(log, 0).engine.connection(1, True, "", 0).receive(head.encode() + stale, log.now_ns)
+    await log.settle()
+    first = await log.pull()
+    assert texts(first) == [f"{key}/1" for key in KEYS]
+    await publish(log, 2)
+    assert not await log.pull()
+    for message in first:
+        await log.ack(message)
+        assert texts(await log.pull()) == [f"{message['key']}/2"]
 
 
 async def test_polling_stops_when_nothing_is_withheld(log):

@@ -13,6 +13,8 @@ from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 KEYS = [f"k{number}" for number in range(40)]
 # A key that moves from partition 0 to partition 1.
 KEY = next(key for key in KEYS if partition_of_key(key.encode(), 2) == 1)
+# After this time, producers are expected to know a topic's new partition count.
+PAST_CUTOFF_S = 650
 
 
 # The leaders of the partitions. The subscription's owner is node a.
@@ -61,9 +63,9 @@ async def ack_and_expect(log, message, payload):
 
 
 async def test_a_due_job_waits_for_the_lease_of_its_key_and_then_holds_the_key(log):
-    await publish(log, "delayed", delay_s=100)
+    await publish(log, "delayed", delay_s=PAST_CUTOFF_S + 40)
     await resize(log, 2)
-    await log.settle(60)
+    await log.settle(PAST_CUTOFF_S)
     await publish(log, "running")
     (running,) = await log.pull()
     await publish(log, "next")
@@ -81,7 +83,7 @@ async def test_a_job_that_runs_while_partitions_are_added_keeps_its_key_and_its_
     await publish(log, "backlog")
     await resize(log, 2)
     await publish(log, "moved")
-    await log.settle(60)
+    await log.settle(PAST_CUTOFF_S)
     await ack_and_expect(log, await ack_and_expect(log, delayed, "backlog"), "moved")
 
 
@@ -89,7 +91,7 @@ async def test_a_job_that_was_delayed_after_the_growth_waits_for_an_earlier_leas
     await publish(log, "running")
     (running,) = await log.pull()
     await resize(log, 2)
-    await log.settle(60)
+    await log.settle(PAST_CUTOFF_S)
     await publish(log, "delayed", delay_s=1)
     await log.settle(2)
     await ack_and_expect(log, running, "delayed")
@@ -118,9 +120,9 @@ async def test_withheld_jobs_do_not_stop_the_replay_that_they_wait_for(log, leve
 
 async def test_a_job_that_runs_while_the_upgrade_is_finalized_keeps_its_key(log):
     set_feature_level(log, Feature.JOB_STATE - 1)
-    await publish(log, "delayed", delay_s=100)
+    await publish(log, "delayed", delay_s=PAST_CUTOFF_S + 40)
     await resize(log, 2)
-    await log.settle(60)
+    await log.settle(PAST_CUTOFF_S)
     await publish(log, "earlier")
     await log.ack(*await log.pull())
     await log.settle(60)
@@ -133,9 +135,9 @@ async def test_a_job_that_runs_while_the_upgrade_is_finalized_keeps_its_key(log)
 @pytest.mark.parametrize("log", ["acaa"], indirect=True)
 async def test_a_due_job_waits_for_an_unreachable_partition_but_other_keys_do_not(log):
     other = next(key for key in KEYS if partition_of_key(key.encode(), 2) == 0)
-    await publish(log, "delayed", delay_s=100)
+    await publish(log, "delayed", delay_s=PAST_CUTOFF_S + 40)
     await resize(log, 2)
-    await log.settle(60)
+    await log.settle(PAST_CUTOFF_S)
     await publish(log, "earlier", other)
     await log.ack(*await log.pull())
     log.cut_off("c")
@@ -150,7 +152,7 @@ async def test_a_due_job_waits_for_an_unreachable_partition_but_other_keys_do_no
 async def test_polling_stops_once_the_job_has_finished(log):
     await publish(log, "delayed", delay_s=50)
     await resize(log, 2)
-    await log.settle(60)
+    await log.settle(PAST_CUTOFF_S)
     (delayed,) = await log.pull(wait_s=1)
     await log.ack(delayed)
     waiting = await log.waiting()
@@ -195,7 +197,7 @@ async def test_keys_stay_exclusive_through_growth_edits_and_leader_changes(log, 
         elif action == "nack" and leased:
             await log.apply_ack("nack", leased.pop(rng.choice(sorted(leased))))
         elif action == "wait":
-            await log.settle(25)
+            await log.settle(300 if step % 4 == 0 else 25)
         elif action == "change" and count < 4 and rng.random() < 0.4:
             await resize(log, count := count + 1)
         elif action == "change" and rng.random() < 0.4:

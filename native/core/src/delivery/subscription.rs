@@ -38,6 +38,7 @@ pub use lag::Lag;
 pub use listing::{ListRequest, ListStep, ListedRecord};
 pub use page_reader::Read;
 pub use partition_growth::KeyReport;
+pub(crate) use partition_growth::STALE_ROUTING_S;
 pub use removed_records::Reconciled;
 pub use requests_and_stats::{
     AckAction, AckError, Counts, Dead, PartitionStats, Position, PullRequest, Pulled, RecordKind, Unsaved,

@@ -1,7 +1,7 @@
 //! Preserves per-key order when a topic gains partitions, which moves keys between them.
 //!
 //! A keyed record appended after a topic grew is *fenced* until no partition has an older unsettled record of its key. Only
-//! records appended before the *cutoff*, shortly after the latest growth, can hold others back. Once they are settled, the
+//! records appended before the *cutoff*, some minutes after the latest growth, can hold others back. Once they are settled, the
 //! topic is delivered without further checks. Records wait only for strictly older ones, so there is no deadlock.
 //!
 //! Delayed records are not fenced, but claim their keys; see `key_claims`. One that was leased before the growth or a restore
@@ -11,11 +11,14 @@ use super::key_claims::{KeyClaims, KEY_CLAIMS};
 use super::local_partition::Source;
 use super::Subscription;
 use crate::delivery::progress::Policy;
-use crate::log::{seconds, Log};
+use crate::log::{seconds, Feature, Log};
 use std::collections::{BTreeSet, HashMap};
 
-/// Seconds for which producers may keep using the previous partition count. The Python client caches it for 30.
-const STALE_ROUTING_S: u64 = 40;
+/// Seconds for which producers may keep using the previous partition count. By default, most Kafka clients refresh
+/// their metadata every five minutes, and Sarama every ten.
+pub(crate) const STALE_ROUTING_S: u64 = 630;
+/// The same below feature level 12. All nodes must use one cutoff, because key reports end there.
+const LEGACY_STALE_ROUTING_S: u64 = 40;
 /// Interval at which fences are checked while pulls are filled by other records.
 const CHECK_INTERVAL_NS: i64 = 100_000_000;
 
@@ -48,10 +51,9 @@ pub(super) struct Fences {
 }
 
 fn cutoff_ns(log: &Log, topic: u32) -> Option<i64> {
-    log.topics()
-        .growth_times(topic)
-        .next_back()
-        .map(|last_ns| last_ns.saturating_add(seconds(STALE_ROUTING_S)))
+    let last_ns = log.topics().growth_times(topic).next_back()?;
+    let is_upgraded = log.replication.features.supports(Feature::JOB_STATE);
+    Some(last_ns.saturating_add(seconds(if is_upgraded { STALE_ROUTING_S } else { LEGACY_STALE_ROUTING_S })))
 }
 
 impl Fences {

@@ -22,6 +22,7 @@ mod produce_quota;
 mod produce_stream;
 mod records;
 mod request_memory;
+mod stale_metadata;
 mod validation;
 mod verification;
 mod wire;

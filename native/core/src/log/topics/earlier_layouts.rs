@@ -14,7 +14,7 @@ const LAYOUT_LEN: usize = 3;
 /// A partition count with a partitioner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    partitions: u16,
+    pub(crate) partitions: u16,
     pub(crate) partitioner: Partitioner,
 }
 

@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (1..4u32).prop_map(Step::Grow),
         10 => prop_oneof![1..4u64, Just(1_000)].prop_map(Step::Pull),
         10 => (any::<usize>(), prop::sample::select(verdicts)).prop_map(|(at, action)| Step::Respond(at, action)),
-        5 => (1..45i64).prop_map(Step::Wait),
+        5 => prop_oneof![9 => 1..45i64, 1 => 600..660i64].prop_map(Step::Wait),
         2 => Just(Step::StoreDeadLetters),
         1 => prop::sample::select(vec![Start::Earliest, Start::Earliest, Start::Latest]).prop_map(Step::Seek),
         1 => Just(Step::Failover),
