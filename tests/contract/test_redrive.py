@@ -215,7 +215,8 @@ def test_invalid_request_names_the_field(node, body, location):
 def test_seek_does_not_discard_a_rejected_dead_letter(node):
     put(node, "big.dead", max_message_bytes=1)
     queue = failed_queue(node, "big", "a")
-    for body in ({"from": "latest"}, {"offsets": [{"topic": "big", "offset": 1}]}):
+    starts = ["latest", "offset:1", "-0s", f"cursor:{read(node, 'big').json()['cursor']}"]
+    for body in (*({"from": one} for one in starts), {"offsets": [{"topic": "big", "offset": 1}]}):
         response = post(node, f"{queue.path}:seek", body)
         assert response.status_code == 409
         assert "too_large" in response.json()["detail"]
@@ -224,17 +225,31 @@ def test_seek_does_not_discard_a_rejected_dead_letter(node):
     assert keys_of(queue.dead_letters()) == ["a"]
 
 
-@pytest.mark.parametrize("target", ["earliest", "offset"])
+@pytest.mark.parametrize("target", ["earliest", "offset", "time", "cursor"])
 def test_seek_back_delivers_a_rejected_dead_letter_again(node, target):
     name = f"replayed-{target}"
     put(node, f"{name}.dead", max_message_bytes=1)
+    put(node, name)
+    cursor = read(node, name).json()["cursor"]
     queue = failed_queue(node, name, "a")
     body = {
         "earliest": {"from": "earliest"},
+        "time": {"from": "-1h"},
+        "cursor": {"from": f"cursor:{cursor}"},
         "offset": {"offsets": [{"topic": name, "offset": 0}]},
     }[target]
     post(node, f"{queue.path}:seek", body).raise_for_status()
     assert keys_of(queue.pull()) == ["a"]
+
+
+@pytest.mark.medium
+def test_seek_by_time_compares_a_rejected_dead_letter_on_disk(node):
+    put(node, "evicted.dead", max_message_bytes=1)
+    queue = failed_queue(node, "evicted", "a")
+    to_disk(node, "evicted")
+    assert post(node, f"{queue.path}:seek", {"from": "-0s"}).status_code == 409
+    queue.call("seek", **{"from": "-1h"})
+    assert keys_of(queue.take(1)) == ["a"]
 
 
 @pytest.mark.medium

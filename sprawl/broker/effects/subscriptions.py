@@ -20,7 +20,7 @@ from sprawl.broker.topics.stats import current_topic
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
-from sprawl.delivery.subscriptions.positions import Offsets, seek_locally
+from sprawl.delivery.subscriptions.positions import Offsets
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Expired, InvalidRequest
 from sprawl.security import rights
@@ -141,15 +141,7 @@ async def _resolve(
     broker: BrokerServices, name: str, config: SubscriptionConfig, start: str | Offsets
 ) -> _Targets:
     """Return the offsets at which a position lies, without moving anything."""
-    delivery = broker.delivery
-    positions = await delivery.positions.resolve(name, config, start)
-    if positions is None:
-        # Without the other settings, the temporary subscription holds no messages.
-        plain = SubscriptionConfig(topics=config.topics, dead_letter=config.dead_letter)
-        known = delivery.table.by_name.get(name)
-        native = delivery.factory.create(0 if known is None else known.number, name, plain).native
-        seek_locally(native, start, broker.view.now_ns())
-        positions = native.seek_positions()
+    positions = await broker.delivery.positions.resolve_all(name, config, start)
     offsets = {partition: offset for _, (partition, offset, _) in positions}
     queries = {
         (TopicPartition(*partition, slot), abs(since_ns) // 1_000_000): partition

@@ -22,6 +22,7 @@ from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscript
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put, default_start_warning
+from sprawl.broker.subscriptions.seek_check import prepare_seek
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -198,7 +199,7 @@ async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
     delivery, name = it.broker.delivery, op.subscription
     if isinstance(op.start, str) and name in delivery:
         await _check_cursor(it.broker, op.start)
-    await flush_dead_letters(delivery, name, op.start)
+    await prepare_seek(it.broker, name, op.start)
     # The subscription may have been replaced during the waits.
     access.require_manage(it.principal, delivery, name)
     await seek_subscription(delivery, name, op.start)

@@ -4,6 +4,7 @@ These functions append to the log. Wait for ``DiskWaits.synced`` before reportin
 """
 
 from sprawl._native import message_id_parse
+from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.consumer import changed_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
@@ -11,28 +12,36 @@ from sprawl.errors import Conflict
 
 
 async def flush_dead_letters(
-    delivery: Subscriptions, name: str, before_seek: str | Offsets = ()
-) -> None:
+    delivery: Subscriptions, name: str, before_seek: Offsets = ()
+) -> list[RejectedLetter]:
     """Store the subscription's pending dead letters, on every node that serves it.
 
-    Raises NotFound, or Unavailable if the dead-letter topic cannot accept them now. Raises Conflict
-    if it rejects one that a seek to ``before_seek`` might discard. A seek to ``earliest``, or to the
-    message's offset or a lower one, delivers it again.
+    Returns rejected ones, including the first of each partition. Raises NotFound, or Unavailable if
+    the dead-letter topic cannot accept them now. Raises Conflict if a seek to ``before_seek`` would
+    skip a rejected one.
     """
     live = delivery.table.get(name)
     local = [] if delivery.broker is None else await delivery.broker.flush_dead_letters(live)
-    targets = {} if isinstance(before_seek, str) else {one[:2]: one[2] for one in before_seek}
-    may_skip_any = isinstance(before_seek, str) and before_seek != "earliest"
-    # The first rejected message of each partition is among these.
-    for letter in (*local, *await delivery.flush_remote_dead_letters(live)):
-        _, _, offset, _ = message_id_parse(letter.message_id)
-        if may_skip_any or targets.get((letter.topic, letter.partition), 0) > offset:
-            raise Conflict(
-                f"this seek could discard message {letter.message_id}, which the dead-letter topic "
-                f"rejects with {letter.code}; seek to earliest or to offset {offset}, or first "
-                "raise that topic's limits or change dead_letter",
-                code="subscription_conflict",
-            )
+    rejected = [*local, *await delivery.flush_remote_dead_letters(live)]
+    targets = {one[:2]: one[2] for one in before_seek}
+    for letter in rejected:
+        if (
+            targets.get((letter.topic, letter.partition), 0)
+            > message_id_parse(letter.message_id)[2]
+        ):
+            raise skipped_letter_error(letter)
+    return rejected
+
+
+def skipped_letter_error(letter: RejectedLetter) -> Conflict:
+    """Build the error for a seek past a message whose dead letter was rejected."""
+    _, _, offset, _ = message_id_parse(letter.message_id)
+    return Conflict(
+        f"this seek could discard message {letter.message_id}, which the dead-letter topic "
+        f"rejects with {letter.code}; seek to offset {offset} or an earlier position, or first "
+        "raise that topic's limits or change dead_letter",
+        code="subscription_conflict",
+    )
 
 
 async def seek_subscription(delivery: Subscriptions, name: str, start: str | Offsets) -> None:

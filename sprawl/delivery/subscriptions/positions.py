@@ -96,6 +96,20 @@ class PositionResolver:
         found = await resolve_target(start)
         return found + await resolve_target([one for one in overrides if whole.reads(*one[:2])])
 
+    async def resolve_all(
+        self, name: str, config: SubscriptionConfig, start: str | Offsets, overrides: Offsets = ()
+    ) -> Positions:
+        """Like ``resolve``, but also return the positions if this node leads every partition."""
+        if (positions := await self.resolve(name, config, start, overrides)) is not None:
+            return positions
+        # Without the other settings, the temporary subscription holds no messages.
+        plain = SubscriptionConfig(topics=config.topics, dead_letter=config.dead_letter)
+        known = self._table.by_name.get(name)
+        native = self._factory.create(0 if known is None else known.number, name, plain).native
+        seek_locally(native, start, self._now_ns())
+        native.seek_in([one for one in overrides if native.reads(*one[:2])])
+        return native.seek_positions()
+
     async def clamp(self, offsets: Offsets) -> Offsets:
         """Limit each offset to its partition's end, which is 0 if the partition does not exist.
 
