@@ -158,20 +158,26 @@ def test_every_way_to_subscribe_keeps_the_backlog(broker):
         assert admin.get(legacy).config.from_ == "earliest"
 
 
-def test_a_default_start_that_replays_other_topics_has_a_warning(broker):
-    def warning(name, *topics, **fields):
-        response = call(broker, "PUT", f"subscriptions/{name}", topics=topics, **fields)
-        return response.headers.get("Sprawl-Warning", "")
+def test_the_default_start_is_chosen_for_each_topic(broker):
+    def backlog(name, *topics, **fields):
+        call(broker, "PUT", f"subscriptions/{name}", topics=topics, **fields)
+        return ask(broker, f"/v1/subscriptions/{name}")["backlog"]
 
     call(broker, "PUT", "topics/mixed.jobs", retention={"acknowledged": True})
-    call(broker, "PUT", "topics/mixed.dead")
-    assert not warning("only-queues", "mixed.>")
     call(broker, "PUT", "topics/mixed.events")
-    assert "receives the history of the others" in warning("pattern", "mixed.>")
-    assert "receives the history of the others" in warning("named", "mixed.jobs", "mixed.events")
-    assert not warning("pattern", "mixed.>"), "a repeated request starts nothing"
-    assert not warning("explicit", "mixed.>", **{"from": "earliest"})
-    assert not warning("only-events", "mixed.events")
+    jobs.publish(broker, "mixed.jobs", "job")
+    for _ in range(2):
+        jobs.publish(broker, "mixed.events", "old")
+    assert backlog("pattern", "mixed.>") == backlog("named", "mixed.jobs", "mixed.events") == 1
+    assert backlog("explicit", "mixed.>", **{"from": "earliest"}) == 3
+    assert backlog("only-events", "mixed.events") == 0
+    with Client(broker.url) as client:
+        both = client.post("/subscribe", {"topics": ["mixed.jobs", "mixed.events"]})["id"]
+        added = client.post("/subscribe", {"topics": ["mixed.jobs"]})["id"]
+        client.post("/subscribe", {"topics": ["mixed.events"], "id": added})
+        assert [client.subscriptions().get(name).backlog for name in (both, added)] == [1, 1]
+    jobs.publish(broker, "mixed.events", "new")
+    assert backlog("pattern", "mixed.>") == 2, "a repeated request moves nothing"
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ from sprawl.broker.topics.stats import current_topic
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
-from sprawl.delivery.subscriptions.positions import Offsets
+from sprawl.delivery.subscriptions.positions import Offsets, Positions
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Expired, InvalidRequest
 from sprawl.security import rights
@@ -45,9 +45,11 @@ async def preview_subscription_put(
     config: SubscriptionConfig,
     *,
     replaces: bool,
+    positions: Positions | None = None,
 ) -> Effects:
     """Return the effects of creating or reconfiguring a subscription.
 
+    Added topics begin at ``positions``, if given, instead of ``config.start``.
     Raises InvalidRequest or Expired for an invalid start position, as the change does.
     """
     effects, live = Effects(), broker.delivery.table.by_name.get(name)
@@ -56,9 +58,12 @@ async def preview_subscription_put(
     if old is not None and (old == config or not replaces):
         return effects
     adds_topics = broker.delivery.adds_topics_at_start(name, config, replaces=replaces)
-    if adds_topics and config.start != "earliest":
+    if adds_topics and (config.start != "earliest" or positions is not None):
         async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
-            await _add_start_effects(broker, principal, name, old, config, effects)
+            if positions is None:
+                positions = await broker.delivery.positions.resolve_all(name, config, config.start)
+            targets = await _find_targets(broker, positions)
+            await _add_start_effects(broker, principal, name, old, config, targets, effects)
     if old is not None and old.push is not None and config.push is None:
         webhook = subscription_subject(name, old)
         effects.add(webhook.effect("stop", f"{webhook} stops sending messages to its URL"))
@@ -98,7 +103,8 @@ async def preview_subscription_seek(
     async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
         # In this order, `latest` is not below the end in the statistics.
         stats = await complete_stats(broker, name)
-        targets = await _resolve(broker, name, config, start)
+        positions = await broker.delivery.positions.resolve_all(name, config, start)
+        targets = await _find_targets(broker, positions)
         require_listed_backlog(stats)
         effects.add(*_seek_effects(subject, config, stats, targets, is_to_end=start == "latest"))
     return effects
@@ -137,11 +143,8 @@ def _seek_effects(
         yield subject.effect("unknown", f"the seek may deliver more messages to {subject} again")
 
 
-async def _resolve(
-    broker: BrokerServices, name: str, config: SubscriptionConfig, start: str | Offsets
-) -> _Targets:
-    """Return the offsets at which a position lies, without moving anything."""
-    positions = await broker.delivery.positions.resolve_all(name, config, start)
+async def _find_targets(broker: BrokerServices, positions: Positions) -> _Targets:
+    """Return the offsets of positions, including those that are still a time."""
     offsets = {partition: offset for _, (partition, offset, _) in positions}
     queries = {
         (TopicPartition(*partition, slot), abs(since_ns) // 1_000_000): partition
@@ -159,10 +162,11 @@ async def _add_start_effects(
     name: str,
     old: SubscriptionConfig | None,
     new: SubscriptionConfig,
+    targets: _Targets,
     effects: Effects,
 ) -> None:
     """Add the stored messages that lie before the start position, in each added topic."""
-    subject, targets = subscription_subject(name, new), await _resolve(broker, name, new, new.start)
+    subject = subscription_subject(name, new)
     ids = sorted({topic_id for (topic_id, _), offset in targets.offsets.items() if offset})
     added: dict[str, int] = {}
     async for number in paced(ids):

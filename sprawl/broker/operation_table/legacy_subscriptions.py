@@ -12,7 +12,7 @@ from sprawl.broker.groups.access import require_group
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions import access
-from sprawl.broker.subscriptions.default_start import default_start
+from sprawl.broker.subscriptions.default_start import default_start, mixed_start_positions
 from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.broker.topics.names import check_topic_name, is_pattern
@@ -64,13 +64,23 @@ async def subscribe(
         added = set(config.topics) - set(before)
         committed = it.broker.groups.committed_in(group, added) if group else ()
         offsets = await delivery.positions.clamp(committed)
-        resolve = delivery.positions.resolve
-        positions = await resolve(name, config, config.start, offsets) if added else None
+        resolver, mixed = delivery.positions, None
+        if added and _has_legacy_settings(config):
+            mixed = await mixed_start_positions(broker.engine, resolver, name, config, offsets)
+        positions = mixed
+        if added and mixed is None:
+            positions = await resolver.resolve(name, config, config.start, offsets)
         # Another request may have changed the subscription during the waits.
         if (authorized_config(), _topics_of(delivery, name)) == (config, before):
             break
     outcome = delivery.put(
-        name, config, replaces=True, offsets=offsets, positions=positions, creator=creator
+        name,
+        config,
+        replaces=True,
+        offsets=offsets,
+        positions=positions,
+        is_mixed_start=mixed is not None,
+        creator=creator,
     )
     it.broker.push.sync_subscription(name)
     changed = None if outcome == "same" else delivery.table.get(name)
@@ -127,6 +137,11 @@ def _authorized_config(
         it.principal, rules, engine, delivery, name, config, is_generated_name=is_generated_name
     )
     return config
+
+
+def _has_legacy_settings(config: SubscriptionConfig) -> bool:
+    """Return True for the settings that this API creates, in which ``from`` is always a default."""
+    return all(getattr(config, field) == value for field, value in _DEFAULTS.items())
 
 
 def _topics_of(delivery: Subscriptions, name: str) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
-from sprawl.broker.subscriptions.default_start import default_start_of_put, default_start_warning
+from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
 from sprawl.broker.subscriptions.seek_check import prepare_seek
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
@@ -29,6 +29,7 @@ from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_co
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.positions import Positions
 from sprawl.errors import Conflict, NotAvailable, SprawlError
 from sprawl.features import Feature, describe_requirement, require_feature
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, SUBSCRIPTION_IN_FLIGHT_MAX
@@ -86,10 +87,6 @@ async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
         await broker.push.check(name, config.push)
     if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
         await _check_cursor(broker, config.start)
-        if "from" not in fields and (
-            text := await default_start_warning(broker.engine, config, stored)
-        ):
-            it.warnings.append(text)
     elif "from" in fields and config.start != broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         it.warnings.append(f"field from was ignored: {reason}")
@@ -117,6 +114,14 @@ def _require_supported_options(cluster: ClusterView, config: SubscriptionConfig)
         )
 
 
+async def _mixed_start(it: Execution, op: _Put, config: SubscriptionConfig) -> Positions | None:
+    """Return the start positions of a request without ``from``, if they differ between topics."""
+    delivery, name = it.broker.delivery, op.subscription
+    if "from" in op.fields or not delivery.adds_topics_at_start(name, config, replaces=op.replaces):
+        return None
+    return await mixed_start_positions(it.broker.engine, delivery.positions, name, config)
+
+
 async def _preview_put(it: Execution, op: _Put) -> Effects:
     delivery, name = it.broker.delivery, op.subscription
     config = it.validated = await _validated_config(it, op)
@@ -126,8 +131,9 @@ async def _preview_put(it: Execution, op: _Put) -> Effects:
         delivery.require_capacity(name, config, it.principal.name if it.principal else "")
     elif known.config != config and not op.replaces:
         delivery.put(name, config)  # Raises the Conflict that names the differing settings.
+    mixed = await _mixed_start(it, op, config)
     return await preview_subscription_put(
-        it.broker, it.principal, name, config, replaces=op.replaces
+        it.broker, it.principal, name, config, replaces=op.replaces, positions=mixed
     )
 
 
@@ -142,12 +148,19 @@ async def _put(it: Execution, op: _Put) -> None:
         # A dead letter that is being stored during the change could reach both topics.
         with suppress(SprawlError):
             await flush_dead_letters(delivery, name)
-    positions = None
-    if delivery.adds_topics_at_start(name, config, replaces=replaces):
+    positions = mixed = await _mixed_start(it, op, config)
+    if mixed is None and delivery.adds_topics_at_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)
     _require_put(it, op, config)
     creator = it.principal.name if it.principal else ""
-    outcome = delivery.put(name, config, replaces=replaces, positions=positions, creator=creator)
+    outcome = delivery.put(
+        name,
+        config,
+        replaces=replaces,
+        positions=positions,
+        is_mixed_start=mixed is not None,
+        creator=creator,
+    )
     it.status = 201 if outcome == "created" else 200
     it.broker.push.sync_subscription(name)
     await _wait_until_in_effect(it, None if outcome == "same" else delivery.table.get(name))

@@ -1,7 +1,8 @@
 """Choose the start position of a subscription whose request has no ``from``.
 
-A topic with acknowledged retention stores jobs that still wait for a worker, so a subscription to it
-starts at ``earliest``. Any other starts at ``latest``.
+A topic with acknowledged retention stores jobs that still wait for a worker, so a subscription
+starts at ``earliest`` in it. In any other topic it starts at ``latest``. The stored ``from`` is
+``earliest`` if it reads both kinds.
 """
 
 from collections.abc import Iterable
@@ -9,6 +10,7 @@ from collections.abc import Iterable
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.subscriptions.positions import Offsets, PositionResolver, Positions
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -41,18 +43,35 @@ async def default_start_of_put(
     return await default_start(engine, principal, added or config.topics)
 
 
-async def default_start_warning(
-    engine: Engine, config: SubscriptionConfig, stored: SubscriptionConfig | None
-) -> str | None:
-    """Warn if the default start of an authorized PUT replays topics that are not job queues."""
+async def mixed_start_positions(
+    engine: Engine,
+    resolver: PositionResolver,
+    name: str,
+    config: SubscriptionConfig,
+    overrides: Offsets = (),
+) -> Positions | None:
+    """Resolve the default start of each topic, or return None if it is ``config.start`` in all.
+
+    ``overrides`` take precedence. The request must be authorized. Raises Unavailable.
+    """
     if config.start != "earliest":
         return None
-    added = [one for one in config.topics if stored is None or one not in stored.topics]
-    async for pattern in paced(added):
+    async for pattern in paced(config.topics):
         if engine.has_topic_without_acknowledged_retention(pattern):
-            return (
-                "the subscription starts at earliest in all its new topics because one has "
-                "acknowledged retention: it also receives the history of the others; "
-                "set from to choose"
-            )
-    return None
+            break
+    else:
+        return None
+    earliest = await resolver.resolve_all(name, config, "earliest", overrides)
+    latest = await resolver.resolve_all(name, config, "latest", overrides)
+    topic_ids = {topic_id for _, ((topic_id, _), _, _) in latest}
+    at_latest = {one async for one in paced(topic_ids) if _starts_at_latest(engine, one)}
+    return [
+        *((slot, position) for slot, position in earliest if position[0][0] not in at_latest),
+        *((slot, position) for slot, position in latest if position[0][0] in at_latest),
+    ]
+
+
+def _starts_at_latest(engine: Engine, topic_id: int) -> bool:
+    """Return True for a topic that stores no jobs. Dead letters and redriven copies are jobs."""
+    ((_, name, _),) = engine.topics_for_segment([topic_id])
+    return name is not None and engine.has_topic_without_acknowledged_retention(name)

@@ -307,13 +307,15 @@ class Subscriptions:
         replaces: bool = False,
         offsets: Offsets = (),
         positions: Positions | None = None,
+        is_mixed_start: bool = False,
         creator: str = "",
     ) -> Literal["created", "replaced", "same"]:
         """Create a subscription, or reconfigure it if ``replaces`` is set. Idempotent.
 
         A replacement keeps its progress, leases and ``creator``. New topics start at ``offsets``
         if listed there, and otherwise at ``config.start``.
-        ``positions`` is the result of resolving both, which remote partitions require.
+        ``positions`` is the result of resolving both, which remote partitions require. With
+        ``is_mixed_start``, it has some topics at ``latest`` although ``config.start`` is ``earliest``.
 
         Raises Conflict for a different existing configuration, RateLimited at the subscription
         limit, InvalidRequest for a configuration that cannot be stored, and Unavailable if the slot
@@ -346,13 +348,16 @@ class Subscriptions:
             else:
                 live.native.seek_to([position for _, position in positions])
             # The offsets of a consumer group follow messages that it has consumed.
-            if config.start != "earliest" and not offsets and self._engine.supports(Feature.CLAIMS):
+            may_skip = config.start != "earliest" or is_mixed_start
+            if may_skip and not offsets and self._engine.supports(Feature.CLAIMS):
                 live.native.mark_start_positions()
             if known is not None:
                 # An added topic may have been read before, so its seek count must not restart.
                 live.native.set_seeks(secrets.randbits(24))
             live.positioned = _describe_start_position(
-                config.start, self.now_ns(), is_new=known is None and not offsets
+                config.start,
+                self.now_ns(),
+                is_new=known is None and not offsets and not is_mixed_start,
             )
         if known is not None:
             live.is_paused, live.has_volatile_leases = known.is_paused, known.has_volatile_leases
