@@ -2954,6 +2954,9 @@ class Subscription:
     def first_failure(self, partition_id: tuple[int, int]) -> int | None:
         """Return a lower bound for a local partition's unsettled messages that have failed, if any."""
 
+    def partition_totals(self) -> list[tuple[tuple[int, int], tuple[int, int, int, int]]]:
+        """Return the dead-lettered, lost, dropped and filtered counts of local partitions with any."""
+
     def mark_start_positions(self) -> None:
         """Mark the current position of each partition as its start position, after the first seek."""
 

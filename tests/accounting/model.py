@@ -290,7 +290,7 @@ class Subscription:
     has_unknown_leases: bool = False
     """Whether the response to a pull may have been lost."""
     uncounted_dead_letters: int = 0
-    """The dead letters of topics that an edit has removed."""
+    """The dead letters of topics that an edit has removed below feature level 12."""
 
     @property
     def path(self) -> str:
@@ -323,14 +323,14 @@ class Subscription:
             delivery.precedes_start = self.config.get("from") != "earliest"
             self.seek(delivery, is_skipped=delivery.precedes_start)
 
-    def forget(self, topic: Topic) -> None:
-        """Stop reading a topic. Its progress goes, with its part of the counters."""
+    def forget(self, topic: Topic, *, keeps_counts: bool) -> None:
+        """Stop reading a topic. Below feature level 12, its part of the counters goes too."""
         self.lost.least = 0
         self.lost.excuse_uncounted()
         for letter in self.dead_letters:
             if letter.counted_in is topic:
                 letter.counted_in = None
-                self.uncounted_dead_letters += 1
+                self.uncounted_dead_letters += not keeps_counts
         for message in topic.messages:
             del self.deliveries[message.payload]
 

@@ -91,6 +91,22 @@ def test_backlog_is_an_estimate_until_a_pull_reaches_the_expired_messages(start:
     until(lambda: counts(node) == (0, 0, 1), "it is counted")
 
 
+@pytest.mark.medium
+def test_counts_of_a_removed_topic_outlast_a_crash_and_its_return(start: Start) -> None:
+    node = start()
+    subscribe(node, topics=["jobs", "other"])
+    for expected in (2, 4):
+        publish(node, 2)
+        post(node, f"{PATH}:term", {"ack_ids": [one["ack_id"] for one in pull(node)]})
+        until(lambda expected=expected: ask(node, PATH)["dead_letters"] == expected)
+        subscribe(node, topics=["other"])
+        node.kill()
+        node.start()
+        assert ask(node, PATH)["dead_letters"] == expected
+        subscribe(node, topics=["jobs", "other"], **{"from": "latest"})
+        assert ask(node, PATH)["dead_letters"] == expected
+
+
 def test_held_messages_are_counted_after_a_restart(start: Start) -> None:
     node = start()
     subscribe(node, retry=[600])

@@ -173,6 +173,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.AcknowledgeLate("ack", ["one"], None, ""),
         shard_rpc.FlushDeadLetters(),
         shard_rpc.AwaitDeadLetters(),
+        shard_rpc.ListTotals(),
         shard_rpc.Promote(last, 3, 9),
         shard_rpc.PromoteRetries((last, 3, 9)),
         shard_rpc.ListMessages("delayed", (last, 3, 9), 100),

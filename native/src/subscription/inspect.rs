@@ -41,6 +41,12 @@ fn record_state(
 
 #[pymethods]
 impl Subscription {
+    fn partition_totals(&self) -> Vec<(PartitionId, (u64, u64, u64, u64))> {
+        let state = self.lock();
+        let totals = state.subscription.partition_totals();
+        totals.map(|(id, it)| (id, (it.dead, it.lost, it.dropped, it.filtered))).collect()
+    }
+
     fn message_state(
         &self,
         position: (u64, u16, u64),

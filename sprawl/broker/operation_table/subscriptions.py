@@ -25,12 +25,13 @@ from sprawl.broker.subscriptions.default_start import default_start_of_put, mixe
 from sprawl.broker.subscriptions.seek_check import prepare_seek
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
+from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import Positions
-from sprawl.errors import Conflict, NotAvailable, SprawlError
+from sprawl.errors import Conflict, NotAvailable, SprawlError, Timeout, Unavailable
 from sprawl.features import Feature, describe_requirement, require_feature
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, SUBSCRIPTION_IN_FLIGHT_MAX
 from sprawl.security import rights
@@ -151,6 +152,7 @@ async def _put(it: Execution, op: _Put) -> None:
     positions = mixed = await _mixed_start(it, op, config)
     if mixed is None and delivery.adds_topics_at_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)
+    totals = await _remote_totals(it, name, config) if replaces else []
     _require_put(it, op, config)
     creator = it.principal.name if it.principal else ""
     outcome = delivery.put(
@@ -159,11 +161,24 @@ async def _put(it: Execution, op: _Put) -> None:
         replaces=replaces,
         positions=positions,
         is_mixed_start=mixed is not None,
+        remote_totals=totals,
         creator=creator,
     )
     it.status = 201 if outcome == "created" else 200
     it.broker.push.sync_subscription(name)
     await _wait_until_in_effect(it, None if outcome == "same" else delivery.table.get(name))
+
+
+async def _remote_totals(it: Execution, name: str, config: SubscriptionConfig) -> PartitionTotals:
+    """Fetch the counts that an edit must keep. A topic can be removed while its leader is down."""
+    try:
+        return await it.broker.delivery.remote_totals(name, config)
+    except (Unavailable, Timeout):
+        it.warnings.append(
+            "a partition leader did not respond, so dead_letters, lost, dropped and filtered "
+            "may no longer include the counts of the removed topics"
+        )
+        return []
 
 
 async def _wait_until_in_effect(it: Execution, live: LiveSubscription | None) -> None:

@@ -62,6 +62,9 @@ LeaderEnd = tuple[Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)], _U32, _I63]
 KeyReport = tuple[_U64, list[_U16], _I63, list[tuple[_I63, _U64]]]
 """Topic id, partitions, complete-until time, and (append time, hash) of unsettled keys."""
 
+PartitionTotals = list[tuple[tuple[int, int], tuple[int, int, int, int]]]
+"""For each (topic id, partition) that has any, its dead-lettered, lost, dropped and filtered counts."""
+
 
 class Directive(Struct, frozen=True, array_like=True):
     """Cross-partition delivery constraints that a subscription's owner sends with a pull.
@@ -259,6 +262,10 @@ class Prefetch(Pull, tag=23):
     """Like ``Pull``, and mark the leases as unstarted."""
 
 
+class ListTotals(_Request, tag=24):
+    """Return the ``PartitionTotals`` of the receiver's partitions. It needs ``Feature.JOB_STATE``."""
+
+
 class FindClaims(_Request, tag=40):
     """Return the claims on a topic's partitions, and count their messages below an offset, if any.
 
@@ -354,6 +361,7 @@ Request = (
     | Promote
     | PromoteRetries
     | ListMessages
+    | ListTotals
     | AwaitDeadLetters
     | Query
 )

@@ -36,6 +36,7 @@ from sprawl.delivery.rpc.messages import (
     LeaderEnd,
     ListHolds,
     ListMessages,
+    ListTotals,
     NextChunk,
     Prefetch,
     Promote,
@@ -252,6 +253,8 @@ class LocalShards:
                 response.has_more = True
             case ListMessages():
                 response.data = (await self._broker.list_messages(live, request)).encode()
+            case ListTotals():
+                response.data = encode(native.partition_totals())
             case Inspect():
                 response.inspected = await self._broker.inspect_message(live, request)
             case GetStats():

@@ -142,6 +142,18 @@ class PushBackoff(NamedTuple):
 NO_BACKOFF: Final = PushBackoff()
 
 
+class Totals(NamedTuple):
+    """The cumulative counts of messages that were settled without an ack."""
+
+    dead_letters: int = 0
+    lost: int = 0
+    dropped: int = 0
+    filtered: int = 0
+
+
+NO_TOTALS: Final = Totals()
+
+
 @dataclass(slots=True)
 class StoredSubscription:
     """A subscription decoded from the log.
@@ -160,6 +172,7 @@ class StoredSubscription:
     former_dead_letters: tuple[str, ...] = ()
     has_volatile_leases: bool = False
     push_backoff: PushBackoff = NO_BACKOFF
+    removed_totals: Totals = NO_TOTALS
     progress: dict[tuple[int, int], bytes] = field(default_factory=dict)
     leases: dict[tuple[int, int], bytes] = field(default_factory=dict)
 
@@ -178,6 +191,7 @@ class _ConfigRecord(Struct):
     push_concurrency: int | None = None
     volatile_leases: bool = False
     push_backoff: PushBackoff = NO_BACKOFF
+    removed_totals: Totals = NO_TOTALS
 
 
 _Seconds = Annotated[float, Meta(ge=0, le=1 << 32)]
@@ -252,6 +266,7 @@ def config_record(
     former_dead_letters: Sequence[str] = (),
     has_volatile_leases: bool = False,
     push_backoff: PushBackoff = NO_BACKOFF,
+    removed_totals: Totals = NO_TOTALS,
 ) -> tuple[bytes, bytes]:
     """Encode a subscription's configuration record. Raises InvalidRequest if it is too large.
 
@@ -286,6 +301,8 @@ def config_record(
     state = {} if positioned is None else {"positioned": list(positioned)}
     if push_backoff != NO_BACKOFF:
         state["push_backoff"] = list(push_backoff)
+    if removed_totals != NO_TOTALS:
+        state["removed_totals"] = list(removed_totals)
     if state:
         longer = orjson.dumps(members | state)
         value = longer if len(longer) <= TOPIC_STATE_BYTES_MAX else value
@@ -408,4 +425,5 @@ def decode_config_record(value: bytes) -> StoredSubscription:
         record.former_dead_letters,
         has_volatile_leases=record.volatile_leases,
         push_backoff=record.push_backoff,
+        removed_totals=record.removed_totals,
     )

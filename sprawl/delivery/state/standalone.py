@@ -77,6 +77,7 @@ def _move_progress_to_owner_slots(own: dict[int, SlotRecords], records: Records)
                     creator=of.creator,
                     former_dead_letters=of.former_dead_letters,
                     push_backoff=of.push_backoff,
+                    removed_totals=of.removed_totals,
                 )
             )
             records.write_all(slot, joined)

@@ -15,7 +15,13 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Directive
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.delivery.state.records import NO_BACKOFF, LastSeek, config_record, slot_of_subscription
+from sprawl.delivery.state.records import (
+    NO_BACKOFF,
+    NO_TOTALS,
+    LastSeek,
+    config_record,
+    slot_of_subscription,
+)
 from sprawl.delivery.subscriptions.consumer import (
     Outlet,
     PulledBatch,
@@ -153,6 +159,8 @@ class LiveSubscription:
         # Whether a consumer has pulled without waiting for its leases to be durable.
         self.has_volatile_leases = False
         self.push_backoff = NO_BACKOFF
+        # The counts of the partitions that edits have removed, whose progress is gone.
+        self.removed_totals = NO_TOTALS
         self._is_reading_disk = False
         self._is_scan_scheduled = False
         self._is_drained = False
@@ -246,6 +254,7 @@ class LiveSubscription:
             former_dead_letters=self.former_dead_letters,
             has_volatile_leases=self.has_volatile_leases,
             push_backoff=self.push_backoff,
+            removed_totals=self.removed_totals,
         )
 
     def connected_consumers(self) -> list[int]:

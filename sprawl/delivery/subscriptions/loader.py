@@ -86,6 +86,7 @@ class SubscriptionLoader:
             live.is_paused, live.touched_ns = of.is_paused, self._now_ns()
             live.positioned, live.creator = of.positioned, of.creator
             live.former_dead_letters = of.former_dead_letters
+            live.removed_totals = of.removed_totals
             live.has_volatile_leases, live.push_backoff = of.has_volatile_leases, of.push_backoff
             if live.revision:
                 # The previous owner may have just granted a delegation.

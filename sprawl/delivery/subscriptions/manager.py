@@ -30,6 +30,7 @@ from sprawl.delivery.rpc.messages import (
     ListMessages,
     MessagePage,
     MessageState,
+    PartitionTotals,
     Promote,
     PromotedRetries,
     PromoteRetries,
@@ -46,6 +47,7 @@ from sprawl.delivery.state.records import (
     LastSeek,
     PushBackoff,
     Records,
+    Totals,
     config_key,
     slot_of_subscription,
 )
@@ -231,9 +233,25 @@ class Subscriptions:
         They describe up to ``leases_max`` leases of each consumer.
         """
         shards = remote_shards_of(live)
-        return await (
+        stats = await (
             collect_stats(live, leases_max) if shards is None else shards.stats(leases_max)
         )
+        stats.dead_letters += live.removed_totals.dead_letters
+        stats.lost += live.removed_totals.lost
+        stats.dropped += live.removed_totals.dropped
+        stats.filtered += live.removed_totals.filtered
+        return stats
+
+    async def remote_totals(self, name: str, config: SubscriptionConfig) -> PartitionTotals:
+        """Fetch the totals that ``put`` needs if ``config`` removes partitions of other leaders.
+
+        Raises Unavailable or Timeout.
+        """
+        known = self.table.by_name.get(name)
+        if known is None or not self._keeps_removed_totals(known, config):
+            return []
+        shards = remote_shards_of(known)
+        return [] if shards is None else await shards.list_totals()
 
     async def flush_remote_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
         """Make the other partition leaders publish a subscription's pending dead letters.
@@ -308,11 +326,13 @@ class Subscriptions:
         offsets: Offsets = (),
         positions: Positions | None = None,
         is_mixed_start: bool = False,
+        remote_totals: PartitionTotals | None = None,
         creator: str = "",
     ) -> Literal["created", "replaced", "same"]:
         """Create a subscription, or reconfigure it if ``replaces`` is set. Idempotent.
 
-        A replacement keeps its progress, leases and ``creator``. New topics start at ``offsets``
+        A replacement keeps its progress, leases and ``creator``, and the counts of removed topics,
+        for which other leaders' partitions need ``remote_totals``. New topics start at ``offsets``
         if listed there, and otherwise at ``config.start``.
         ``positions`` is the result of resolving both, which remote partitions require. With
         ``is_mixed_start``, it has some topics at ``latest`` although ``config.start`` is ``earliest``.
@@ -363,6 +383,7 @@ class Subscriptions:
             live.is_paused, live.has_volatile_leases = known.is_paused, known.has_volatile_leases
             live.positioned = live.positioned or known.positioned
             live.former_dead_letters = self._former_dead_letters(known, config.dead_letter)
+            live.removed_totals = self._removed_totals(known, live, remote_totals or [])
             if config.has_same_webhook(known.config):
                 live.push_backoff = known.push_backoff
         is_sharded = self.loader.can_shard if known is None else known.revision > 0
@@ -380,6 +401,27 @@ class Subscriptions:
         self.table.add(live)
         self.table.register_as_owner(live)
         return "created" if known is None else "replaced"
+
+    def _keeps_removed_totals(self, known: LiveSubscription, config: SubscriptionConfig) -> bool:
+        """Return True if an edit may remove partitions, and the record can store their counts."""
+        # Patterns do not match the dead-letter topic.
+        may_remove = config.dead_letter != known.config.dead_letter or bool(
+            set(known.config.topics) - set(config.topics)
+        )
+        return may_remove and self._engine.supports(Feature.JOB_STATE)
+
+    def _removed_totals(
+        self, known: LiveSubscription, replacement: LiveSubscription, remote: PartitionTotals
+    ) -> Totals:
+        """Add the counts of the partitions that the unsharded ``replacement`` does not read."""
+        if not self._keeps_removed_totals(known, replacement.config):
+            return known.removed_totals
+        # A concurrent edit may have counted some of the remote partitions already.
+        before = self._native_without_progress(known)
+        by_partition = {partition: one for partition, one in remote if before.serves(partition)}
+        by_partition.update(known.native.partition_totals())
+        removed = (one for at, one in by_partition.items() if not replacement.native.serves(at))
+        return Totals(*map(sum, zip(known.removed_totals, *removed, strict=True)))
 
     def _former_dead_letters(self, known: LiveSubscription, current: str) -> tuple[str, ...]:
         """Return the dead-letter topics to remember. At the limit, missing ones go first."""
@@ -603,7 +645,7 @@ class Subscriptions:
         live.is_paused, live.positioned = starts.is_paused, starts.positioned
         live.creator, live.former_dead_letters = starts.creator, starts.former_dead_letters
         live.has_volatile_leases = starts.has_volatile_leases
-        live.push_backoff = starts.push_backoff
+        live.push_backoff, live.removed_totals = starts.push_backoff, starts.removed_totals
         self.keyring.renew_keys()
         record = live.config_record()
         if has_new:

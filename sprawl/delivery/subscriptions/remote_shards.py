@@ -30,8 +30,10 @@ from sprawl.delivery.rpc.messages import (
     GetStatsWithLeases,
     Inspect,
     ListMessages,
+    ListTotals,
     MessagePage,
     MessageState,
+    PartitionTotals,
     Poll,
     Position,
     Prefetch,
@@ -438,6 +440,19 @@ class RemoteShards:
         except Timeout as error:
             raise unreachable_error(error) from error
         return pages
+
+    async def list_totals(self) -> PartitionTotals:
+        """Return the totals of all partitions, including local ones. Raises Unavailable or Timeout."""
+        found: PartitionTotals = []
+
+        async def list_at(node_id: str | None, led: Slots) -> None:
+            response = await self._request(node_id, led, ListTotals())
+            await read_chunks(self._router, node_id, response)
+            found.extend(decode_result(response.data, PartitionTotals))
+
+        slots = self._remote_slots | slots_of(self._live.native.slots)
+        await at_all_leaders(self._router, slots, list_at, SHARD_LEADER_WAIT_S)
+        return found
 
     async def promote_retries(self) -> int:
         """Promote the retries on every partition leader, and return their number.

@@ -103,7 +103,7 @@ def change_topics(context: Context, subscription: Subscription | None = None) ->
     )
     for topic in model.topics:
         if topic in before and not subscription.reads(topic):
-            subscription.forget(topic)
+            subscription.forget(topic, keeps_counts=context.has_job_state)
         elif topic not in before and subscription.reads(topic):
             subscription.start(topic)
 

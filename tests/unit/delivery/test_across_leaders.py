@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -126,6 +127,24 @@ async def test_order_holds_until_a_kafka_producer_refreshes_its_metadata(log, re
     for message in first:
         await log.ack(message)
         assert texts(await log.pull()) == [f"{message['key']}/2"]
+
+
+async def test_the_counts_of_a_removed_topic_are_kept_from_all_leaders(log):
+    await resize(log, 4)
+    await log.subscribe("jobs", "other")
+    await publish(log, 1)
+    await log.apply_ack("term", *await log.pull())
+    delivery = log.owner.all
+    for name, node in log.nodes.items():
+        for live in node.all.table.loaded_subscriptions:
+            await log.hosts[name].flush_dead_letters(live)
+    config = replace(delivery.table.get("work").config, topics=("other",))
+    totals = await log.done(delivery.remote_totals("work", config))
+    delivery.put("work", config, replaces=True, remote_totals=totals)
+    await log.settle()
+    await log.move(delivery.table.get("work").slot, "b")
+    stats = await log.done(log.owner.all.stats(log.owner.all.table.get("work")))
+    assert stats.dead_letters == len(KEYS)
 
 
 async def test_polling_stops_when_nothing_is_withheld(log):

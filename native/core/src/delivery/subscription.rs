@@ -363,6 +363,12 @@ impl Subscription {
         self.counts
     }
 
+    /// Returns the totals of each partition served here, unless they are all zero.
+    pub fn partition_totals(&self) -> impl Iterator<Item = (PartitionId, Totals)> + '_ {
+        let all = self.sources.iter().map(|source| (source.id(), source.progress.totals));
+        all.filter(|(_, totals)| *totals != Totals::default())
+    }
+
     /// Returns the totals, including those from before a restart.
     #[must_use]
     pub fn totals(&self) -> Totals {
