@@ -2954,6 +2954,9 @@ class Subscription:
     def first_failure(self, partition_id: tuple[int, int]) -> int | None:
         """Return a lower bound for a local partition's unsettled messages that have failed, if any."""
 
+    def dead_letter_keys(self, ack_ids: Sequence[str], attempts_max: int) -> list[tuple[int, str]]:
+        """Return the index of each id of a last attempt, and the idempotency key of its dead letter."""
+
     def partition_totals(self) -> list[tuple[tuple[int, int], tuple[int, int, int, int]]]:
         """Return the dead-lettered, lost, dropped and filtered counts of local partitions with any."""
 

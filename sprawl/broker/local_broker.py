@@ -15,6 +15,7 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
+from sprawl.broker.subscriptions.late_acks import LateAcks
 from sprawl.broker.topics.creation_audit import audit_auto_created_topics
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.delivery.rpc.messages import (
@@ -51,6 +52,8 @@ class LocalBroker(BrokerServices):
         self.delivery.scheduler.dead_letters = self.dead_letter_writer
         self.key_checks.start()
         self.push.start()
+        late_acks = LateAcks(self.delivery, self.search, self.redrives, self._spawn)
+        self.acks.complete_late_acks = late_acks.complete
         self.redrives.start()
         self.schedule_publisher.start()
         self.transactions.start(self._blocking_transactions)

@@ -5,6 +5,7 @@ use pyo3::pybacked::PyBackedStr;
 use pyo3::types::{PyBytes, PyList};
 use sprawl_core::delivery::ack_body::ack_ids;
 use sprawl_core::delivery::ack_id::ACK_ID_LEN;
+use sprawl_core::delivery::dead_letters::key_of_delivery;
 use sprawl_core::delivery::subscription::{AckAction, AckError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -149,6 +150,15 @@ impl Subscription {
     #[getter]
     fn has_ready(&self) -> bool {
         self.lock().subscription.has_ready()
+    }
+
+    fn dead_letter_keys(&self, ack_ids: Vec<PyBackedStr>, attempts_max: u16) -> Vec<(usize, String)> {
+        let keys = self.seal.get().lock();
+        let key_of = |ack_id: &PyBackedStr| {
+            let id = keys.open(ack_id.as_bytes()).ok().filter(|id| id.attempt >= attempts_max)?;
+            key_of_delivery(self.id, &id)
+        };
+        ack_ids.iter().enumerate().filter_map(|(index, ack_id)| Some((index, key_of(ack_id)?))).collect()
     }
 
     /// Applies an ack request body. Returns the response body or the acks to forward, whether anything

@@ -11,6 +11,9 @@ from sprawl.client.message import Message
 Action = Literal["redrive", "purge"]
 State = Literal["running", "done", "cancelled", "failed"]
 
+LATE_ACK: Final = "late_ack"
+"""The outcome of a dead letter whose message was acknowledged after its last lease had expired."""
+
 # Ranges per outcome and partition. Beyond that, the outcomes in between become unknown.
 _OUTCOME_RANGES_MAX: Final = 1_024
 
@@ -151,8 +154,8 @@ class HandledOffsets(Struct, array_like=True):
 class Ledger(Struct):
     """The state of a checkpoint. It accounts for the redriven copies below ``copies_end``.
 
-    ``outcomes`` has the dead letters whose removed copies were not acknowledged, by partition and
-    by the name of the outcome.
+    ``outcomes`` has the dead letters whose removed copies were not acknowledged, and those that a
+    late ack has withdrawn, by partition and by the name of the outcome.
     """
 
     job: Job | None = None
@@ -205,6 +208,12 @@ class Ledger(Struct):
         partition, _, offset = letter_id.rpartition("-")
         found = [name for name, it in self.outcomes.get(partition, {}).items() if int(offset) in it]
         return min(found, key="unknown".__eq__, default="acknowledged")
+
+    def withdraw(self, letter_id: str) -> None:
+        """Mark a dead letter as purged, because its message was acknowledged late."""
+        topic_id, partition, offset = letter_id.split("-")
+        self.marks(topic_id, int(partition)).add("purge", int(offset), int(offset) + 1)
+        self.record_outcome(letter_id, LATE_ACK)
 
     def replay(self, letter_id: str) -> None:
         """Account for a dead letter that was copied after the last checkpoint."""

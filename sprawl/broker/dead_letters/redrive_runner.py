@@ -4,7 +4,7 @@ import asyncio
 import logging
 import math
 import secrets
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import product, starmap
 from typing import Final
@@ -101,6 +101,17 @@ class JobRunner:
         async with self._locked_ledger() as ledger:
             if (job := ledger.running) is not None:
                 await self._finish_job(ledger, job, "cancelled")
+
+    async def withdraw(self, letter_ids: Iterable[str]) -> list[str]:
+        """Durably mark dead letters as acknowledged late, and return those that were unhandled."""
+        async with self._locked_ledger() as ledger:
+            unhandled = [one for one in letter_ids if ledger.action_taken_on(one) is None]
+            if not unhandled or ledger.ranges_count > REDRIVE_RANGES_MAX:
+                return []
+            for letter_id in unhandled:
+                ledger.withdraw(letter_id)
+            await self._save_checkpoint(ledger)
+            return unhandled
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for the running job to end."""

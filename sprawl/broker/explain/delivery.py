@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER
+from sprawl.broker.dead_letters.redrive_ledger import LATE_ACK
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -140,6 +141,9 @@ class DeliveryExplainer(Struct, frozen=True):
             if found.state == "skipped" or await self._has_all_dead_letters():
                 return found
             return replace(found, reason=f"{found.reason}, or its dead letter has been removed")
+        if ledger.outcome_of(letters[0].id) == LATE_ACK:
+            reason = "it was acknowledged after its last lease had expired"
+            return DeliveryStatus("acknowledged", reason)
         if ledger.action_taken_on(letters[0].id) == "purge":
             return _describe_letter(letters[0], is_purged=True)
         # The copy was settled, and may have been removed.

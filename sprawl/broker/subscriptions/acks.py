@@ -29,6 +29,8 @@ class Acks:
         self._subscriptions = subscriptions
         self._disk_waits = disk
         self._commit_sequence = mark
+        self.complete_late_acks: Callable[[str, Sequence[str], Applied], Applied] | None = None
+        """Handles the late acks of last attempts. Set before the node starts serving."""
 
     async def execute(self, name: str, command: AckCommand) -> list[str]:
         """Apply a command to the subscription ``name`` and wait until it is durable.
@@ -46,9 +48,12 @@ class Acks:
     def apply(self, name: str, command: AckCommand) -> Applied:
         """Apply a command without waiting for durability. Pass the result to ``wait_until_durable``."""
         verb, ack_ids, seconds, reason, accepts_late = command
-        return self._subscriptions.acks.apply_nowait(
+        applied = self._subscriptions.acks.apply_nowait(
             name, verb, ack_ids, seconds, reason, accepts_late=accepts_late
         )
+        if accepts_late and verb == "ack" and self.complete_late_acks is not None:
+            return self.complete_late_acks(name, ack_ids, applied)
+        return applied
 
     async def wait_until_durable(self, applied: Sequence[Applied]) -> list[list[str] | SprawlError]:
         """Wait for several applied commands with one sync. Return each one's results or error."""

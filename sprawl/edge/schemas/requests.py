@@ -104,7 +104,8 @@ class Seek(_Strict):
 class Ack(_Strict):
     """Messages to acknowledge. `ack_ids` is required.
 
-    With `late`, an expired lease is accepted unless its message was delivered again or dead-lettered.
+    With `late`, an expired lease is accepted unless its message was delivered again.
+    After the last attempt, only an ack is.
     """
 
     ack_ids: _AckIds | UnsetType = UNSET

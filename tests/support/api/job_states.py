@@ -132,9 +132,29 @@ def name_an_expired_lease_in_the_dead_letter(node, name):
     nacked, *expired = queue.take(len(KEYS))
     queue.respond("nack", [nacked])
     _expire(queue, expired)
-    assert _results(queue, "ack", expired, late=True) == {"stale"}
+    assert _results(queue, "nack", expired, late=True) == {"stale"}
     reasons = {one["key"]: one["headers"].get("dead-letter-reason") for one in queue.dead_letters()}
     assert reasons == dict.fromkeys(KEYS, "lease expired") | {nacked["key"]: None}
+
+
+def withdraw_a_dead_letter_by_a_late_ack(node, name):
+    queue = _partitioned_queue(node, name, max_attempts=1)
+    queue.publish("job", KEYS)
+    terminated, failed, *finished = queue.take(len(KEYS))
+    queue.respond("term", [terminated])
+    _expire(queue, [failed, *finished])
+    assert _results(queue, "ack", finished) == {"stale"}
+    queue.respond("ack", finished, late=True)
+    assert _results(queue, "ack", [terminated, *finished], late=True) == {"stale"}
+    until(lambda: queue.stat("dead_letter_depth") == 2, "two dead letters remain")
+    (found,) = ask(node, f"/v1/messages/{finished[0]['id']}:explain")["subscriptions"]
+    assert found["state"] == "acknowledged"
+    queue.call("redrive")
+    assert {one["key"] for one in queue.take(2) + queue.pull()} == {
+        terminated["key"],
+        failed["key"],
+    }
+    assert _results(queue, "ack", [failed], late=True) == {"stale"}
 
 
 def nack_with_a_long_delay(node, name):
@@ -190,6 +210,7 @@ SCENARIOS = (
     promote_in_every_state,
     accept_late_results_on_request,
     name_an_expired_lease_in_the_dead_letter,
+    withdraw_a_dead_letter_by_a_late_ack,
     nack_with_a_long_delay,
 )
 

@@ -6,8 +6,10 @@
 use super::path::Path;
 use crate::batch::{BatchError, Builder, Record, RecordRef};
 use crate::delay::is_delay_header;
-use crate::delivery::progress::Cause;
+use crate::delivery::ack_id::AckId;
+use crate::delivery::progress::{Cause, SEEKS_MAX};
 use crate::delivery::subscription::Dead;
+use crate::edge::read::encode::write_id;
 use crate::ids::redrive_slot;
 use blake2::digest::{consts::U16, Mac};
 use blake2::Blake2bMac;
@@ -65,6 +67,20 @@ impl Sender<'_> {
         hash.update(message_id);
         format!("{:032x}", u128::from_be_bytes(hash.finalize().into_bytes().into())).into_bytes()
     }
+}
+
+/// Returns the idempotency key that the dead letter of a delivered record has, unless copies share it or a seek
+/// has followed the delivery. Returns `None` for the ack id of another subscription.
+#[must_use]
+pub fn key_of_delivery(subscription_id: u64, id: &AckId) -> Option<String> {
+    let generation = id.subscription.wrapping_sub(subscription_id);
+    if generation > u64::from(SEEKS_MAX) {
+        return None;
+    }
+    let mut message_id = Vec::new();
+    write_id(&mut message_id, id.topic_id, id.partition.into(), id.offset);
+    let sender = Sender { id: subscription_id, name: "", dead_letter_topic: "", uses_legacy_keys: false };
+    String::from_utf8(sender.idempotency_key(generation, &message_id)).ok()
 }
 
 /// The parts of one dead letter.
