@@ -127,6 +127,21 @@ async def test_drop_oldest_discards_messages_at_the_limit() -> None:
     assert harness.all.table.get("drops").native.dropped == 4
 
 
+async def test_drop_oldest_gives_a_burst_to_a_waiting_consumer() -> None:
+    harness = DeliveryHarness()
+    harness.put("work", max_in_flight=2, on_full="drop_oldest")
+    waiting = asyncio.ensure_future(harness.pull("work", WAIT_S))
+    while not harness.all.table.get("work").consumers_count:
+        await asyncio.sleep(0)
+    harness.publish("jobs", *({"payload": f"{number}"} for number in range(7)))
+    batch, received = await waiting, []
+    while batch:
+        received += [message["payload"] for message in batch]
+        await harness.all.acks.apply("work", "ack", [message["ack_id"] for message in batch])
+        batch = await harness.pull("work")
+    assert received == list("0123456")
+
+
 async def test_filtered_messages_do_not_count_towards_the_limit() -> None:
     harness = DeliveryHarness()
     harness.put("work", max_in_flight=2, on_full="drop_oldest", headers=(("is", "wanted"),))

@@ -278,8 +278,7 @@ impl Progress {
     /// Returns the offset below which all records are settled.
     #[must_use]
     pub fn floor(&self) -> u64 {
-        let delayed = self.schedule.as_deref().and_then(Schedule::floor).unwrap_or(u64::MAX);
-        self.oldest_tracked().unwrap_or(u64::MAX).min(self.next).min(delayed)
+        self.oldest_tracked().unwrap_or(u64::MAX).min(self.next).min(self.first_delayed())
     }
 
     /// Returns the lowest offset that is open, parked or at the start of a backlog.
@@ -386,6 +385,11 @@ impl Progress {
         policy.is_fair
             || !self.parked.is_empty() && self.open.can_open(policy)
             || policy.by_key && has_unleased && self.open.len() < SUBSCRIPTION_OPEN_MAX
+    }
+
+    /// Returns `true` if `drop_oldest` has room for one more record without dropping any.
+    pub(crate) fn is_below_drop_limit(&self, policy: &Policy) -> bool {
+        self.tracked_count() < policy.in_flight_max as u64
     }
 
     /// Settles the oldest record and returns its offset if the unsettled records exceed the limit.

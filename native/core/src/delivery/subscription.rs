@@ -12,6 +12,7 @@
 mod acknowledge;
 mod assignment;
 mod batch_index;
+mod burst;
 mod crash_isolation;
 mod in_flight;
 mod inspect;
@@ -233,9 +234,10 @@ impl Subscription {
         let released = self.in_flight.release(&mut source.progress);
         source.in_flight -= released;
         self.counts.released += released;
-        if source.progress.due_ns() < source.due_ns {
+        let due_ns = source.progress.due_ns().min(source.burst.due_ns());
+        if due_ns < source.due_ns {
             self.due.remove(&(source.due_ns, at));
-            source.due_ns = source.progress.due_ns();
+            source.due_ns = due_ns;
             self.due.insert((source.due_ns, at));
         }
         if source.progress.open.fenced_count() > 0 {

@@ -155,6 +155,7 @@ pub struct Harness {
     /// TTL expiry of each record that has one.
     ends: BTreeMap<Place, i64>,
     dropped: u64,
+    published_ns: i64,
     is_holding: bool,
     /// Attempt number and size of each record's last delivery.
     last: BTreeMap<Place, (u16, u64)>,
@@ -213,6 +214,7 @@ impl Harness {
             records: BTreeMap::new(),
             ends: BTreeMap::new(),
             dropped: 0,
+            published_ns: 0,
             is_holding: false,
             last: BTreeMap::new(),
             delivered: vec![],
@@ -274,10 +276,18 @@ impl Harness {
 
     fn has_room(&self, (topic_id, partition, _): Place) -> bool {
         let records = self.records.range((topic_id, partition, 0)..=(topic_id, partition, u64::MAX));
+        if self.may_be_in_burst() {
+            return records.filter(|(_, of)| of.1 != Fate::Settled).count() <= self.policy.in_flight_max;
+        }
         let open = records
             .filter(|(_, of)| !matches!(of.1, Fate::Free | Fate::Waiting { .. } | Fate::Settled))
             .count();
         open < self.policy.in_flight_max || self.policy.drops_oldest
+    }
+
+    /// Returns `true` if `drop_oldest` may still wait for consumers that were idle.
+    fn may_be_in_burst(&self) -> bool {
+        self.policy.drops_oldest && self.now_ns - self.published_ns <= SECOND
     }
 
     /// Settles the records that `drop_oldest` displaced.
@@ -350,7 +360,7 @@ impl Harness {
         }
         assert_eq!(delivered.messages, text.lines().count() as u64);
         if !delivered.more {
-            if self.policy.drops_oldest {
+            if self.policy.drops_oldest && !self.may_be_in_burst() {
                 self.check_bound();
             }
             let left = self.records.keys().find(|place| self.is_free(**place) && self.has_room(**place));
@@ -475,6 +485,7 @@ impl Harness {
                 if name.starts_with(b"jobs.") {
                     let place = (self.log.topics().get(topic).id, stored.partition as u16, stored.offset);
                     self.records.insert(place, (key, Fate::Free));
+                    self.published_ns = self.now_ns;
                     // All records of a batch have the append time of the first.
                     let append_ns = stored.append_ms * (SECOND / 1_000);
                     self.ends.extend(ttl_s.map(|ttl_s| (place, append_ns + i64::from(ttl_s) * SECOND)));

@@ -19,11 +19,11 @@ impl Progress {
         key: u64,
         now_ns: i64,
     ) -> Offer {
-        // The reload finds pending records below `resumed.end`. `drop_oldest` must see every record.
+        // The reload finds pending records below `resumed.end`.
         let is_promoted = self.is_promoted(offset);
         let is_new = offset >= self.resumed.end && !is_promoted;
         let due_ns = if is_promoted { due_ns.min(now_ns) } else { due_ns };
-        if is_new && (due_ns > now_ns && !policy.drops_oldest || self.has_delayed()) {
+        if is_new && (due_ns > now_ns || self.has_delayed()) {
             let is_acked = self.resumed.listed.contains_key(&offset);
             if self.schedule.get_or_insert_with(Box::default).add(
                 Due { ns: due_ns, offset },
@@ -42,8 +42,7 @@ impl Progress {
         let offer = self.admit(policy, offset, origin, now_ns);
         if offer == Offer::Ready && due_ns > policy.release_until_ns(now_ns) {
             // This also happens if the previous leader's clock was ahead.
-            let recheck_ns = if policy.drops_oldest { i64::MAX } else { now_ns + Self::RECHECK_NS_MAX };
-            self.postpone(offset, recheck_ns.min(due_ns - policy.clock_lag_ns));
+            self.postpone(offset, (now_ns + Self::RECHECK_NS_MAX).min(due_ns - policy.clock_lag_ns));
             return Offer::Blocked;
         }
         offer
@@ -98,6 +97,11 @@ impl Progress {
     /// Returns `true` if delayed records may be pending.
     pub(crate) fn has_delayed(&self) -> bool {
         self.schedule.is_some()
+    }
+
+    /// Returns a lower bound for the offsets of the pending delayed records; [`u64::MAX`] if there are none.
+    pub(crate) fn first_delayed(&self) -> u64 {
+        self.schedule.as_deref().and_then(Schedule::floor).unwrap_or(u64::MAX)
     }
 
     /// Makes the next expiry check recompute when delayed records are released.

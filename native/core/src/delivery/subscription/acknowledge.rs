@@ -64,6 +64,7 @@ impl Subscription {
             self.has_freed |= self.expire(now_ns);
         }
         self.has_freed |= self.has_suspects() || !self.fences.is_empty();
+        self.has_freed |= self.sources[at as usize].burst.is_active();
         let progress = &mut self.sources[at as usize].progress;
         let AckId { offset, attempt, .. } = id;
         // An ack is true whichever lease it is for, so only the other actions pay for this lookup.
@@ -188,6 +189,7 @@ impl Subscription {
         self.has_freed |= self.has_suspects() || !self.fences.is_empty();
         for partition_id in self.in_flight.take_partition_ids(consumer) {
             let Some(&at) = self.by_partition_id.get(&partition_id) else { continue };
+            self.has_freed |= self.sources[at as usize].burst.is_active();
             let progress = &mut self.sources[at as usize].progress;
             let was_full = progress.is_full(&self.policy);
             let count = progress.ack_all(consumer) as u64;
@@ -233,6 +235,7 @@ impl Subscription {
             }
             self.counts.expired += over as u64;
             timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
+            is_ready |= source.burst.expire(now_ns);
             is_ready |= source.progress.release_due(&self.policy, now_ns);
             is_ready |= has_unblocked(&source.progress) || source.progress.needs_reload(&self.policy, now_ns);
             self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });

@@ -1,5 +1,6 @@
 //! The state and statistics of one locally served partition.
 
+use super::burst::Burst;
 use super::requests_and_stats::PartitionStats;
 use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
@@ -75,6 +76,7 @@ pub(super) struct Source {
     pub held: u64,
     pub unread: UnreadScan,
     pub checked: Checked,
+    pub burst: Burst,
 }
 
 impl Source {
@@ -114,6 +116,7 @@ impl Source {
             held: 0,
             unread: UnreadScan::new(0),
             checked: Checked::default(),
+            burst: Burst::Behind,
         }
     }
 

@@ -37,7 +37,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) type Gaps = BTreeMap<(u64, u16, &'static str), (u64, u64)>;
 
 pub(super) fn widen(gaps: &mut Gaps, partition_id: (u64, u16, &'static str), from: u64, to: u64) {
-    gaps.entry(partition_id).or_insert((from, to)).1 = to;
+    let gap = gaps.entry(partition_id).or_insert((from, to));
+    *gap = (gap.0.min(from), gap.1.max(to));
 }
 
 /// Returns the hash of a record's key; 0 if it has none.
@@ -146,7 +147,9 @@ impl Scan<'_> {
             }
         }
         // Scan everything, including records on disk, before delivering: only the newest survive.
-        self.skip_dropped();
+        if !self.source.burst.is_active() {
+            self.skip_dropped();
+        }
         self.rescan() && self.new_records() && (self.want.is_some() || self.deliver_ready())
     }
 
@@ -155,6 +158,10 @@ impl Scan<'_> {
         // Assume that all empty offsets are among the newest, so that no extra record is dropped.
         let kept = self.source.empty_count(self.log).saturating_add(self.policy.in_flight_max as u64);
         let start_offset = self.log.partition(self.source.handle).last_stable_offset().saturating_sub(kept);
+        // Only a scan tells the delayed records from the others.
+        let start_offset = start_offset
+            .min(self.log.delay_hold(self.source.handle))
+            .min(self.source.progress.first_delayed());
         let hidden = self.source.unread_hidden_count(self.log, start_offset);
         let progress = &mut self.source.progress;
         // Restored progress must be replayed first to find the records blocked by key order.
@@ -292,7 +299,10 @@ impl Scan<'_> {
     /// Returns `true` if another record may be scanned.
     #[inline]
     fn has_room(&self) -> bool {
-        self.source.progress.has_room(self.policy) && !self.is_at_claim_limit()
+        let progress = &self.source.progress;
+        progress.has_room(self.policy)
+            && !self.is_at_claim_limit()
+            && (!self.source.burst.is_active() || progress.is_below_drop_limit(self.policy))
     }
 
     #[inline]

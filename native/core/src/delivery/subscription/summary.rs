@@ -116,7 +116,7 @@ impl Subscription {
                     }
                     Some(state) if state.delivery_state() == Some(DeliveryState::Delayed) => {
                         summary.counts.add_delayed(1, state.until_ns);
-                        summary.unread_delayed += u64::from(!self.policy.drops_oldest);
+                        summary.unread_delayed += 1;
                     }
                     Some(_) => {}
                 });

@@ -310,16 +310,42 @@ fn a_count_limit_removes_pending_records_only_long_after_they_are_due() {
 }
 
 #[test]
-fn drop_oldest_counts_delayed_records() {
+fn drop_oldest_keeps_delayed_records() {
     let mut queue = Queue::new(2, 99, true);
-    for delay_s in [5, 5, 0] {
+    for delay_s in [0, 5, 5, 5, 0, 0, 0] {
         queue.publish(None, delay_s);
     }
-    assert_eq!(queue.drain(), [2]);
+    assert_eq!(queue.drain(), [5, 6]);
     queue.fail_over();
+    (0..4).for_each(|_| queue.publish(None, 0));
+    queue.wait(2);
+    assert_eq!(queue.drain(), [9, 10]);
+    queue.wait(3);
+    assert_eq!((queue.drain(), queue.0.subscription.totals().dropped), (vec![1, 2, 3], 4));
+}
+
+#[test]
+fn drop_oldest_keeps_a_burst_that_idle_consumers_take_in_time() {
+    for key in [None, Some(1)] {
+        let mut queue = Queue::new(2, 99, true);
+        assert!(queue.drain().is_empty());
+        (0..9).for_each(|_| queue.publish(key, 0));
+        assert_eq!((queue.drain(), queue.0.subscription.totals().dropped), ((0..9).collect(), 0));
+    }
+}
+
+#[test]
+fn drop_oldest_drops_a_burst_once_consumers_are_too_slow() {
+    let mut queue = Queue::new(2, 99, true);
     assert!(queue.drain().is_empty());
-    queue.wait(5);
-    assert_eq!((queue.drain(), queue.0.subscription.totals().dropped), (vec![1], 1));
+    (0..9).for_each(|_| queue.publish(None, 0));
+    assert_eq!((queue.pull(9).len(), queue.pull(9).len()), (2, 0));
+    assert!(queue.wait(2), "a waiting consumer is woken");
+    assert_eq!((queue.drain(), queue.0.subscription.totals().dropped), (vec![7, 8], 7));
+    // An idle period does not protect a backlog that has grown old since.
+    (0..9).for_each(|_| queue.publish(None, 0));
+    queue.wait(2);
+    assert_eq!(queue.drain(), [16, 17]);
 }
 
 #[test]
