@@ -93,7 +93,8 @@ impl Progress {
                 (state.name, state.until_ns) = ("delayed", due_ns);
             }
         }
-        state.settlement = (state.name == "settled").then(|| self.settlement(offset));
+        state.settlement =
+            (state.name == "settled").then(|| self.settlement(offset, due_ns.is_none().then_some(key)));
         state
     }
 

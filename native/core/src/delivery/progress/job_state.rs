@@ -107,6 +107,9 @@ impl Progress {
         }
         self.filtered.blocks.keys().for_each(|block| self.pages.note(EntryId::Filtered(*block)));
         self.settlements.ranges.keys().for_each(|start| self.pages.note(EntryId::Settled(*start)));
+        for (key, start) in self.settlements.backlogs.keys() {
+            self.pages.note(EntryId::SettledBacklog(*key, *start));
+        }
     }
 
     /// Forgets how the records below the log start offset were settled, and the errors of settled records.

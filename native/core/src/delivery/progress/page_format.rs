@@ -23,6 +23,10 @@ const NO_RANGE: u8 = 5;
 const RANGE: u8 = 6;
 const FILTERED: u8 = 7;
 
+/// The kinds of a settled backlog.
+const NO_KEY_RANGE: u8 = 8;
+const KEY_RANGE: u8 = 9;
+
 /// The stored form of an open record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PagedRecord {
@@ -42,6 +46,8 @@ pub(super) enum EntryId {
     Filtered(u64),
     Error(u64),
     Settled(u64),
+    /// The key, and the start of its range.
+    SettledBacklog(u64, u64),
 }
 
 impl EntryId {
@@ -56,7 +62,8 @@ impl EntryId {
         | Self::Open(number)
         | Self::Filtered(number)
         | Self::Error(number)
-        | Self::Settled(number)) = self;
+        | Self::Settled(number)
+        | Self::SettledBacklog(number, _)) = self;
         number
     }
 
@@ -82,6 +89,8 @@ pub(super) enum Change<'a> {
     Error(u64, Option<&'a str>),
     /// The start of a range of settled records, and its end with their cause.
     Settled(u64, Option<(u64, Settlement)>),
+    /// Like `Settled`, for the records of one key: the key and the start, and the end with the cause.
+    SettledBacklog((u64, u64), Option<(u64, Settlement)>),
 }
 
 impl Change<'_> {
@@ -103,6 +112,7 @@ impl Change<'_> {
             Self::Filtered(block, _) => EntryId::Filtered(block),
             Self::Error(offset, _) => EntryId::Error(offset),
             Self::Settled(start, _) => EntryId::Settled(start),
+            Self::SettledBacklog((key, start), _) => EntryId::SettledBacklog(key, start),
         }
     }
 }
@@ -182,7 +192,10 @@ pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>, with_flags: 
                     out.extend_from_slice(&key.to_le_bytes());
                 }
             }
-            Change::Open(offset, _) | Change::Error(offset, _) | Change::Settled(offset, _) => {
+            Change::Open(offset, _)
+            | Change::Error(offset, _)
+            | Change::Settled(offset, _)
+            | Change::SettledBacklog((_, offset), _) => {
                 write_tag(&mut out, EXTENDED, &mut previous, offset);
                 write_extended(&mut out, &mut previous, change);
             }
@@ -206,6 +219,14 @@ fn write_extended<'a>(out: &mut Vec<u8>, previous: &mut Previous<'a>, change: Ch
             out.extend([RANGE, cause as u8]);
             leb128::write(out, end - start);
         }
+        Change::SettledBacklog((key, start), range) => {
+            out.push(if range.is_some() { KEY_RANGE } else { NO_KEY_RANGE });
+            out.extend_from_slice(&key.to_le_bytes());
+            if let Some((end, cause)) = range {
+                out.push(cause as u8);
+                leb128::write(out, end - start);
+            }
+        }
         _ => out.push(NO_RANGE),
     }
 }
@@ -222,13 +243,17 @@ fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u
         }
         SAME_ERROR => Change::Error(offset, Some(previous.error)),
         NO_RANGE => Change::Settled(offset, None),
-        RANGE => {
-            let cause = *Settlement::ALL.get(usize::from(read_u8(rest)?))?;
-            let end = offset.checked_add(leb128::read(rest)?).filter(|end| *end > offset)?;
-            Change::Settled(offset, Some((end, cause)))
-        }
+        RANGE => Change::Settled(offset, Some(read_range(rest, offset)?)),
+        NO_KEY_RANGE => Change::SettledBacklog((read_u64(rest)?, offset), None),
+        KEY_RANGE => Change::SettledBacklog((read_u64(rest)?, offset), Some(read_range(rest, offset)?)),
         _ => return None,
     })
+}
+
+/// Reads the end and the cause of a range of settled records.
+fn read_range(rest: &mut &[u8], start: u64) -> Option<(u64, Settlement)> {
+    let cause = *Settlement::ALL.get(usize::from(read_u8(rest)?))?;
+    Some((start.checked_add(leb128::read(rest)?).filter(|end| *end > start)?, cause))
 }
 
 fn write_record(

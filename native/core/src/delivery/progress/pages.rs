@@ -114,7 +114,7 @@ impl<'a> PagedState<'a> {
     fn uncancelled_count(self) -> usize {
         let Progress { parked, promoted, keys, open, last_errors, settlements, .. } = self.progress;
         let open_count = if open.is_paged() { self.progress.unsettled_count() } else { 0 };
-        let job_state_count = open_count + last_errors.by_offset().len() + settlements.ranges.len();
+        let job_state_count = open_count + last_errors.by_offset().len() + settlements.count();
         parked.len()
             + promoted.len()
             + keys.queues.stored_keys().len()
@@ -143,6 +143,9 @@ impl<'a> PagedState<'a> {
             start(EntryId::Error, self.has_job_state).map(|from| last_errors.by_offset().range(from..));
         let settled =
             start(EntryId::Settled, self.has_job_state).map(|from| settlements.ranges.range(from..));
+        let first_backlog =
+            if let EntryId::SettledBacklog(key, start) = from { (key, start) } else { (0, 0) };
+        let settled_backlogs = self.has_job_state.then(|| settlements.backlogs.range(first_backlog..));
         (parked.map(|(due, record)| Change::Parked(due.offset, Some((stored_due_ns(due), record)))))
             .chain(cancelled.into_iter().flatten().map(|offset| Change::Cancelled(*offset, true)))
             .chain(promoted.into_iter().flatten().map(|offset| Change::Promoted(*offset, true)))
@@ -151,6 +154,12 @@ impl<'a> PagedState<'a> {
             .chain(filtered.into_iter().flatten().map(|(block, bits)| Change::Filtered(*block, *bits)))
             .chain(errors.into_iter().flatten().map(|(offset, text)| Change::Error(*offset, Some(text))))
             .chain(settled.into_iter().flatten().map(|(start, range)| Change::Settled(*start, Some(*range))))
+            .chain(
+                settled_backlogs
+                    .into_iter()
+                    .flatten()
+                    .map(|(id, range)| Change::SettledBacklog(*id, Some(*range))),
+            )
     }
 
     fn entry(self, id: EntryId) -> Change<'a> {
@@ -179,6 +188,10 @@ impl<'a> PagedState<'a> {
             EntryId::Settled(start) => {
                 Change::Settled(start, progress.settlements.ranges.get(&start).copied())
             }
+            EntryId::SettledBacklog(key, start) => Change::SettledBacklog(
+                (key, start),
+                progress.settlements.backlogs.get(&(key, start)).copied(),
+            ),
         }
     }
 
@@ -350,6 +363,8 @@ impl Progress {
             Change::Error(offset, None) => _ = self.last_errors.remove(offset),
             Change::Settled(start, Some(range)) => _ = self.settlements.ranges.insert(start, range),
             Change::Settled(start, None) => _ = self.settlements.ranges.remove(&start),
+            Change::SettledBacklog(id, Some(range)) => _ = self.settlements.backlogs.insert(id, range),
+            Change::SettledBacklog(id, None) => _ = self.settlements.backlogs.remove(&id),
             Change::Cancelled(offset, true) => self.cancelled.insert(offset),
             Change::Cancelled(offset, false) => self.cancelled.remove(offset),
             Change::Promoted(offset, true) => _ = self.promoted.insert(offset),

@@ -1,5 +1,7 @@
 //! Remembers why records were settled, as offset ranges. A settled record outside them was acknowledged, so
 //! an ack stores nothing.
+//!
+//! The offsets of a backlog that is not in memory are unknown, so its range applies to the records of its key.
 
 use super::page_format::EntryId;
 use super::{Progress, Saved};
@@ -8,6 +10,8 @@ use std::ops::Range;
 
 /// Ranges per partition. Beyond that, the causes of the oldest records become unknown.
 const RANGES_MAX: usize = 65_536;
+/// Settled backlogs per partition. The records in the ranges of further ones have an unknown cause.
+const BACKLOGS_MAX: usize = 65_536;
 
 /// Why a record that was not cancelled is settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,17 +60,36 @@ pub(super) struct Settlements {
     pub ranges: BTreeMap<u64, (u64, Settlement)>,
     /// Below this offset, a record outside the ranges has an unknown cause.
     pub known_from: u64,
+    /// The end and the cause of each settled backlog, by its key and start. `ranges` take precedence.
+    pub backlogs: BTreeMap<(u64, u64), (u64, Settlement)>,
+    /// A lower bound for the ends of those.
+    first_backlog_end: u64,
+}
+
+impl Settlements {
+    /// Returns the number of entries in the paged state.
+    pub fn count(&self) -> usize {
+        self.ranges.len() + self.backlogs.len()
+    }
+
+    fn backlog_cause(&self, offset: u64, key: u64) -> Option<Settlement> {
+        let mut earlier = self.backlogs.range((key, 0)..=(key, offset)).rev();
+        earlier.find(|(_, (end, _))| offset < *end).map(|(_, (_, cause))| *cause)
+    }
 }
 
 impl Progress {
-    /// Returns why a settled record was settled, unless it was cancelled.
+    /// Returns why a settled record was settled, unless it was cancelled. `key` is its key hash or 0, and
+    /// `None` for a record that was published with a delay.
     #[must_use]
-    pub fn settlement(&self, offset: u64) -> Settlement {
-        match self.settlements.ranges.range(..=offset).next_back() {
-            Some((_, &(end, cause))) if offset < end => cause,
+    pub fn settlement(&self, offset: u64, key: Option<u64>) -> Settlement {
+        let default = match self.settlements.ranges.range(..=offset).next_back() {
+            Some((_, &(end, Settlement::Unknown))) if offset < end => Settlement::Unknown,
+            Some((_, &(end, cause))) if offset < end => return cause,
             _ if offset < self.settlements.known_from => Settlement::Unknown,
             _ => Settlement::Acknowledged,
-        }
+        };
+        key.and_then(|key| self.settlements.backlog_cause(offset, key)).unwrap_or(default)
     }
 
     /// Marks the records that the first seek has skipped as preceding the start position.
@@ -132,6 +155,15 @@ impl Progress {
     pub(super) fn forget_settlements_from(&mut self, offset: u64) {
         self.erase_settlements(offset..u64::MAX);
         self.settlements.known_from = self.settlements.known_from.min(offset);
+        let Self { settlements, pages, .. } = self;
+        settlements.first_backlog_end = 0;
+        settlements.backlogs.retain(|&(key, start), (end, _)| {
+            if *end > offset {
+                *end = offset;
+                pages.note(EntryId::SettledBacklog(key, start));
+            }
+            start < offset
+        });
     }
 
     /// Removes the ranges that end at or below `start_offset`.
@@ -140,6 +172,17 @@ impl Progress {
             self.settlements.ranges.first_key_value().filter(|(_, (end, _))| *end <= start_offset)
         {
             self.remove_range(first);
+        }
+        let Self { settlements, pages, .. } = self;
+        if settlements.first_backlog_end <= start_offset {
+            settlements.backlogs.retain(|&(key, start), (end, _)| {
+                if *end <= start_offset {
+                    pages.note(EntryId::SettledBacklog(key, start));
+                }
+                *end > start_offset
+            });
+            settlements.first_backlog_end =
+                settlements.backlogs.values().map(|it| it.0).min().unwrap_or(u64::MAX);
         }
     }
 
@@ -157,11 +200,47 @@ impl Progress {
     /// Sets the cause of all unsettled records below `end`, which the caller settles next.
     pub(crate) fn record_unsettled_below(&mut self, end: u64, cause: Settlement) {
         let unread_from = self.unread_from();
-        self.record_unknown(self.first_unlocated()..unread_from.min(end));
+        let unlocated = self.first_unlocated().min(self.record_backlogs_below(end, cause));
+        self.record_unknown(unlocated..unread_from.min(end));
         for run in self.located_below(end).chunk_by(|one, next| one + 1 == *next) {
             self.record_settlement(run[0]..run[0] + run.len() as u64, cause);
         }
         self.record_settlement(unread_from..end, cause);
+    }
+
+    /// Sets the cause of the backlogs below `end` that are not in memory. Returns a lower bound for those that
+    /// exceed the limit.
+    fn record_backlogs_below(&mut self, end: u64, cause: Settlement) -> u64 {
+        let queues = self.keys.queues.iter();
+        let evicted = queues.filter_map(|(key, queue)| queue.overflow.map(|it| (key, it.from..it.last + 1)));
+        let restored =
+            self.resumed.held.iter_from(self.next).map(|(key, it)| (key, it.first..self.resumed.end));
+        let clipped = evicted.chain(restored).map(|(key, range)| (key, range.start..range.end.min(end)));
+        let backlogs: Vec<_> = clipped.filter(|(_, range)| !range.is_empty()).collect();
+        let Some(first) = backlogs.iter().map(|(_, range)| range.start).min() else { return u64::MAX };
+        // A backlog's range can include records of its key that were acknowledged out of order.
+        let listed =
+            self.resumed.listed.iter().filter(|(at, saved)| **at >= self.next && **saved == Saved::Settled);
+        let settled = listed.map(|(offset, _)| *offset).chain(self.keys.out_of_order.keys().copied());
+        let is_acked = |offset: &u64| {
+            (first..end).contains(offset) && self.settlement(*offset, None) == Settlement::Acknowledged
+        };
+        let acked: Vec<_> = settled.filter(is_acked).collect();
+        for offset in acked {
+            self.record_settlement(offset..offset + 1, Settlement::Acknowledged);
+        }
+        let mut first_omitted = u64::MAX;
+        for (key, range) in backlogs {
+            if self.settlements.backlogs.len() < BACKLOGS_MAX {
+                let known = self.settlements.backlogs.entry((key, range.start)).or_insert((0, cause));
+                *known = (range.end.max(known.0), cause);
+                self.pages.note(EntryId::SettledBacklog(key, range.start));
+            } else {
+                first_omitted = first_omitted.min(range.start);
+            }
+        }
+        self.settlements.first_backlog_end = 0;
+        first_omitted
     }
 
     /// Marks the parts of a range that have no cause as unknown.
@@ -192,12 +271,9 @@ impl Progress {
         offsets
     }
 
-    /// Returns a lower bound for the unsettled records that only the log can tell from settled ones.
+    /// Returns a lower bound for the unsettled records that are known neither by offset nor by key.
     fn first_unlocated(&self) -> u64 {
-        let evicted = self.keys.queues.iter().filter_map(|(_, queue)| Some(queue.overflow?.from));
         let unloaded = self.schedule.iter().filter_map(|schedule| Some(schedule.next_unloaded()?.start));
-        let unreplayed =
-            if self.infers_keys() { self.next } else { self.resumed.held.first().max(self.next) };
-        evicted.chain(unloaded).fold(unreplayed, u64::min)
+        unloaded.fold(if self.infers_keys() { self.next } else { u64::MAX }, u64::min)
     }
 }

@@ -122,6 +122,36 @@ fn a_seek_tells_skipped_jobs_from_acknowledged_ones() {
 }
 
 #[test]
+fn a_seek_knows_the_jobs_that_it_skips_behind_a_blocked_key() {
+    use Settlement::{Acknowledged, Skipped};
+    let keys = [1, 1, 2, 1, 3, 1, 1];
+    let causes = |queue: &Queue| {
+        let found = keys.iter().enumerate().map(|(at, key)| state_of(queue, at, Some(*key), None).settlement);
+        found.collect::<Vec<_>>()
+    };
+    // The backlog is evicted, or restored and not replayed.
+    for (held_max, is_restored) in [(1, false), (9, true)] {
+        let (mut queue, mut store) = (Queue::new(9, held_max, false), Store::default());
+        for key in keys {
+            queue.publish(Some(key), 0);
+        }
+        for job in pull(&mut queue, 9, false).iter().filter(|job| job.offset > 0) {
+            queue.respond(&job.ack_id, AckAction::Ack);
+        }
+        if is_restored {
+            restart(&mut queue, &mut store);
+        }
+        queue.0.subscription.seek(&mut queue.0.log, Start::Latest).unwrap();
+        restart(&mut queue, &mut store);
+        assert_eq!(causes(&queue), keys.map(|key| Some(if key == 1 { Skipped } else { Acknowledged })));
+        queue.0.subscription.seek(&mut queue.0.log, Start::Offset(5)).unwrap();
+        assert_eq!(queue.drain(), [5, 6]);
+        restart(&mut queue, &mut store);
+        assert_eq!(causes(&queue)[3..], [Skipped, Acknowledged, Acknowledged, Acknowledged].map(Some));
+    }
+}
+
+#[test]
 fn delayed_jobs_wait_for_their_key_in_due_order_without_using_the_limit() {
     let mut queue = Queue::new(2, 9, false);
     for delay_s in [0, 0, 9, 3, 6] {
