@@ -104,7 +104,9 @@ class RedriveStore:
         has_recorded = False
         # Only a read tells the copies from the offsets that a crash has skipped.
         async for copy in self._read(topic, 0):
-            found = live.native.message_state((known[0], 0, copy.offset), None, None, live.now_ns())
+            found = live.native.message_state(
+                (known[0], 0, copy.offset), copy.key, None, live.now_ns()
+            )
             if found is not None and (outcome := found[0].cause or found[0].name) in _UNFINISHED:
                 ledger.record_outcome(copy.headers[DEAD_LETTER_ID_HEADER], outcome)
                 has_recorded = True
