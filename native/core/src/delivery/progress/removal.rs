@@ -1,6 +1,6 @@
 //! Settles and counts the records that retention, a purge, a TTL, compaction or corruption has removed.
 
-use super::{Open, Origin, Progress, Saved, Schedule, Status};
+use super::{Open, Origin, Progress, Saved, Schedule, Settlement, Status};
 
 /// A lease may outlast its stored end by this much, because a restart prolongs it.
 const LEASE_MARGIN_NS: i64 = 120_000_000_000;
@@ -8,8 +8,25 @@ const LEASE_MARGIN_NS: i64 = 120_000_000_000;
 impl Progress {
     /// Settles everything below `start_offset` and returns the number of records that were unsettled.
     pub fn settle_below(&mut self, start_offset: u64) -> u64 {
-        let mut count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
-        count += self.skip_removed(start_offset);
+        let delayed_count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
+        let count = self.settle_undelayed_below(start_offset);
+        self.cancelled.forget_below(start_offset);
+        delayed_count + count
+    }
+
+    /// Drops the records below `end`, except the pending delayed ones. Returns the first offset and their number.
+    pub(crate) fn drop_below(&mut self, end: u64) -> (u64, u64) {
+        let schedule = self.schedule.take();
+        let from = self.floor();
+        self.record_unsettled_below(end, Settlement::Dropped);
+        let count = self.settle_undelayed_below(end);
+        self.schedule = schedule;
+        self.cancelled.forget_below(end.min(self.first_delayed()));
+        (from, count)
+    }
+
+    fn settle_undelayed_below(&mut self, start_offset: u64) -> u64 {
+        let count = self.skip_removed(start_offset);
         let before = self.tracked_count() - self.keys.queues.purged_count_below(start_offset);
         for key in self.keys.remove_backlogs_below(start_offset) {
             self.unblock(key);
@@ -20,7 +37,6 @@ impl Progress {
         while let Some(offset) = self.oldest_tracked().filter(|offset| *offset < start_offset) {
             self.settle(offset);
         }
-        self.cancelled.forget_below(start_offset);
         count + before - self.tracked_count()
     }
 

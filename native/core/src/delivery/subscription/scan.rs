@@ -18,7 +18,7 @@ use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::dead_letters::original_idempotency_key;
 use crate::delivery::due_index::Due;
 use crate::delivery::key_rates::KeyRates;
-use crate::delivery::progress::{Offer, Policy, Progress, Settlement};
+use crate::delivery::progress::{Offer, Policy, Progress};
 use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
@@ -159,19 +159,16 @@ impl Scan<'_> {
         let kept = self.source.empty_count(self.log).saturating_add(self.policy.in_flight_max as u64);
         let start_offset = self.log.partition(self.source.handle).last_stable_offset().saturating_sub(kept);
         // Only a scan tells the delayed records from the others.
-        let start_offset = start_offset
-            .min(self.log.delay_hold(self.source.handle))
-            .min(self.source.progress.first_delayed());
+        let start_offset =
+            start_offset.min(self.log.first_delay_from(self.source.handle, self.source.progress.next()));
         let hidden = self.source.unread_hidden_count(self.log, start_offset);
         let progress = &mut self.source.progress;
         // Restored progress must be replayed first to find the records blocked by key order.
         let is_new = progress.is_new_from(progress.next());
         let is_sure = self.filter.is_empty() && progress.since_ns == 0 && is_new;
         if progress.next() < start_offset && is_sure && !progress.has_dead() {
-            let from = progress.floor();
-            progress.record_unsettled_below(start_offset, Settlement::Dropped);
-            let count = progress.settle_below(start_offset).saturating_sub(hidden);
-            self.drop(from, start_offset, count);
+            let (from, count) = progress.drop_below(start_offset);
+            self.drop(from, start_offset, count.saturating_sub(hidden));
         }
     }
 

@@ -325,6 +325,22 @@ fn drop_oldest_keeps_delayed_records() {
 }
 
 #[test]
+fn drop_oldest_skips_a_long_backlog_behind_a_pending_delay_in_one_pull() {
+    let mut queue = Queue::new(2, 99, true);
+    queue.publish(None, 900);
+    assert!(queue.drain().is_empty());
+    (0..60_000).for_each(|_| queue.publish(Some(1), 0));
+    queue.wait(2);
+    let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut queue.0;
+    let (form, lease_ns) = (Form::Ndjson, LEASE);
+    let request =
+        PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns, form, consumer: 1, is_prefetch: false };
+    assert_eq!(subscription.pull(log, clock, encoded, keys, &request, *now_ns, &mut Vec::new()).messages, 1);
+    queue.wait(900);
+    assert_eq!(queue.drain(), [0, 59_999, 60_000]);
+}
+
+#[test]
 fn drop_oldest_keeps_a_burst_that_idle_consumers_take_in_time() {
     for key in [None, Some(1)] {
         let mut queue = Queue::new(2, 99, true);

@@ -256,6 +256,19 @@ impl Log {
         self.held_from(handle, HoldCause::Delay)
     }
 
+    /// Returns a lower bound for the pending delayed records from offset `from` on, or [`u64::MAX`].
+    pub(crate) fn first_delay_from(&self, handle: u32, from: u64) -> u64 {
+        let holds = self.retention.delays.by_partition.get(&self.hold_key(handle));
+        let (epoch, _) = self.epoch_and_end(handle);
+        let is_past_all = holds
+            .is_some_and(|it| it.epoch == Some(epoch) && it.by_cause[HoldCause::Delay as usize].end <= from);
+        if is_past_all {
+            u64::MAX
+        } else {
+            self.delay_hold(handle)
+        }
+    }
+
     /// Returns the first offset of a partition that is held for any cause, or [`u64::MAX`].
     pub(in crate::log) fn first_held(&self, handle: u32) -> u64 {
         self.retention.delays.held_from(self.hold_key(handle), &self.storage.clock)
