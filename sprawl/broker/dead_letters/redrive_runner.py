@@ -4,7 +4,7 @@ import asyncio
 import logging
 import math
 import secrets
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import product, starmap
 from typing import Final
@@ -12,6 +12,7 @@ from typing import Final
 from sprawl import jobs
 from sprawl._native import pattern_covers
 from sprawl.broker.dead_letters.redrive_ledger import (
+    LATE_ACK,
     HandledOffsets,
     Job,
     JobSpec,
@@ -102,16 +103,21 @@ class JobRunner:
             if (job := ledger.running) is not None:
                 await self._finish_job(ledger, job, "cancelled")
 
-    async def withdraw(self, letter_ids: Iterable[str]) -> list[str]:
-        """Durably mark dead letters as acknowledged late, and return those that were unhandled."""
+    async def withdraw(self, letter_ids: Collection[str]) -> list[str]:
+        """Durably mark dead letters as acknowledged late, unless they were redriven or purged.
+
+        Returns those that have this mark, possibly from an earlier call.
+        """
         async with self._locked_ledger() as ledger:
             unhandled = [one for one in letter_ids if ledger.action_taken_on(one) is None]
-            if not unhandled or ledger.ranges_count > REDRIVE_RANGES_MAX:
-                return []
+            if ledger.ranges_count > REDRIVE_RANGES_MAX:
+                unhandled = []
+            repeated = [one for one in letter_ids if ledger.outcome_of(one) == LATE_ACK]
             for letter_id in unhandled:
                 ledger.withdraw(letter_id)
-            await self._save_checkpoint(ledger)
-            return unhandled
+            if unhandled:
+                await self._save_checkpoint(ledger)
+            return unhandled + repeated
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for the running job to end."""

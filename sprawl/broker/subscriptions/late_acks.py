@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
+from sprawl.broker.disk_waits import leader_lost
 from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.subscriptions.acks import Applied
 from sprawl.broker.subscriptions.admin import flush_dead_letters
@@ -43,20 +44,25 @@ class LateAcks(Struct, frozen=True):
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         async def finish() -> None:
+            error: SprawlError | None = leader_lost()
             try:
                 if written is not None:
                     await asyncio.shield(written)
-            except SprawlError as error:
-                done.set_exception(error)
-                # Mark the exception as retrieved in case there is no waiter.
-                done.exception()
-                return
-            # The other acks have taken effect, so a failure here only leaves these stale.
-            with suppress(SprawlError):
-                stale = {key: index for index, key in keys if results[index] == "stale"}
-                for index in await self._withdraw(live, stale):
-                    results[index] = "ok"
-            done.set_result(None)
+                # The other acks have taken effect, so a failure here only leaves these stale.
+                with suppress(SprawlError):
+                    stale = {key: index for index, key in keys if results[index] == "stale"}
+                    for index in await self._withdraw(live, stale):
+                        results[index] = "ok"
+                error = None
+            except SprawlError as failure:
+                error = failure
+            finally:
+                if error is None:
+                    done.set_result(None)
+                else:
+                    done.set_exception(error)
+                    # Mark the exception as retrieved in case there is no waiter.
+                    done.exception()
 
         self.spawn("broker.late-acks", finish())
         return results, done

@@ -144,8 +144,9 @@ def withdraw_a_dead_letter_by_a_late_ack(node, name):
     queue.respond("term", [terminated])
     _expire(queue, [failed, *finished])
     assert _results(queue, "ack", finished) == {"stale"}
-    queue.respond("ack", finished, late=True)
-    assert _results(queue, "ack", [terminated, *finished], late=True) == {"stale"}
+    for _ in range(2):
+        queue.respond("ack", finished, late=True)
+    assert _results(queue, "ack", [terminated], late=True) == {"stale"}
     until(lambda: queue.stat("dead_letter_depth") == 2, "two dead letters remain")
     (found,) = ask(node, f"/v1/messages/{finished[0]['id']}:explain")["subscriptions"]
     assert found["state"] == "acknowledged"

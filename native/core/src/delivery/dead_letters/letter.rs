@@ -69,8 +69,8 @@ impl Sender<'_> {
     }
 }
 
-/// Returns the idempotency key that the dead letter of a delivered record has, unless copies share it or a seek
-/// has followed the delivery. Returns `None` for the ack id of another subscription.
+/// Returns the idempotency key that the dead letter of a delivered record has, unless copies share it. A letter from
+/// after a later seek has another key. Returns `None` for the ack id of another subscription.
 #[must_use]
 pub fn key_of_delivery(subscription_id: u64, id: &AckId) -> Option<String> {
     let generation = id.subscription.wrapping_sub(subscription_id);
