@@ -171,6 +171,11 @@ def test_the_default_start_is_chosen_for_each_topic(broker):
     assert backlog("pattern", "mixed.>") == backlog("named", "mixed.jobs", "mixed.events") == 1
     assert backlog("explicit", "mixed.>", **{"from": "earliest"}) == 3
     assert backlog("only-events", "mixed.events") == 0
+    for name, fields, expected in (("patched", {}, 1), ("patched-all", {"from": "earliest"}, 3)):
+        assert backlog(name, "mixed.jobs", **fields) == 1
+        for changes in ({"lease_s": 60}, {"topics": ["mixed.jobs", "mixed.events"]}):
+            call(broker, "PATCH", f"subscriptions/{name}", **changes)
+        assert ask(broker, f"/v1/subscriptions/{name}")["backlog"] == expected
     with Client(broker.url) as client:
         both = client.post("/subscribe", {"topics": ["mixed.jobs", "mixed.events"]})["id"]
         added = client.post("/subscribe", {"topics": ["mixed.jobs"]})["id"]

@@ -81,7 +81,8 @@ async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
         start = await default_start_of_put(
             broker.engine, it.principal, config, stored, replaces=replaces
         )
-        config = replace(config, start=start)
+        is_default = start == "earliest" and broker.view.cluster.supports(Feature.JOB_STATE)
+        config = replace(config, start=start, is_default_start=is_default)
     _require_put(it, op, config)
     _require_supported_options(broker.view.cluster, config)
     if config.push is not None:

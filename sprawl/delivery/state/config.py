@@ -7,7 +7,7 @@ Equal configurations describe the same subscription. ``read_config`` accepts the
 import math
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, cast
 
 from sprawl._native import valid_pattern
@@ -46,7 +46,8 @@ class PushConfig:
 class SubscriptionConfig:
     """The settings of a subscription, which ``sprawl.configs.subscription`` describes.
 
-    ``start`` is the field ``from``, and ``headers`` is ``filter.headers``.
+    ``start`` is the field ``from``, and ``headers`` is ``filter.headers``. ``is_default_start``
+    is not a setting: it records that ``earliest`` was chosen for a request without ``from``.
     """
 
     topics: tuple[str, ...]
@@ -67,6 +68,7 @@ class SubscriptionConfig:
     fair: bool = False
     max_in_flight_per_key: int = 0
     max_rate_per_key: float = 0
+    is_default_start: bool = field(default=False, compare=False)
 
     @property
     def consumers_settle(self) -> bool:
@@ -156,12 +158,12 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
         given["retry"] = tuple(cast("list[float]", given["retry"]))
     if "push" in given:
         given["push"] = _read_push(given)
-    for field in ("max_rate", "max_rate_per_key"):
-        if 0 < (rate := cast("float", given.get(field, 0))) < _RATE_MIN:
+    for setting in ("max_rate", "max_rate_per_key"):
+        if 0 < (rate := cast("float", given.get(setting, 0))) < _RATE_MIN:
             raise InvalidRequest(
-                f"{field} must be 0 (unlimited) or at least {_RATE_MIN:f}, got {rate:g}",
+                f"{setting} must be 0 (unlimited) or at least {_RATE_MIN:f}, got {rate:g}",
                 code="invalid_member",
-                location=f"/{field}",
+                location=f"/{setting}",
             )
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
     config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]

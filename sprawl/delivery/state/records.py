@@ -6,7 +6,7 @@ Most keys are prefixed with ``/`` and their slot (u16). The next byte is the cod
 
 import struct
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Final, NamedTuple, Protocol
 
 import orjson
@@ -190,6 +190,7 @@ class _ConfigRecord(Struct):
     former_dead_letters: tuple[str, ...] = ()
     push_concurrency: int | None = None
     volatile_leases: bool = False
+    default_start: bool = False
     push_backoff: PushBackoff = NO_BACKOFF
     removed_totals: Totals = NO_TOTALS
 
@@ -288,6 +289,8 @@ def config_record(
         members["creator"] = creator
     if former_dead_letters:
         members["former_dead_letters"] = former_dead_letters
+    if config.is_default_start:
+        members["default_start"] = True
     if has_volatile_leases:
         members["volatile_leases"] = True
     value = orjson.dumps(members)
@@ -411,7 +414,7 @@ def decode_config_record(value: bytes) -> StoredSubscription:
     if record.push_concurrency is not None:
         record.config["push"]["concurrency"] = record.push_concurrency
     convert(record.config.get("topics"), list[str])
-    config = read_config(record.name, record.config)
+    config = replace(read_config(record.name, record.config), is_default_start=record.default_start)
     fields = to_builtins(config)
     convert(fields, prepared(SubscriptionConfig))
     convert(fields, prepared(_ConfigRanges))

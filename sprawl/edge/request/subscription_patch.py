@@ -26,7 +26,7 @@ def decode_patch(body: bytes) -> dict[str, Any]:
 def apply_patch(config: SubscriptionConfig, changes: dict[str, Any]) -> dict[str, object]:
     """Return the validated fields of the equivalent PUT. Raises InvalidRequest."""
     current: dict[str, Any] = config.document()
-    if config.start == "latest":
+    if config.start == "latest" or config.is_default_start:
         del current["from"]  # Added topics get their default start position.
     fields = _without_nulls(current | changes, requests.SubscriptionConfig)
     if isinstance(push := changes.get("push"), dict):
