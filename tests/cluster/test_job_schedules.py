@@ -1,4 +1,7 @@
-"""No schedule hangs or stops a node, whether it is new or loaded at startup."""
+"""Schedules that catch up: none hangs or stops a node, and an edit repeats no occurrence."""
+
+from datetime import datetime
+from itertools import pairwise
 
 import pytest
 
@@ -19,9 +22,7 @@ def check_schedules(node):
     assert found == [f"2025-04-05T{time}:00Z" for time in TIMES]
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("size", [1, 4])
-def test_nodes_survive_a_clock_change_and_a_failing_schedule(nodes, size):
+def start_backdated(nodes, size):
     cluster = []
     for number in range(size):
         cluster.append(node := nodes.make(f"n{number}", *cluster[:1]))
@@ -29,6 +30,13 @@ def test_nodes_survive_a_clock_change_and_a_failing_schedule(nodes, size):
         node.start()
     if size > 1:
         until_settled(cluster)
+    return cluster
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [1, 4])
+def test_nodes_survive_a_clock_change_and_a_failing_schedule(nodes, size):
+    cluster = start_backdated(nodes, size)
     for name in ("broken", "chatham"):
         call(cluster[0], "PUT", f"schedules/{name}", topic=name, **CHATHAM)
     check_schedules(cluster[-1])
@@ -37,3 +45,28 @@ def test_nodes_survive_a_clock_change_and_a_failing_schedule(nodes, size):
         node.start()
     check_schedules(cluster[0])
     call(cluster[0], "DELETE", "schedules/broken")
+
+
+@pytest.mark.long
+@pytest.mark.no_failover
+@pytest.mark.parametrize("size", [1, 4])
+def test_changing_the_topic_or_key_stores_each_occurrence_once(nodes, size):
+    node, topics = start_backdated(nodes, size)[0], ["first", "second"]
+    for topic in topics:
+        call(node, "PUT", f"topics/{topic}", partitions=4)
+    for number in range(20):
+        target = {"topic": topics[number // 2 % 2], "key": f"key-{number}"}
+        edited = call(node, "PUT", "schedules/moving", every_s=60, missed="all", **target).json()
+        # The schedule is behind, so it is publishing when the next edit arrives.
+        count = edited["published"] + 2
+        until(lambda count=count: ask(node, "/v1/schedules/moving")["published"] >= count)
+    call(node, "DELETE", "schedules/moving")
+    times = sorted(
+        datetime.fromisoformat(message["headers"]["schedule-time"]).timestamp()
+        for topic in topics
+        for message in ask(node, f"/v1/topics/{topic}/messages?from=earliest&limit=10000")[
+            "messages"
+        ]
+    )
+    assert len(times) >= 40
+    assert {later - earlier for earlier, later in pairwise(times)} == {60}

@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller
@@ -37,7 +38,7 @@ from sprawl.delivery.schedules.table import Schedule
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, TooLarge
+from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, TooLarge, Unavailable
 from sprawl.features import Feature, require_feature
 from sprawl.limits import (
     KEY_BYTES_MAX,
@@ -48,6 +49,8 @@ from sprawl.limits import (
 from sprawl.security import rights
 from sprawl.security.claims import JWT_PREFIX
 from sprawl.security.principal import Principal
+
+_OCCURRENCE_WAIT_S: Final = 5.0
 
 
 class ScheduleAdmin:
@@ -136,6 +139,7 @@ class ScheduleAdmin:
         self, name: str, config: ScheduleConfig, principal: Principal | None
     ) -> tuple[ScheduleStatus, bool]:
         """Durably store a schedule that ``put`` has validated."""
+        await self._wait_for_occurrence(name, config, principal)
         self._delivery.require_local_slot(name)
         rights.require_publish(principal, config.topic)
         _require_lasting_credential(principal, config.topic)
@@ -150,6 +154,28 @@ class ScheduleAdmin:
         )
         await self._wait_durable()
         return _status(schedule), known is None
+
+    async def _wait_for_occurrence(
+        self, name: str, config: ScheduleConfig, principal: Principal | None
+    ) -> None:
+        """Wait until ``config`` cannot repeat a stored occurrence in another partition.
+
+        Raises Unavailable if the outcome of that occurrence's publish stays unknown.
+        """
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + _OCCURRENCE_WAIT_S
+        while (known := self._table.by_name.get(name)) and not known.is_resolved.is_set():
+            old = known.definition.config
+            if (old.topic, old.key) == (config.topic, config.key) or not old.has_same_times(config):
+                return
+            _require_author(principal, known)
+            if (left_s := deadline_s - loop.time()) <= 0:
+                raise Unavailable(
+                    f"cannot change the topic or key of schedule {name!r} while it is unknown whether "
+                    f"{old.topic!r} has stored its due occurrence; retry, or delete the schedule",
+                    retry_after_s=1,
+                )
+            await jobs.wait_for_event(known.is_resolved, left_s)
 
     def serve_list(
         self, request: ListSchedules, principal: Principal | None

@@ -2,6 +2,7 @@
 
 An occurrence is published under an idempotency key, and only then is the schedule's progress
 advanced. A node that takes over in between publishes it again, and the topic discards the duplicate.
+That needs the same partition, so a change of the topic or key waits for ``Schedule.is_resolved``.
 """
 
 import asyncio
@@ -109,6 +110,7 @@ class SchedulePublisher:
                 f"stopped by an internal error ({type(error).__name__}); "
                 "see the node's log, and change or delete the schedule"
             )
+        schedule.is_resolved.set()
 
     async def _publish_occurrences(self, schedule: Schedule) -> None:
         while (next_s := schedule.progress.next_s) is not None:
@@ -122,8 +124,11 @@ class SchedulePublisher:
                         name = schedule.definition.name
                         _log.warning("schedule %s cannot publish: %s", name, error.detail)
                     schedule.error = error.detail
+                    if not error.retryable and error.outcome == "none":
+                        schedule.is_resolved.set()  # Only an edit may be able to correct this.
                     pause_s = _RETRY_S if error.retryable else _REJECTED_RETRY_S
             else:
+                schedule.is_resolved.set()
                 self._sleeping[schedule.definition.name] = next_s
             await asyncio.sleep(max(0, pause_s))
             self._sleeping.pop(schedule.definition.name, None)
@@ -140,11 +145,15 @@ class SchedulePublisher:
             await self._wait_durable()
             await self._check_author(definition)
             record = occurrence_record(definition, due_s)
+            was_resolved = schedule.is_resolved.is_set()
+            schedule.is_resolved.clear()
             try:
                 await publish(self._router, record, self._node_view.now_ns())
             except SprawlError as error:
                 # A conflict means that the occurrence was published before the payload was changed.
                 if error.code != "idempotency_conflict":
+                    if was_resolved and error.outcome == "none":
+                        schedule.is_resolved.set()
                     raise
         published = progress.published + 1
         self._table.advance(

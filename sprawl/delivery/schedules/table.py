@@ -5,6 +5,7 @@ separate records, so that an occurrence does not rewrite the payload. Callers mu
 be durable before they rely on a change.
 """
 
+import asyncio
 import secrets
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
@@ -51,11 +52,16 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
 
 @dataclass(eq=False, slots=True)
 class Schedule:
-    """A loaded schedule. ``error`` says why the last publish failed, and is not stored."""
+    """A loaded schedule. ``is_resolved`` and ``error`` are not stored.
+
+    ``is_resolved`` is clear while the next occurrence may already be in its topic, which includes the
+    time just after loading. ``error`` says why the last publish failed.
+    """
 
     definition: ScheduleDefinition
     slot: int
     progress: ScheduleProgress
+    is_resolved: asyncio.Event
     error: str | None = None
 
 
@@ -127,13 +133,17 @@ class ScheduleTable:
             if not config.has_same_times(known.definition.config):
                 progress = replace(progress, next_s=occurrence_after(config, now_s))
         self._write(name, json.encode(definition), json.encode(progress))
-        return self._add(definition, progress)
+        schedule = self._add(definition, progress)
+        if known is None or progress != known.progress:
+            schedule.is_resolved.set()
+        return schedule
 
     def advance(self, schedule: Schedule, progress: ScheduleProgress) -> None:
         """Store the progress of a schedule that is still loaded."""
         key = _PROGRESS_KEY_PREFIX + _name_hash(schedule.definition.name)
         self._records.write(schedule.slot, key, json.encode(progress))
         schedule.progress = progress
+        schedule.is_resolved.set()
 
     def delete(self, name: str) -> None:
         """Delete a loaded schedule."""
@@ -141,7 +151,9 @@ class ScheduleTable:
         self._remove(name)
 
     def _remove(self, name: str) -> None:
-        self.shares.add(self.by_name.pop(name).definition.owner, -1)
+        removed = self.by_name.pop(name)
+        removed.is_resolved.set()
+        self.shares.add(removed.definition.owner, -1)
         self.on_change(name)
 
     def _add(self, definition: ScheduleDefinition, progress: ScheduleProgress) -> Schedule:
@@ -149,7 +161,9 @@ class ScheduleTable:
         if (replaced := self.by_name.get(name)) is not None:
             self.shares.add(replaced.definition.owner, -1)
         self.shares.add(definition.owner)
-        schedule = self.by_name[name] = Schedule(definition, slot_of_subscription(name), progress)
+        is_resolved = asyncio.Event() if replaced is None else replaced.is_resolved
+        schedule = Schedule(definition, slot_of_subscription(name), progress, is_resolved)
+        self.by_name[name] = schedule
         self.on_change(name)
         return schedule
 
