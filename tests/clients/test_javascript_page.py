@@ -180,7 +180,8 @@ def test_many_readers_leave_connections_for_a_publish(page, site, topic, allows_
     assert sorted(map(int, wait_for_log(page, 20))) == list(range(20))
 
 
-def test_the_tabs_of_a_secure_origin_share_the_limit_on_long_polls(browser, site, broker, topic):
+@pytest.mark.parametrize("host", ["127.0.0.1", _HOST], ids=["secure", "insecure"])
+def test_the_tabs_of_an_origin_share_the_limit_on_long_polls(browser, site, broker, topic, host):
     def run(script, *args):
         return browser.execute_script(
             f"return (async (args) => {{ {script} }})([...arguments])", *args
@@ -191,7 +192,8 @@ def test_the_tabs_of_a_secure_origin_share_the_limit_on_long_polls(browser, site
         for _ in range(3):
             browser.switch_to.new_window("tab")
             tabs.append(browser.current_window_handle)
-            browser.get(f"http://127.0.0.1:{site.server_port}/")
+            browser.get(f"http://{host}:{site.server_port}/")
+            assert run("return isSecureContext") == (host != _HOST)
             run(_SETUP, "/broker", broker[1])
             run("for (let n = 0; n < 3; n++) await follow(args[0])", topic)
             wait_for(lambda: len(site.connections("wait=15")) == 3, "three long polls")
