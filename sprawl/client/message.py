@@ -76,8 +76,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         data: The payload, exactly as published.
         raw_headers: Headers as ordered pairs of bytes. Names can repeat; a null value is empty.
         ttl_s: The message's own TTL. Not set by a subscription.
-        idempotency_key: Its deduplication key, which a redrive keeps. Set by a subscription, and
-            when reading a single partition.
+        idempotency_key: Its deduplication key, which a redrive keeps.
         content_type: Media type of the payload, if any.
         is_tombstone: The value is null, which deletes the key. ``data`` is then empty.
         null_headers: Indexes of the ``raw_headers`` whose value is null. See ``header_list``.

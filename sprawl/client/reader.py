@@ -375,6 +375,8 @@ class Reader:
             query["partition"] = self._partition
         accept = _BATCH_MEDIA_TYPE if self._is_binary else "application/json"
         headers = [("Accept", accept)]
+        if not self._is_binary:
+            headers.append(("Prefer", "idempotency-keys"))
         length = len(from_) + len(encode_query(self._filters))
         if from_.startswith("cursor:") and length > _QUERY_CURSOR_LENGTH_MAX:
             del query["from"]

@@ -39,12 +39,13 @@ async def test_every_batching_interface_sends_tombstones(node, is_encrypted):
     assert found == [(b"a", True), (b"b", True), (b"c", True), (None, False)]
 
 
-async def test_binary_and_json_reads_report_null_headers(node):
+async def test_binary_and_json_reads_report_null_headers_and_idempotency_keys(node):
     send(node, "null-headers.a", BATCH)
     async with Client(node.url) as client:
         for name, partition in (("null-headers.a", 0), ("null-headers.*", None)):
             messages = [one async for one in client.read(name, partition=partition, follow=False)]
             assert [one.header_list for one in messages] == [[], HEADERS]
+            assert [one.idempotency_key for one in messages] == [None, "idempotency key"]
             assert messages[1].headers == {"null": "", "empty": ""}
             printed = [message_row(one).get("header_list") for one in messages]
             assert printed == [None, [["null", None], ["empty", ""], ["null", None]]]

@@ -57,6 +57,7 @@ _READ_PARAMETERS: Final = (
     TICKET,
     Parameter("last_event_id", str, "Same as the `Last-Event-ID` header."),
     Parameter("Last-Event-ID", str, "Cursor to resume from, in any format.", "header"),
+    Parameter("Prefer", str, "`idempotency-keys`: include them in JSON messages.", "header"),
 )
 
 _PUBLISH_PARAMETERS: Final = (

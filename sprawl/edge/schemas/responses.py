@@ -104,6 +104,8 @@ class Message(TypedDict):
     at: NotRequired[Time]
     expires: NotRequired[Time]
     ttl_s: NotRequired[Count]
+    idempotency_key: NotRequired[str]
+    idempotency_key_base64: NotRequired[str]
     payload: NotRequired[str]
     base64: NotRequired[str]
     json: NotRequired[Any]
@@ -249,8 +251,6 @@ class LeasedMessage(Message):
     attempt: Count
     lease_until: Time
     confirm_start: NotRequired[bool]
-    idempotency_key: NotRequired[str]
-    idempotency_key_base64: NotRequired[str]
 
 
 class Deliveries(TypedDict):

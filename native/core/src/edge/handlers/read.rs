@@ -72,6 +72,9 @@ impl Edge {
         let wait_until_ns = exchange.now_ns.saturating_add(fetch.wait_ns());
         let (bytes_max, messages_max) = (fetch.bytes_max, fetch.messages_max());
         let mut reader = fetch.reader(&mut self.log, topic, form)?;
+        reader.shows_idempotency_keys = head
+            .get(Known::Prefer)
+            .is_some_and(|list| list.split(|b| *b == b',').any(|it| it.trim_ascii() == b"idempotency-keys"));
         reader.reports_gaps = !streams;
         let connection = head.connection();
         let is_chunked = head.minor_version == 1;

@@ -58,8 +58,12 @@ pub fn write_message(
     origin: &Origin<'_>,
     record: &RecordRef<'_>,
     append_ns: i64,
+    idempotency_key: Option<&[u8]>,
 ) {
     write_members(out, clock, origin, record);
+    if let Some(key) = idempotency_key {
+        write_text_or_base64(out, b"idempotency_key", b"idempotency_key_base64", key);
+    }
     if let Some(due_ns) = delay::due_ns(record.headers, append_ns) {
         out.extend_from_slice(b",\"at\":\"");
         out.extend_from_slice(clock.timestamp(due_ns / 1_000_000));

@@ -156,6 +156,9 @@ pub struct Reader {
     pub mirrored_ttl_s: Option<u64>,
     /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
     pub names_no_offset: bool,
+    /// Whether JSON messages have their idempotency keys. By default they do not, so that one that is
+    /// published again is not a duplicate.
+    pub shows_idempotency_keys: bool,
     /// Offsets before the start of a binary read that the client skips itself. A batch that begins
     /// in this range is written whole instead of being re-encoded.
     pub skipped_by_client: Range<u64>,
@@ -196,6 +199,7 @@ impl Reader {
             crosses_restore_jumps: false,
             mirrored_ttl_s: None,
             names_no_offset: false,
+            shows_idempotency_keys: false,
             skipped_by_client: 0..0,
             isolation: Isolation::ReadCommitted,
         }
@@ -267,6 +271,7 @@ impl Reader {
         let mut hash = Xxh3Default::default();
         (position.topic_id, position.handle, position.next, position.epoch, self.form, self.json_values)
             .hash(&mut hash);
+        self.shows_idempotency_keys.hash(&mut hash);
         let partition = log.partition(position.handle);
         if log.is_remote(position.handle) || Self::is_evicted(log, position) {
             return None;
@@ -945,26 +950,27 @@ impl Pull<'_, '_> {
         append_ns: i64,
         out: &mut Vec<u8>,
     ) {
+        let shown_key = record.idempotency_key.filter(|_| self.reader.shows_idempotency_keys);
         match self.reader.form {
             Form::Json => {
                 if out.last() == Some(&b'}') {
                     out.push(b',');
                 }
-                encode::write_message(out, self.clock, origin, record, append_ns);
+                encode::write_message(out, self.clock, origin, record, append_ns, shown_key);
             }
             Form::Ndjson => {
-                encode::write_message(out, self.clock, origin, record, append_ns);
+                encode::write_message(out, self.clock, origin, record, append_ns, shown_key);
                 out.push(b'\n');
             }
             Form::Sse => {
                 let id = self.reader.cursor();
                 encode::write_event(out, &id, "message", |out| {
-                    encode::write_message(out, self.clock, origin, record, append_ns);
+                    encode::write_message(out, self.clock, origin, record, append_ns, shown_key);
                 });
             }
             Form::WsJson => {
                 encode::write_frame(out, 1, |out| {
-                    encode::write_message(out, self.clock, origin, record, append_ns);
+                    encode::write_message(out, self.clock, origin, record, append_ns, shown_key);
                 });
             }
             Form::WsBinary => {
