@@ -5,12 +5,14 @@ import re
 import uuid
 from functools import partial
 
+import httpx
 import pytest
 
+from sprawl._native import encode_batch
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.sync import Client
-from sprawl.limits import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX
+from sprawl.limits import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_SHOWN_MAX
 from tests.support.programs.in_process_ctl import sprawlctl
 from tests.support.programs.terminal import sprawlctl_on_terminal
 
@@ -52,6 +54,50 @@ def test_the_output_of_sub_can_be_published_again(ctl, client, topic):
     assert contents(client, f"{topic}.copy") == contents(client, topic)
     assert len(contents(client, topic)) == 5
     assert "use --ndjson" in ctl("pub", f"{topic}.lines", "--lines", stdin=printed).err
+
+
+def post_extended(node, topic, records, prefer="extended-records"):
+    return httpx.post(
+        f"{node.url}/v1/topics/{topic}/messages?partition=0",
+        content=encode_batch([(*record, 1) for record in records], is_extended=True),
+        headers={"Content-Type": "application/x-sprawl-batch", "Prefer": prefer},
+        timeout=60,
+    )
+
+
+def test_kafka_records_beyond_the_limits_of_http_are_copied_in_order(ctl, client, node, topic):
+    records = [
+        (b"a", b"ordinary", None),
+        (b"k" * (KEY_BYTES_MAX + 1), b"long key", None),
+        (b"a", b"many headers", [(b"h%d" % number, b"v") for number in range(100)]),
+        (b"a", b"ordinary", None),
+        (None, b"large header", [(b"h", b"\xff" * 20_000)]),
+        (b"a", None, [(b"", b"empty name"), (b"", None)]),
+    ]
+    assert post_extended(node, topic, records, prefer="use-reserve").status_code == 413
+    assert post_extended(node, topic, records).status_code == 200
+    printed = ctl("sub", topic, "--from", "earliest", "-e", "-o", "ndjson").out.encode()
+    assert ctl("pub", f"{topic}.copy", "--ndjson", "--dry-run", stdin=printed).status == 0
+    for _ in range(2):
+        done = ctl("pub", f"{topic}.copy", "--ndjson", "--import-id", topic, stdin=printed)
+        assert done.status == 0, done.err
+    assert len(contents(client, topic)) == len(records)
+    assert contents(client, f"{topic}.copy") == contents(client, topic)
+
+
+def test_an_extended_record_keeps_its_delay_and_the_size_limit_of_its_topic(ctl, client, topic):
+    client.topics().put(topic, max_message_bytes=100_000)
+    lines = [
+        {"payload": "delayed", "headers": {"": "x"}, "delay_s": 3_600},
+        {"payload": "", "key": "k" * 100_001},
+        {"payload": "", "header_list": [["a", ""]] * RECORD_HEADERS_SHOWN_MAX},
+        {"payload": "", "headers": {"": "x", "\x02": "reserved"}},
+        {"payload": "", "headers": {"": "sprawl-delay=5"}},
+    ]
+    done = ctl("pub", topic, "--ndjson", stdin="\n".join(map(json.dumps, lines)).encode())
+    assert (done.status, sorted(re.findall(r"line (\d) was not", done.err))) == (1, list("2345"))
+    copy = json.loads(ctl("sub", topic, "--from", "earliest", "-e", "-o", "ndjson").out)
+    assert (copy["payload"], copy["headers"], "at" in copy) == ("delayed", {"": "x"}, True)
 
 
 @pytest.mark.long

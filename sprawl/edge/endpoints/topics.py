@@ -102,7 +102,8 @@ _PUBLISH_PARAMETERS: Final = (
         "Prefer",
         str,
         "`respond-async`: do not wait for durability. `use-reserve`: accept up to 99% of the disk limit. "
-        "`resend=N`: this repeats a publish whose first attempt was N seconds ago.",
+        "`resend=N`: this repeats a publish whose first attempt was N seconds ago. "
+        "`extended-records`: allow a binary batch the keys and headers that a Kafka producer may send.",
         "header",
     ),
 )

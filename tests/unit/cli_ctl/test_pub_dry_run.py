@@ -13,7 +13,7 @@ __all__ = ["sprawlctl"]  # fixtures
 pytestmark = pytest.mark.medium
 
 KEY = "k" * KEY_BYTES_MAX
-MANY_HEADERS = json.dumps({"payload": "a", "headers": {f"h{n}": "v" for n in range(65)}})
+MANY_HEADERS = json.dumps({"payload": "a", "headers": {f"h{n}": "v" for n in range(10_000)}})
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ MANY_HEADERS = json.dumps({"payload": "a", "headers": {f"h{n}": "v" for n in ran
     [
         ("--csv --key-field=id", f"id,note\n{KEY},a\n{KEY}k,b\n", "key of 4097"),
         ("--lines --key-field=id", f'{{"id":"{KEY}"}}\n{{"id":"{KEY}k"}}\n', "key of 4097"),
-        ("--ndjson", f'{{"payload":"a"}}\n{MANY_HEADERS}\n', "65 headers"),
+        ("--ndjson", f'{{"payload":"a"}}\n{MANY_HEADERS}\n', "at most 10000"),
     ],
     ids=["csv", "lines", "ndjson"],
 )

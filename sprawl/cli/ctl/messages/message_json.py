@@ -12,10 +12,11 @@ from msgspec import UNSET, UnsetType
 
 from sprawl.client import LeasedMessage, Message, Outgoing
 from sprawl.client.codec import RepeatedHeaders
-from sprawl.client.delay import DELAY_HEADER, with_delay
+from sprawl.client.delay import DELAY_HEADER, DELAY_PREFIXES, with_delay
 from sprawl.client.timestamps import format_timestamp
 from sprawl.client.validation import to_bytes
 from sprawl.errors import InvalidRequest
+from sprawl.limits import RECORD_HEADERS_SHOWN_MAX
 
 _BATCH_START_REGEX: Final = re.compile(
     rb'\s*(\{\s*"messages"\s*:\s*)?\[\s*\{\s*"(payload|json|base64|(?(1)(key|headers)|(?!)))"'
@@ -193,12 +194,21 @@ def _headers_of(fields: _MessageObject, defaults: Outgoing) -> RepeatedHeaders:
     listed = fields.header_list
     if listed is None:
         listed = [pair for pair in (fields.headers or {}).items() if pair[1] is not None]
-    if any(name == DELAY_HEADER for name, _ in listed):
-        raise _invalid("a header name is empty")
-    names = {name for name, _ in listed}
+    # A delay is a header too, which JSON shows as a field.
+    if len(listed) + (fields.at is not None) >= RECORD_HEADERS_SHOWN_MAX:
+        raise _invalid(
+            f"its headers may be incomplete, because JSON shows at most {RECORD_HEADERS_SHOWN_MAX}; "
+            "copy the topic with `sprawlctl mirror`"
+        )
+    pairs = [(name, _header_bytes(value)) for name, value in listed]
+    if any(
+        name == DELAY_HEADER and data and data.startswith(DELAY_PREFIXES) for name, data in pairs
+    ):
+        raise _invalid("a header with an empty name has the value of a delay; use delay_s or at")
+    names = {name for name, _ in listed if name != DELAY_HEADER}
     added = with_delay(defaults.headers, fields.delay_s, fields.at) or {}
-    pairs = [*listed, *(pair for pair in added.items() if pair[0] not in names)]
-    return RepeatedHeaders([(name, _header_bytes(value)) for name, value in pairs])
+    pairs += [(name, _header_bytes(value)) for name, value in added.items() if name not in names]
+    return RepeatedHeaders(pairs)
 
 
 def _header_bytes(value: object) -> bytes | None:

@@ -14,6 +14,7 @@ from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import Duration, WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.messages.csv_parser import CsvParser
+from sprawl.cli.ctl.messages.extended_records import ExtendedPublisher
 from sprawl.cli.ctl.messages.line_parsers import KeyedEventParser, LineParser, MessageObjectParser
 from sprawl.cli.ctl.messages.message_json import batch_advice
 from sprawl.cli.ctl.messages.pub_lines import LinePublisher
@@ -279,6 +280,7 @@ def pub(
                 topic,
                 parser,
                 form,
+                extended=ExtendedPublisher(client, topic, durability),
                 encoding=encoding,
                 is_dry_run=dry_run,
                 resumable=resumable if resumes else None,

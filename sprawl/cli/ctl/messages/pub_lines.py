@@ -13,6 +13,13 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.messages.extended_records import (
+    ExtendedDelivery,
+    ExtendedPublisher,
+    encode_extended,
+    is_extended,
+    is_record_error,
+)
 from sprawl.cli.ctl.messages.line_parsers import InputError, InputRecord, LineParser
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
 from sprawl.cli.ctl.messages.pub_progress import Progress
@@ -37,12 +44,14 @@ class LinePublisher:
         parser: LineParser,
         form: str | None,
         *,
+        extended: ExtendedPublisher,
         encoding: str | None,
         is_dry_run: bool,
         resumable: ResumableImport | None,
     ) -> None:
         self._resumable = resumable
         self._producer = producer
+        self._extended = extended
         self._topic = topic
         self._parser = parser
         self._splitter = LineSplitter(
@@ -171,11 +180,13 @@ class LinePublisher:
         if self._resumable is not None:
             records = await self._resumable.begin_chunk(records)
             self._progress.omitted_count = self._resumable.omitted_count
-        deliveries: dict[int, Delivery] = {}
+        deliveries: dict[int, Delivery | ExtendedDelivery] = {}
         try:
             for number, last_line, result in records:
                 if isinstance(result, str):
                     self._skip_line(number, result)
+                elif is_extended(result):
+                    await self._send_extended(number, result, deliveries)
                 elif (delivery := await self._send(number, result)) is not None:
                     deliveries[number] = delivery
                 self._last_handled_line = last_line
@@ -214,7 +225,25 @@ class LinePublisher:
             self._skip_line(number, error.detail)
             return None
 
-    def _report_deliveries(self, deliveries: dict[int, Delivery]) -> None:
+    async def _send_extended(
+        self, number: int, message: Outgoing, deliveries: dict[int, Delivery | ExtendedDelivery]
+    ) -> None:
+        """Publish an extended record after all earlier ones, and add it to ``deliveries``."""
+        try:
+            encode_extended(message)
+        except (InvalidRequest, TooLarge) as error:
+            self._skip_line(number, error.detail)
+            return
+        if self._is_dry_run:
+            self._progress.published_count += 1
+            return
+        with suppress(SprawlError):  # Reported per line.
+            await self._producer.flush()
+        deliveries[number] = delivery = ExtendedDelivery()
+        self._last_handled_line = number
+        delivery.outcome = await self._extended.publish(message)
+
+    def _report_deliveries(self, deliveries: dict[int, Delivery | ExtendedDelivery]) -> None:
         receipts = []
         failures = []
         for number, delivery in deliveries.items():
@@ -223,7 +252,10 @@ class LinePublisher:
                 receipts.append(delivery.result())
             elif self._resumable is not None and self._resumable.is_duplicate(number, error):
                 self._progress.duplicates_count += 1
-            elif isinstance(error, TooLarge) and error.outcome == "none":
+            elif error.outcome == "none" and (
+                isinstance(error, TooLarge)
+                or (isinstance(delivery, ExtendedDelivery) and is_record_error(error))
+            ):
                 self._skip_line(number, error.detail)
             else:
                 failures.append((number, error))

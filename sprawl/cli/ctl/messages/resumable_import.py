@@ -20,6 +20,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl.cli.ctl.common import output
+from sprawl.cli.ctl.messages.extended_records import ExtendedDelivery
 from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint, CheckpointStore, hash_line
 from sprawl.cli.ctl.messages.import_search import find_stored_lines
 from sprawl.cli.ctl.messages.line_parsers import InputError, InputRecord
@@ -160,7 +161,9 @@ class ResumableImport:
             self._save()
         return waiting
 
-    def end_chunk(self, records: Sequence[InputRecord], deliveries: Mapping[int, Delivery]) -> None:
+    def end_chunk(
+        self, records: Sequence[InputRecord], deliveries: Mapping[int, Delivery | ExtendedDelivery]
+    ) -> None:
         """Save the results of ``begin_chunk``'s records. Those without a delivery were not sent."""
         if not self._is_verified:
             return

@@ -141,8 +141,9 @@ impl Edge {
         let (content_type, parse) =
             (head.get(Known::ContentType), || PublishOptions::parse(exchange, levels).ok());
         if is_media_type(content_type, BATCH) {
-            let (options, mut rest, mut inflated) = (parse()?.options, body, 0);
-            while let Ok(Some(verified)) = self.verify_next(rest, &mut inflated) {
+            let (PublishOptions { options, allows_extended, .. }, mut rest, mut inflated) =
+                (parse()?, body, 0);
+            while let Ok(Some(verified)) = self.verify_next(rest, allows_extended, &mut inflated) {
                 let bytes;
                 (bytes, rest) = rest.split_at(verified.length);
                 if verified.has_keys {

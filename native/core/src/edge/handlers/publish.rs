@@ -20,7 +20,7 @@ use crate::json::publish::{for_each_message, parse_legacy, Item, LegacyPublish};
 use crate::json::write_string;
 use crate::limits;
 use crate::log::Level;
-use crate::log::{BatchReceipt, NewRecord, Options, Receipt};
+use crate::log::{BatchReceipt, Config, NewRecord, Options, Receipt};
 use crate::problem::{Code, Problem};
 use std::ops::ControlFlow;
 
@@ -462,8 +462,8 @@ impl Edge {
         let mut verified: Vec<Verified> = Vec::new();
         let (mut at, mut inflated) = (0, 0);
         while at < body.len() {
-            let batch = self.verify_next(&body[at..], &mut inflated).map_err(|error| at_batch(error, at))?;
-            let Some(batch) = batch else {
+            let batch = self.verify_next(&body[at..], requested.allows_extended, &mut inflated);
+            let Some(batch) = batch.map_err(|error| at_batch(error, at))? else {
                 let left = body.len() - at;
                 let detail = format!("the batch at byte {at} is incomplete after {left} bytes");
                 return Err(Problem::new(Code::InvalidBatch, detail));
@@ -486,7 +486,11 @@ impl Edge {
                 if !results.is_empty() {
                     results.push(b',');
                 }
-                match edge.log.publish_batch(index, bytes, batch, &requested.options, exchange.now_ns) {
+                let checked = if batch.is_extended { edge.check_record_sizes(index, bytes) } else { Ok(()) };
+                let published = checked.and_then(|()| {
+                    edge.log.publish_batch(index, bytes, batch, &requested.options, exchange.now_ns)
+                });
+                match published {
                     Ok(receipt) => edge.write_batch_receipt(&receipt, durability, &mut results),
                     Err(problem) if verified.len() == 1 => return Err(problem),
                     Err(problem) => Self::write_problem_item(&problem, &mut results),
@@ -501,13 +505,38 @@ impl Edge {
         done.map(|_| ())
     }
 
+    /// Applies a topic's size limit to the keys and headers of an extended batch, as well as its values.
+    #[cold]
+    fn check_record_sizes(&mut self, topic: u32, bytes: &[u8]) -> Result<(), Problem> {
+        let config = self.log.topics().get(topic).config.as_deref();
+        let max = config.map_or_else(|| Config::default().message_bytes_max, |it| it.message_bytes_max);
+        for record in batch::records(bytes, &mut self.inflated)? {
+            let record = record?;
+            // Each header has two length prefixes.
+            let headers: usize = record.headers.map(|(name, value)| 2 + name.len() + value.len()).sum();
+            let size = headers + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+            if size as u64 > max {
+                let detail = format!(
+                    "key, payload and headers of {size} bytes exceed max_message_bytes {max} of the topic"
+                );
+                return Err(Problem::new(Code::TooLarge, detail));
+            }
+        }
+        Ok(())
+    }
+
     /// Verifies the next batch of a body. `inflated` accumulates the body's decompressed size.
     pub(crate) fn verify_next(
         &mut self,
         bytes: &[u8],
+        allows_extended: bool,
         inflated: &mut usize,
     ) -> Result<Option<Verified>, BatchError> {
-        let verified = batch::verify_with(bytes, &mut self.inflated)?;
+        let verified = if allows_extended {
+            batch::verify_extended(bytes, &mut self.inflated)?
+        } else {
+            batch::verify_with(bytes, &mut self.inflated)?
+        };
         if verified.as_ref().is_some_and(|batch| batch.is_compressed) {
             *inflated += self.inflated.len();
         }

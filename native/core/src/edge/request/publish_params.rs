@@ -19,6 +19,7 @@ const DELAY_PER_RECORD: &[u8] = b"per-record";
 
 /// The options in a publish request's query and headers.
 #[derive(Clone, Copy, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent options of a request")]
 pub struct PublishOptions {
     /// The partition, preconditions and producer sequence.
     pub options: Options,
@@ -28,6 +29,8 @@ pub struct PublishOptions {
     pub is_tombstone: bool,
     /// Whether to respond without waiting for the durability level.
     pub is_async: bool,
+    /// Whether binary batches may have the keys and headers that Kafka producers may send.
+    pub allows_extended: bool,
     /// The requested durability level, or `None` for the topic's default.
     pub level: Option<Level>,
     /// The format of each line of an NDJSON body.
@@ -135,6 +138,7 @@ impl PublishOptions {
         if let Some(value) = head.get(Known::Prefer) {
             let prefers = |token: &[u8]| value.split(|b| *b == b',').any(|p| p.trim_ascii() == token);
             requested.is_async = prefers(b"respond-async");
+            requested.allows_extended = prefers(b"extended-records");
             requested.options.uses_reserve = prefers(b"use-reserve");
             requested.options.resend_age_s = resend_age_s(value);
         }

@@ -104,7 +104,7 @@ impl Edge {
             BodyFormat::Lines => requested.check_lines(head),
             BodyFormat::Batches => requested.check_batches(head, items.len()),
         };
-        let are_valid = form != BodyFormat::Batches || self.are_valid(&items);
+        let are_valid = form != BodyFormat::Batches || self.are_valid(&items, requested.allows_extended);
         if !are_valid || checked.and_then(|()| check_origin(head, &self.cors_origins)).is_err() {
             return PublishTarget::Invalid;
         }
@@ -112,9 +112,11 @@ impl Edge {
     }
 
     /// Verifies all batches before a split, because one invalid batch must fail the whole request.
-    fn are_valid(&mut self, batches: &[RoutedMessage<'_>]) -> bool {
+    fn are_valid(&mut self, batches: &[RoutedMessage<'_>], allows_extended: bool) -> bool {
         let mut inflated = 0;
-        batches.iter().all(|item| matches!(self.verify_next(item.bytes, &mut inflated), Ok(Some(_))))
+        batches
+            .iter()
+            .all(|item| matches!(self.verify_next(item.bytes, allows_extended, &mut inflated), Ok(Some(_))))
     }
 
     /// Returns the slot for a legacy publish, or `None` for an invalid topic name.
