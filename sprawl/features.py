@@ -93,6 +93,7 @@ class Feature(IntEnum):
     JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.
     CLAIMS = 12  # Partition leaders ask who needs a message, including consumer groups.
     TRANSACTION_TTLS = 12  # A transaction's record has the times at which its topics were added.
+    DURABLE_REPLIES = 12  # Replies to requests are records in the slot of their topic.
     DIRECT_PULLS = 12  # The owner of a subscription delegates pulls and acks to other nodes.
     GROUP_MIGRATION = 12  # A consumer group's snapshot can have classic members.
     PREVIEWS = 12  # The operations that compute the effects of a change.

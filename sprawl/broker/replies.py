@@ -1,7 +1,8 @@
 """Pass the replies of workers to their requesters, and hold those with no waiting requester.
 
 A reply is stored under the SHA-256 hash of a secret, and is returned only for that secret. The
-leader of the topic's partition 0 holds it in memory, and does not write it to the log.
+leader of the topic's partition 0 holds it in memory, and keeps a record in the log until
+shortly after it is received.
 
 A reply whose requester is waiting needs no space, and is never rejected. A full store evicts the
 received replies first, and then the oldest replies of the owners that hold the most.
@@ -10,13 +11,14 @@ received replies first, and then the oldest replies of the owners that hold the 
 import asyncio
 import hashlib
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sprawl._native import slot_of
+from sprawl.delivery.reply_records import HeldReply, ReplyRecords
 from sprawl.errors import RateLimited
 from sprawl.limits import REPLY_ABANDONED_S, REPLY_STORE_BYTES_MAX, REPLY_TTL_S
 from sprawl.metrics.limit_usage import Usage
@@ -27,15 +29,10 @@ _Key = tuple[str, str]
 
 # The approximate memory of one entry, apart from the reply.
 _ENTRY_BYTES: Final = 600
-
-
-class HeldReply(NamedTuple):
-    """The arguments with which a reply was stored."""
-
-    topic: str
-    reply_id: str
-    reply: bytes
-    author: str | None
+# The record of a received reply is kept until the response has certainly left this node.
+_RESPONSE_S_MAX: Final = 2.0
+# Deleting a record takes some microseconds, and the store can hold 100,000 replies.
+_EXPIRED_AT_ONCE: Final = 500
 
 
 class _Entry(NamedTuple):
@@ -120,6 +117,14 @@ class ReplyStore:
         self._received: OrderedDict[_Key, None] = OrderedDict()
         self._waiters: dict[_Key, set[asyncio.Future[bytes]]] = {}
         self._expiry_timer: asyncio.TimerHandle | None = None
+        self._records: ReplyRecords | None = None
+        # When to delete the records of received replies, earliest first.
+        self._record_deadlines: deque[tuple[float, _Key]] = deque()
+
+    def attach(self, records: ReplyRecords) -> None:
+        """Hold the replies that are loaded from the log, and delete the records of removed ones."""
+        self._records = records
+        records.follow(self._restore)
 
     def put(self, topic: str, reply_id: str, reply: bytes, author: str | None = None) -> None:
         """Pass a reply to its waiting requester, or store it.
@@ -133,20 +138,20 @@ class ReplyStore:
             return
         while self._received and not self._fits(entry):
             self._remove(next(iter(self._received)))
-        if waiters := [one for one in self._waiters.get(key, ()) if not one.done()]:
-            for waiter in waiters:
-                waiter.set_result(reply)
+        if self._wake_waiters(key, reply):
             if not self._fits(entry):
                 return
-            self._received[key] = None
+            self._mark_received(key)
         else:
             while not self._fits(entry):
                 self._remove(self._choose_eviction(entry))
             self._unreceived.add(key, entry)
-        self._replies[key] = entry
-        self._bytes_count += entry.size
-        if self._expiry_timer is None:
-            self._on_expiry_timer()
+        self._insert(key, entry)
+
+    def persist(self, topic: str, reply_id: str) -> None:
+        """Append the record of a held reply, unless it has one. Raises if its slot takes no writes."""
+        if self._records is not None and (topic, reply_id) in self._replies:
+            self._records.write(self._held((topic, reply_id)))
 
     async def receive(self, topic: str, secret: str, wait_s: float) -> bytes | None:
         """Return the reply for ``secret``, or None if there is none within ``wait_s``."""
@@ -169,7 +174,7 @@ class ReplyStore:
         if (entry := self._replies.get(key)) is None:
             return None
         if key not in self._received:
-            self._received[key] = None
+            self._mark_received(key)
             self._unreceived.remove(key, entry)
         return entry.reply
 
@@ -182,9 +187,7 @@ class ReplyStore:
         """Return the reply of a slot that its requester is most likely to ask for, if any."""
         if (keys := self._unreceived.by_slot.get(slot)) is None:
             return None
-        key = next(reversed(keys))
-        _, reply, owner = self._replies[key]
-        return HeldReply(*key, reply, owner.name if owner.kind == "credential" else None)
+        return self._held(next(reversed(keys)))
 
     def discard(self, topic: str, reply_id: str) -> None:
         """Remove a reply, if it is stored."""
@@ -198,6 +201,38 @@ class ReplyStore:
             return 0, ""
         largest = self._unreceived.largest()
         return self._unreceived.bytes_count, f"{largest.owner}, with {largest.bytes_count}"
+
+    def _held(self, key: _Key) -> HeldReply:
+        _, reply, owner = self._replies[key]
+        return HeldReply(*key, reply, owner.name if owner.kind == "credential" else None)
+
+    def _restore(self, held: HeldReply) -> None:
+        """Hold a reply that a previous leader or run has accepted, even if the store is full."""
+        if (key := (held.topic, held.reply_id)) in self._replies:
+            return
+        entry = _Entry(self._now_s(), held.reply, owner_of(held.author, held.topic))
+        if self._wake_waiters(key, held.reply):
+            self._mark_received(key)
+        else:
+            self._unreceived.add(key, entry)
+        self._insert(key, entry)
+
+    def _wake_waiters(self, key: _Key, reply: bytes) -> bool:
+        """Pass a reply to its waiting requesters, and return whether there were any."""
+        waiters = [one for one in self._waiters.get(key, ()) if not one.done()]
+        for waiter in waiters:
+            waiter.set_result(reply)
+        return bool(waiters)
+
+    def _mark_received(self, key: _Key) -> None:
+        self._received[key] = None
+        self._record_deadlines.append((self._now_s() + _RESPONSE_S_MAX, key))
+
+    def _insert(self, key: _Key, entry: _Entry) -> None:
+        self._replies[key] = entry
+        self._bytes_count += entry.size
+        if self._expiry_timer is None:
+            self._on_expiry_timer()
 
     def _fits(self, entry: _Entry) -> bool:
         return self._bytes_count + entry.size <= self._bytes_max
@@ -220,22 +255,31 @@ class ReplyStore:
 
     def _on_expiry_timer(self) -> None:
         """Free the memory of expired replies, also when no request arrives."""
-        self._expire()
+        delay_s = REPLY_TTL_S if self._expire() else 0
         self._expiry_timer = None
         if self._replies:
             loop = asyncio.get_running_loop()
-            self._expiry_timer = loop.call_later(REPLY_TTL_S, self._on_expiry_timer)
+            self._expiry_timer = loop.call_later(delay_s, self._on_expiry_timer)
 
-    def _expire(self) -> None:
-        now_s = self._now_s()
-        while self._replies:
-            key, oldest = next(iter(self._replies.items()))
-            if oldest.stored_at_s + REPLY_TTL_S > now_s:
-                break
-            self._remove(key)
+    def _expire(self) -> bool:
+        """Remove a bounded number of expired replies and records. Return False if more may be due."""
+        now_s, deadlines = self._now_s(), self._record_deadlines
+        for _ in range(_EXPIRED_AT_ONCE):
+            if deadlines and deadlines[0][0] <= now_s:
+                _, key = deadlines.popleft()
+                if self._records is not None and key in self._received:
+                    self._records.delete(*key)
+                continue
+            oldest = next(iter(self._replies), None)
+            if oldest is None or self._replies[oldest].stored_at_s + REPLY_TTL_S > now_s:
+                return True
+            self._remove(oldest)
+        return False
 
     def _remove(self, key: _Key) -> None:
         entry = self._replies.pop(key)
+        if self._records is not None:
+            self._records.delete(*key)
         self._bytes_count -= entry.size
         if key in self._received:
             del self._received[key]

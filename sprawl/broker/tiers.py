@@ -23,6 +23,10 @@ class Disk(Protocol):
     def reader(self) -> PageReader:
         """The reader of messages that were evicted from memory."""
 
+    @property
+    def state(self) -> str:
+        """The ``state`` of ``stats``, without its scan of all windows."""
+
     def stats(self) -> DiskStats:
         """Return the tier's current statistics without blocking."""
 

@@ -127,6 +127,7 @@ class Ownership:
         if lost := self._delivery.table.slots - servable:
             self._groups.give_up(lost)
             self._delivery.schedules.give_up(lost)
+            self._delivery.replies.give_up(lost)
             self._delivery.users.give_up(lost)
             self._delivery.transactions.give_up(lost)
             for name in self._delivery.loader.give_up(lost):
@@ -277,6 +278,7 @@ class Ownership:
                 records = self._migration.migrate(slot, stored)
                 self._groups.take_over(records)
                 self._delivery.schedules.take_over(records)
+                self._delivery.replies.take_over(records)
                 self._delivery.users.take_over(records)
                 self._delivery.transactions.take_over(records)
                 self._delivery.transactions.load_invalid(slot, records)

@@ -1,8 +1,9 @@
-"""A reply that its requester has not received yet moves with its topic's leadership."""
+"""A reply that its requester has not received yet survives leader changes and crashes."""
 
 import pytest
 
 from sprawl.client.replies import ReplyAddress
+from sprawl.limits import REPLY_BYTES_MAX
 from tests.support.api.calls import call
 from tests.support.nodes.sharded import partition_row, start_sharded, until_settled
 
@@ -41,4 +42,22 @@ def test_replies_survive_a_graceful_restart(nodes):
     restarted.start()
     until_settled(cluster)
     assert restarted.name in leaders(entry)
+    check_replies(entry, addresses)
+
+
+@pytest.mark.parametrize("size", [1, 4])
+def test_replies_survive_a_crash(nodes, size):
+    cluster = start_sharded(nodes, 4) if size > 1 else [nodes.start("a")]
+    entry, crashed = cluster[0], cluster[-1]
+    addresses = store_replies(entry)
+    topic = TOPICS[leaders(entry).index(crashed.name) if size > 1 else 0]
+    large, text = ReplyAddress(topic), "x" * (REPLY_BYTES_MAX - 20)
+    path = f"topics/{topic}/replies"
+    call(entry, "PUT", f"{path}/{large.header.rpartition('/')[2]}", json=text)
+    crashed.kill()
+    if size == 1:
+        crashed.start()
+    call(entry, "PUT", f"{path}/{large.header.rpartition('/')[2]}", json="a later attempt")
+    response = call(entry, "POST", f"{path}:receive", secret=large.secret, wait_s=5)
+    assert response.json() == {"reply": {"json": text}}
     check_replies(entry, addresses)

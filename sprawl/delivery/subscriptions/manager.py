@@ -19,6 +19,7 @@ from sprawl._native import Engine as NativeEngine
 from sprawl._native import Subscription, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import Registry, SubscriptionInfo
+from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.rpc.messages import (
     Cancel,
     CursorEntry,
@@ -210,6 +211,7 @@ class Subscriptions:
         )
         self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
         self.schedules: Final = ScheduleTable(records, found)
+        self.replies: Final = ReplyRecords(records, found)
         self.users: Final = UserTable(records, found)
         self.transactions: Final = TransactionTable(records, found)
         self._background_job_steps: Final = self._background_jobs()

@@ -13,13 +13,14 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.replies import ReceiveReply, Reply
 from sprawl.errors import InvalidRequest
+from sprawl.features import Feature
 from sprawl.security import rights
 
 _REPLY_ID: Final = re.compile(r"[0-9a-f]{64}")
 
 
-def put(call: Call) -> Response:
-    """Store a reply, unless there is one with this id."""
+async def put(call: Call) -> Response:
+    """Durably store a reply, unless there is one with this id."""
     topic, reply_id = call.path["topic"], call.path["id"]
     check_topic_name(topic)
     if not _REPLY_ID.fullmatch(reply_id):
@@ -31,24 +32,44 @@ def put(call: Call) -> Response:
         raise InvalidRequest(
             "a reply needs exactly one of json, base64, error and encrypted", code="invalid_member"
         )
-    _require_worker(call, topic)
+    is_worker = _check_worker(call, topic)
     author = None if call.principal is None else call.principal.name
+    # A mere reader must not be able to fill the disk.
+    broker, is_durable = call.broker, is_worker and _may_write_replies(call)
+    if is_durable:
+        # A slot that is still loading may have an earlier reply with this id.
+        broker.delivery.require_local_slot(topic)
     # The original text is kept, because encoding it again could round a number.
-    call.broker.replies.put(topic, reply_id, call.body.removeprefix(codecs.BOM_UTF8), author)
+    broker.replies.put(topic, reply_id, call.take_body().removeprefix(codecs.BOM_UTF8), author)
+    if is_durable:
+        broker.replies.persist(topic, reply_id)
+        await broker.wait_durable()
     return Response(status_code=204)
 
 
-def _require_worker(call: Call, topic: str) -> None:
-    """With strict access, keep a mere reader from forging the reply to a request that it has read."""
-    if (principal := call.principal) is None or not principal.policy.is_strict:
-        return
+def _may_write_replies(call: Call) -> bool:
+    """Return False until the upgrade is finalized, and while the disk tier rejects publishes."""
+    disk = call.broker.disk_tier
+    is_full = disk is not None and disk.state in {"refusing", "full"}
+    return not is_full and call.broker.engine.supports(Feature.DURABLE_REPLIES)
+
+
+def _check_worker(call: Call, topic: str) -> bool:
+    """Return whether the caller is more than a reader of the topic.
+
+    Strict access requires that, so that a reader cannot forge the reply to a request that it has read.
+    """
+    if (principal := call.principal) is None:
+        return True
     names = (one.name for one in subscribers_by_id(call.broker.delivery, topic).values())
-    if not rights.is_worker(principal, topic, names):
+    is_worker = rights.is_worker(principal, topic, names)
+    if not is_worker and principal.policy.is_strict:
         raise rights.forbidden(
             principal,
             f"reply to requests in {topic!r}: that needs a subscription right for the name of one of "
             "its subscriptions, or the right to publish to or manage the topic",
         )
+    return is_worker
 
 
 async def receive(call: Call) -> Response:

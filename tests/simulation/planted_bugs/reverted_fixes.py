@@ -3,6 +3,7 @@
 from typing import Final
 
 from sprawl.broker.dead_letters import redrive_runner
+from sprawl.broker.replies import ReplyStore
 from sprawl.broker.reply_forwarder import ReplyForwarder
 from sprawl.cloud.tools import restore
 from sprawl.cluster.control.consensus import Consensus
@@ -30,6 +31,7 @@ def _replies_not_forwarded() -> None:
         pass
 
     ReplyForwarder.forward = keep
+    ReplyStore.persist = lambda *_: None
 
 
 def _mirror_gaps_not_restored() -> None:

@@ -90,6 +90,9 @@ record_kinds! {
     /// A schedule's progress.
     SCHEDULE_PROGRESS = b'h', 17, Slot;
 
+    /// A part of a reply to a request.
+    REPLY = b'Y', 17, Bulk;
+
     /// A user's credentials, rights and quotas, in the coordinator's slot.
     USER = b'A', 17, Slot;
 
