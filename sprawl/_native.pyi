@@ -2077,6 +2077,9 @@ class Engine:
         ``position`` is its topic id, partition and offset. Raises Unavailable on a follower.
         """
 
+    def are_keys_released(self, first: tuple[int, int, int], count: int) -> bool:
+        """Return whether ``release_key`` was called for ``count`` messages, starting at ``first``."""
+
     def uploaded_ranges(self, until_ns: int) -> list[tuple[str, tuple[int, int], int, int]]:
         """List the led partitions that have messages from ``until_ns`` or earlier in the cloud tier.
 

@@ -71,6 +71,33 @@ def test_an_id_in_two_topics_needs_the_topic_or_the_subscription(cluster, tier):
     assert cancel(node, key, topic=ship) == (True, {ship: "cancelled"})
 
 
+def test_a_transaction_can_use_its_key_again_once_all_its_jobs_are_cancelled(cluster):
+    node = cluster[-1]
+    first, second = (Queue(node, name).name for name in ("charge", "notify"))
+    call(node, "PUT", "subscriptions/notify-audit", topics=[second])
+
+    def commit(payload, *topics, **headers):
+        body = {"messages": [{"topic": one, "payload": payload, "delay_s": 600} for one in topics]}
+        url, headers = f"{node.url}/v1/transactions", {"Idempotency-Key": "order-7", **headers}
+        return retry_unavailable(lambda: httpx.post(url, json=body, headers=headers, timeout=60))
+
+    ids = [one["id"] for one in commit("a", first, first, second).json()["results"]]
+    for message_id, subscription in zip(ids, (first, first, second), strict=True):
+        assert commit("b", first).status_code == 409
+        assert cancel(node, message_id, subscription=subscription)[0]
+    # The last job still waits in another subscription.
+    assert commit("a", first, first, second).status_code == 200
+    assert cancel(node, ids[-1])[0]
+    assert commit("a", first, first, second, Prefer="resend=600").status_code == 200
+    again = commit("a", first, first, second)
+    assert [again.status_code, commit("a", first, first, second).status_code] == [201, 200]
+
+    for receipt in again.json()["results"]:
+        assert cancel(node, receipt["id"])[0]
+    call(node, "PUT", "topics/longer-window", dedup_window_s=3_600)
+    assert [commit("c", "longer-window").status_code for _ in range(2)] == [201, 200]
+
+
 def test_an_id_that_repeats_in_a_topic_means_its_only_unsettled_message(cluster):
     node = cluster[-1]
     call(node, "PUT", "topics/twice", dedup_window_s=1)
@@ -201,7 +228,7 @@ def test_an_uploaded_job_is_cancelled_by_an_id_that_the_key_index_lacks(tmp_path
 
 
 @pytest.mark.long
-def test_a_repeated_cancel_continues_a_search_that_reached_its_time_limit(tmp_path):
+def test_a_cancel_continues_a_search_that_reached_its_time_limit(tmp_path):
     cloud = settings_of(f"file://{tmp_path}/objects", "ids")
     with closing(Nodes(tmp_path)) as nodes:
         old, ids = nodes.start("n0", **cloud), {}
@@ -216,17 +243,10 @@ def test_a_repeated_cancel_continues_a_search_that_reached_its_time_limit(tmp_pa
             restored(cloud, node.directory, node.bind_port)
             node.program = "short-key-scan"
             node.start()
-            keys = ["first", "last", *(f"absent-{number}" for number in range(70))]
-
-            def retry_each():
-                keys[:] = [
-                    key
-                    for key in keys
-                    if rejected(node, key).get("code") == "search_limit_exceeded"
-                ]
-                return len(keys)
-
-            assert retry_each() == 72
-            until(lambda: retry_each() == 0, timeout_s=240)
+            assert cancel(node, "last")[0] and cancel(node, "first")[0]
+            assert rejected(node, "absent")["code"] == "message_not_found"
+            url = f"{node.url}/v1/messages/middle?topic=trials"
+            assert httpx.get(url, timeout=60).json()["code"] == "search_limit_exceeded"
+            until(lambda: httpx.get(url, timeout=60).json().get("id") == ids["middle"])
             found = [states(node, one)[0] for one in ids.values()]
             assert found == ["cancelled", "waiting", "cancelled"]

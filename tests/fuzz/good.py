@@ -17,6 +17,7 @@ from msgspec import structs
 
 from sprawl.broker.operations.requests import subscriptions
 from sprawl.broker.operations.requests.groups import FindOffsetLookups
+from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.requests.users import (
@@ -259,6 +260,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         subscriptions.SettleMessages("billing", worker, subscriptions.AckCommand("nack", ["a"], 5)),
         subscriptions.RetryMessages("billing"),
         PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
+        CheckCancelled(9, (77, 1), 5, 2),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)
     return {"operation": _named(requests, bodies)}

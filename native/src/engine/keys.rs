@@ -73,6 +73,10 @@ impl Engine {
         self.lock().edge.log.release_key(position, append_ns, now_ns).map_err(to_py)
     }
 
+    fn are_keys_released(&self, first: (u64, u16, u64), count: u64) -> bool {
+        self.lock().edge.log.are_keys_released(first, count)
+    }
+
     fn has_key_lookups(&self) -> bool {
         let storage = &self.lock().edge.log.storage;
         storage.dedup.lookups.is_pending()

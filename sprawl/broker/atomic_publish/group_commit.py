@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from sprawl.broker.atomic_publish.key_release import is_key_released
 from sprawl.broker.atomic_publish.request import TransactionRequest, failing_on_error
 from sprawl.broker.atomic_publish.shared_transaction import SharedTransaction
 from sprawl.broker.atomic_publish.writer import TransactionWriter
@@ -160,10 +161,17 @@ class GroupCommit:
             for request in requests:
                 request.fail(Unavailable("the node is stopping", code="draining", retry_after_s=1))
 
+    async def _may_reuse(self, request: TransactionRequest, receipts: bytes) -> bool:
+        """Return whether a request may run although its key has these receipts."""
+        if request.is_resend_only:
+            return request.reuses_key(receipts)
+        engine = self._transactions.slots.engine
+        return await is_key_released(engine, self._router, request, receipts)
+
     async def _look_up(self, request: TransactionRequest, error: SprawlError | None) -> None:
         with failing_on_error(request):
             found = await self._router.run(FindReceipts(request.key_id, request.owner))
-            if found.receipts is not None and not request.reuses_key(found.receipts):
+            if found.receipts is not None and not await self._may_reuse(request, found.receipts):
                 request.replay(found.receipts)
             elif request.is_resend_only and (found.receipts is not None or error is not None):
                 is_first_try = error is None and not request.replaced_claims

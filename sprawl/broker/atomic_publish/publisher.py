@@ -17,6 +17,7 @@ from sprawl.broker.atomic_publish.batches import (
     locate_errors,
 )
 from sprawl.broker.atomic_publish.group_commit import GroupCommit
+from sprawl.broker.atomic_publish.key_release import is_key_released
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest, failing_on_error
 from sprawl.broker.atomic_publish.writer import not_committed
 from sprawl.broker.engine import Engine
@@ -170,7 +171,12 @@ class AtomicPublisher:
         if not request.key_id:
             return None
         if self._transactions.can_share or self.unshared is None:
-            return (await self._router.run(FindReceipts(request.key_id, request.owner))).receipts
+            found = (await self._router.run(FindReceipts(request.key_id, request.owner))).receipts
+            if found is not None and await is_key_released(
+                self._engine, self._router, request, found
+            ):
+                return None
+            return found
         return await self.unshared.find_receipts(request)
 
     def _check_local_topics(self, by_topic: _MessagesByTopic) -> dict[str, TopicDescription]:

@@ -122,13 +122,16 @@ class TransactionRequest:
         """Return whether the key's ``RequestReceipts`` are another call's, and do not prevent this one."""
         if not self.is_resend_only:
             return False
-        stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
+        return not self.is_resend_of(msgpack.decode(encoded, type=prepared(RequestReceipts)))
+
+    def is_resend_of(self, stored: RequestReceipts) -> bool:
+        """Return whether this is a client's automatic resend of the request with these receipts."""
         if not self._has_messages_of(stored):
-            return True
-        if self._is_key_generated:
             return False
+        if self._is_key_generated:
+            return True
         stored_s = max(datetime.fromisoformat(one.timestamp).timestamp() for one in stored.batches)
-        return self.first_attempt_ns is None or stored_s * SECOND_NS < self.first_attempt_ns
+        return self.first_attempt_ns is not None and stored_s * SECOND_NS >= self.first_attempt_ns
 
     def may_replace(self, encoded: bytes) -> bool:
         """Return whether another call's ``RequestReceipts`` are only of topics without a window."""

@@ -17,6 +17,7 @@ from sprawl.broker.explain.message_state import at_partition_leader, inspect_mes
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.idempotency_keys import (
+    CheckCancelled,
     CheckKeys,
     FoundKey,
     FoundKeys,
@@ -67,6 +68,15 @@ class KeyChecks:
         jobs = [key for key, may_be_job in matches if may_be_job and not key[-1]]
         waiting = await self._waiting_offsets(partition, [key[1] for key in jobs])
         return FoundKeys([_taken(key) if key[1] in waiting else key for key in found], is_drained)
+
+    async def check_cancelled(self, operation: CheckCancelled) -> bool:
+        """Check the messages of a transaction in a partition that this node leads."""
+        partition, first = operation.partition, operation.first_offset
+        if not self._engine.are_keys_released((*partition, first), operation.count):
+            return False
+        await self._disk_waits.synced(self._engine.mark())
+        offsets = list(range(first, first + operation.count))
+        return not await self._waiting_offsets(partition, offsets)
 
     async def inspect_jobs(self, operation: InspectJobs) -> list[DeliveryState | None]:
         """Return the states of messages in a subscription that this node owns. Raises Unavailable.

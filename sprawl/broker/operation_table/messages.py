@@ -201,6 +201,11 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _job_ids(
         keys.CheckKeys, Route(lambda op, _: op.slot), lambda it, op: it.broker.key_checks.serve(op)
     ),
+    _job_ids(
+        keys.CheckCancelled,
+        Route(lambda op, _: op.slot),
+        lambda it, op: it.broker.key_checks.check_cancelled(op),
+    ),
     _job_ids(keys.FindSettledOffsets, BY_SLOT, lambda it, op: it.broker.settled_offsets.serve(op)),
     _job_ids(keys.InspectJobs, BY_SUBSCRIPTION, _inspect_jobs),
 )

@@ -105,8 +105,19 @@ class MessageSearch(Struct, frozen=True):
     ) -> list[KeyMatch]:
         """Return the last matches of every partition, newest first.
 
-        Raises Unavailable or Conflict unless the search was complete.
+        Raises Unavailable unless the search was complete. A scan of the cloud tier stops at a time
+        limit, so that it does not outlast the request. This continues it until the caller cancels.
         """
+        while True:
+            try:
+                return await self._list_matches(key, is_wanted, patterns)
+            except Conflict as error:
+                if error.code != "search_limit_exceeded":
+                    raise
+
+    async def _list_matches(
+        self, key: str, is_wanted: TopicFilter, patterns: tuple[str, ...]
+    ) -> list[KeyMatch]:
         found: list[KeyMatch] = []
 
         async def ask(node_id: str) -> None:

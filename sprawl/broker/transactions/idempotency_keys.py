@@ -3,8 +3,8 @@
 Invariants:
 
 - A shared transaction commits a key only after its claim is durable.
-- A key is claimed again only if its earlier claims cannot commit it, if they have expired, or if
-  they were for topics without a deduplication window.
+- A key is claimed again only if its earlier claims cannot commit it, if they have expired, if
+  they were for topics without a deduplication window, or if all their messages are cancelled.
 - A key is never in use by both a shared transaction and an unshared one of version 0.3.0. The
   latter has the key's id as its transactional id, so this node coordinates it.
 """
@@ -23,7 +23,7 @@ from sprawl.broker.operations.requests.transactions import (
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.coordinator import Coordinator
-from sprawl.broker.transactions.receipts import select_receipts
+from sprawl.broker.transactions.receipts import commit_timestamp, select_receipts
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.transactions.key_index import hash_key
@@ -110,10 +110,14 @@ class IdempotencyKeys:
         slot = slot_of_transaction(key_id)
         self._slots.require(slot)
         producer_ids = self._table.keys.find_claims(slot, owner, hash_key(key_id))
-        for producer_id in producer_ids:
-            if receipts := await self._router.run(ReadReceipts(producer_id, key_id, owner)):
-                return KeyLookup(receipts, tuple(producer_ids))
-        return KeyLookup(None, tuple(producer_ids))
+        found = [
+            receipts
+            for producer_id in producer_ids
+            if (receipts := await self._router.run(ReadReceipts(producer_id, key_id, owner)))
+        ]
+        if len(found) > 1:  # The key was used again, for topics with another window.
+            found = [max(found, key=commit_timestamp)]
+        return KeyLookup(found[0] if found else None, tuple(producer_ids))
 
     async def read_receipts(self, request: ReadReceipts) -> bytes | None:
         """Return a key's receipts, or None if it is certain that the transaction has none for it."""

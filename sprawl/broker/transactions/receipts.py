@@ -72,6 +72,12 @@ def select_receipts(shared: bytes, key_hash: bytes) -> bytes | None:
     return None
 
 
+def commit_timestamp(encoded: bytes) -> str:
+    """Return the newest timestamp in encoded ``RequestReceipts``. These sort in time order."""
+    stored = msgpack.decode(encoded, type=prepared(RequestReceipts))
+    return max(batch.timestamp for batch in stored.batches)
+
+
 def base_offsets(batches: Sequence[BatchReceipt]) -> list[int]:
     """Return the offset of each batch's first message."""
     return [batch.base_offset for batch in batches]

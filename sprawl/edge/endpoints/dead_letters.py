@@ -37,7 +37,6 @@ _CHANGE_ERRORS: Final = (
     "not_available",
     "ambiguous_message_id",
     "invalid_topic",
-    "search_limit_exceeded",
 )
 
 

@@ -7,7 +7,7 @@ from msgspec import Meta, Struct
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.subscriptions import DeliveryState
 from sprawl.delivery.transactions.records import Slot
-from sprawl.limits import PARTITIONS_MAX
+from sprawl.limits import BATCH_RECORDS_MAX, PARTITIONS_MAX
 
 _Partition = tuple[Annotated[int, Meta(ge=0)], Annotated[int, Meta(ge=0, lt=PARTITIONS_MAX)]]
 _Offset = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -30,6 +30,15 @@ class CheckKeys(Operation[FoundKeys], tag=94, frozen=True):
     partition: _Partition
     layout_changed_ns: _Offset
     keys: bytes
+
+
+class CheckCancelled(Operation[bool], tag=97, frozen=True):
+    """Return whether consecutive messages are all cancelled, and wait in no other subscription."""
+
+    slot: Slot
+    partition: _Partition
+    first_offset: _Offset
+    count: Annotated[int, Meta(ge=1, le=BATCH_RECORDS_MAX)]
 
 
 class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):

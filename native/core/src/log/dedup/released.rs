@@ -97,9 +97,9 @@ impl Log {
     /// # Errors
     /// This node does not lead the partition.
     pub fn release_key(&mut self, position: Position, append_ns: i64, now_ns: i64) -> Result<(), Problem> {
-        let ((topic_id, partition, _), dedup) = (position, &self.storage.dedup);
-        let is_needed = dedup.has_keys_of(topic_id)
-            && append_ns >= self.keys_kept_since_ns(now_ns)
+        let (topic_id, partition, _) = position;
+        // A record without a key may be part of a transaction that has one.
+        let is_needed = append_ns >= self.keys_kept_since_ns(now_ns)
             && self.replication.features.supports(Feature::RELEASED_KEYS);
         match self.storage.topics.find_partition(topic_id, partition).filter(|_| is_needed) {
             Some(handle) => {
@@ -107,6 +107,14 @@ impl Log {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns whether the keys of `count` consecutive records, starting at `first`, are all released.
+    #[must_use]
+    pub fn are_keys_released(&self, first: Position, count: u64) -> bool {
+        let (topic_id, partition, offset) = first;
+        (offset..offset.saturating_add(count))
+            .all(|offset| self.storage.dedup.released.contains((topic_id, partition, offset)))
     }
 
     /// Deletes some of the entries whose keys have expired.
