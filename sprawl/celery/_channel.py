@@ -48,6 +48,7 @@ class Channel(StdChannel):
         self.connection: ChannelOwner | None = connection
         self.channel_id: Final = channel_id
         self._topology = connection.topology
+        self._forwarders: dict[str, Forwarder] = {}
         self._publisher = connection.publisher
         self._loop = connection.session.loop
         self._client = connection.session.async_client
@@ -277,7 +278,10 @@ class Channel(StdChannel):
                     self._loop.call(receiver.start(consumer, self._topology.sources(queue)))
 
     def _forwarder(self, queue: str) -> Forwarder:
-        return Forwarder(self._client, self._topology.durable, queue)
+        forwarder = Forwarder(self._client, self._topology.durable, queue)
+        if self._topology.is_temporary(queue):
+            return forwarder
+        return self._forwarders.setdefault(queue, forwarder)
 
     def _revoked_task_id(self, delivery: Delivery, message: Any, worker_name: str) -> str | None:
         """Return the id of a task that this worker must discard, or None."""

@@ -5,13 +5,15 @@
 - A message that its publisher could not put in its step moves there when it is first delivered.
 
 A message is acknowledged after its copy is stored. If that is interrupted, the next copy has the same
-idempotency key.
+idempotency key. A message that step 0 rejects becomes a dead letter. A consumer that may not publish to
+step 0 leaves the other steps to the consumers that may.
 """
 
 import asyncio
 import hashlib
 import math
 import time
+from functools import partial
 from typing import Final
 
 from sprawl.celery import _envelope
@@ -21,12 +23,14 @@ from sprawl.celery._source import Source
 from sprawl.celery._subscriptions import ACK, RELEASE, SharedSubscription
 from sprawl.client import Client, LeasedMessage
 from sprawl.client._logging import get_logger
-from sprawl.errors import SprawlError, StorageFull
+from sprawl.errors import InvalidRequest, SprawlError, StorageFull, TooLarge
 
 _PUBLISHED_HEADER: Final = "published-ms"
 _PAUSE_S_MIN: Final = 0.02
 _PAUSE_S_MAX: Final = 1.0
 _WARNING_INTERVAL_S: Final = 60.0
+# Rights can be granted while a worker runs.
+_RIGHTS_CHECK_INTERVAL_S: Final = 60.0
 
 _log: Final = get_logger("sprawl.celery")
 
@@ -44,7 +48,7 @@ class Forwarder:
         self._client = client
         self._queues = queues
         self._queue = queue
-        self._warned_s = -math.inf
+        self._warned_s = self._forbidden_s = -math.inf
 
     async def sources(self) -> list[Source]:
         """Return the queue's steps, including those that ``forward`` has just created."""
@@ -54,8 +58,15 @@ class Forwarder:
         """Return whether a source's messages must pass through step 0."""
         return bool(source.priority) and self._queues.limits(self._queue).is_any
 
+    def is_blocked(self, source: Source) -> bool:
+        """Return whether a source is diverted, and this consumer has recently been denied step 0."""
+        is_forbidden = time.monotonic() - self._forbidden_s < _RIGHTS_CHECK_INTERVAL_S
+        return is_forbidden and self.is_diverted(source)
+
     async def allowance(self, source: Source, count: int) -> tuple[int, float]:
         """Return how many messages may leave a diverted source now, or else 0 and a time to wait."""
+        if self.is_blocked(source):
+            return 0, _PAUSE_S_MAX
         rate, is_per_key = self._queues.limits(self._queue)
         if is_per_key or not rate:  # One key's backlog must not hold up the other keys.
             return count, 0
@@ -82,9 +93,15 @@ class Forwarder:
                 and (isinstance(error, StorageFull) or not error.retryable)
             ):
                 continue
-            subscription.settle(message, ACK if error is None else RELEASE)
             gone_ids.add(message.id)
-            must_pause |= error is not None
+            if error is None:
+                subscription.settle(message, ACK)
+            elif isinstance(error, InvalidRequest | TooLarge):
+                reason = f"the queue has a limit, and its topic rejects this task: {error}"
+                subscription.settle(message, partial(LeasedMessage.term, reason=reason))
+            else:
+                subscription.settle(message, RELEASE)
+                must_pause |= error.code != "forbidden"
         if must_pause:
             await asyncio.sleep(_PAUSE_S_MAX)
         return [message for message in messages if message.id not in gone_ids]
@@ -119,9 +136,23 @@ class Forwarder:
                 use_reserve=True,
             )
         except SprawlError as error:
-            self._warn(error)
+            if not step and error.code == "forbidden":
+                self._block(error)
+            else:
+                self._warn(error)
             return error
         return None
+
+    def _block(self, error: SprawlError) -> None:
+        if time.monotonic() - self._forbidden_s >= _RIGHTS_CHECK_INTERVAL_S:
+            self._forbidden_s = time.monotonic()
+            _log.error(
+                "This worker runs only the tasks of priority 0 in queue %s, because the queue has a "
+                "limit. Let it publish to %s, or remove the limit: %s",
+                self._queue,
+                self._queues.topic(self._queue, 0, is_delayed=False),
+                error,
+            )
 
     def _warn(self, error: SprawlError) -> None:
         if time.monotonic() - self._warned_s >= _WARNING_INTERVAL_S:

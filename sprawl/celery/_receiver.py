@@ -213,7 +213,7 @@ class Receiver:
         """Lease one message without waiting for one to arrive."""
         outages = self._session.outages
         for source in sources:
-            if source.is_paused:
+            if source.is_paused or forwarder.is_blocked(source):
                 continue
             subscription = await self._open(source)
             subscription.set_reader(None)

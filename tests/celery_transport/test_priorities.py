@@ -1,9 +1,15 @@
 """The priority steps of a queue behave as one queue."""
 
 import time
+from unittest import mock
 
 import pytest
+from kombu import Connection
 
+from sprawl.celery._forwarding import Forwarder
+from sprawl.client.sync import Client
+from sprawl.security.auth_file import create_token
+from sprawl.security.principal import Principal
 from tests.celery_transport.deployment import enable_priorities
 from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.support.polling import until
@@ -104,6 +110,45 @@ def test_get_applies_the_rate_to_every_priority(queue, connection, client, names
     assert (queue.get().payload, queue.get()) == (1, None)
     moved = client.read(f"{namespace}.queue.jobs", from_="earliest", follow=False)
     assert [one.ttl_s for one in moved] == [600, 600]
+
+
+def test_a_task_that_step_0_rejects_becomes_a_dead_letter(queue, connection, client, namespace):
+    for body in ("x" * 10_000, "small"):
+        publish(connection, body, priority=3)
+    client.topics().put(f"{namespace}.queue.jobs", max_message_bytes=5_000)
+    client.subscriptions().edit(f"{namespace}.queue.jobs", max_rate=100)
+    assert receive(connection, consume(connection, queue)).payload == "small"
+    (letter,) = until(lambda: list(client.read(f"{namespace}.dead.jobs", follow=False)))
+    assert "its topic rejects this task" in letter.headers["dead-letter-reason"]
+
+
+@pytest.mark.long
+def test_a_worker_that_may_not_publish_to_step_0_leaves_the_other_steps(tmp_path, nodes, caplog):
+    auth, topics = tmp_path / "auth.conf", ("celery.>",)
+    rights = {"read": topics, "manage": topics, "subscriptions": ("celery.*",)}
+    allowed = ("celery.bindings", "celery.priority.>", "celery.dead.>")
+    restricted = create_token(auth, Principal(name="restricted", publish=allowed, **rights))
+    token = create_token(auth, Principal(name="worker", publish=topics, **rights))
+    node = nodes.start("n0", SPRAWL_AUTH_FILE=str(auth))
+    url, restricted_url = (
+        node.url.replace("http://", f"sprawl://:{one}@") for one in (token, restricted)
+    )
+    enable_priorities(url, "jobs")
+    with Connection(url) as connection, Connection(restricted_url) as other:
+        publish(connection, "low", priority=3)
+        with Client(node.url, token=token) as client:
+            client.subscriptions().edit("celery.queue.jobs", max_rate=100)
+        received = consume(other, declare(other))
+        until(lambda: "Let it publish to celery.queue.jobs" in caplog.text)
+        with mock.patch.object(Forwarder, "_publish") as move:
+            publish(connection, "high")
+            assert receive(other, received).payload == "high"
+            received[0].ack()
+            with pytest.raises(TimeoutError):
+                other.drain_events(timeout=3)
+        assert not move.called
+        other.close()
+        assert receive(connection, consume(connection, declare(connection))).payload == "low"
 
 
 def test_a_step_inherits_the_topic_settings(queue, connection, client, namespace):
