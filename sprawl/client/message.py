@@ -164,7 +164,7 @@ class Wire(msgspec.Struct, frozen=True):
     ttl_s: int | None = None
     at: str | None = None
     expires: str | None = None
-    idempotency_key: str | None = None
+    original_idempotency_key: str | None = None
 
 
 class Gap(JsonRecord, frozen=True, rename={"from_": "from"}):
@@ -223,7 +223,7 @@ def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
         "is_tombstone": wire.tombstone,
         "null_headers": _null_indexes(wire.header_list) if wire.header_list else (),
         "ttl_s": wire.ttl_s or None,
-        "idempotency_key": wire.idempotency_key,
+        "idempotency_key": wire.original_idempotency_key,
         "due_ms": milliseconds(wire.at) if wire.at else None,
         "expires_ms": milliseconds(wire.expires) if wire.expires else None,
     }

@@ -415,7 +415,7 @@ class Context:
         if (
             message.has_idempotency_key
             and not delivery.is_copy
-            and found.get("idempotency_key") != message.payload
+            and found.get("original_idempotency_key") != message.payload
         ):
             raise Violation(f"{subscription.name} got {message} without its key: {found}", "Q5")
         for other in subscription.leased:

@@ -278,9 +278,9 @@ def test_every_json_message_field_is_stored(http: httpx.Client, topic: str) -> N
     assert (first["payload"], first["key"], first["headers"]) == ("t", "k", {"a": "b"})
     assert (second["payload"], second["content_type"]) == ('{"a": [1, null]}', "application/json")
     assert third["base64"] == "/wA="
-    assert "idempotency_key" not in first
+    assert "original_idempotency_key" not in first
     page = http.get(stream_of(topic), headers={"Prefer": "idempotency-keys"}).json()
-    assert [one.get("idempotency_key") for one in page["messages"]] == ["i", None, None]
+    assert [one.get("original_idempotency_key") for one in page["messages"]] == ["i", None, None]
     assert read(http, topic, "?value=json")[1]["json"] == {"a": [1, None]}
     again = publish_all(http, topic, {"payload": "t", "key": "k", "idempotency_key": "i"})
     assert again.json()["results"][0]["code"] == "idempotency_conflict"

@@ -63,6 +63,17 @@ def test_messages_that_were_read_can_be_published_again(http, path):
     assert [one | assigned for one in stored(http, path)] == [one | assigned for one in first] * 2
 
 
+def test_a_pulled_message_that_is_published_again_is_not_a_duplicate(http, path):
+    topic = path.split("/")[-2]
+    results(http.post(path, json={"payload": "a", "idempotency_key": "job"}, headers=NDJSON))
+    http.put(f"/v1/subscriptions/{topic}", json={"topics": [topic], "from": "earliest"})
+    (pulled,) = http.post(f"/v1/subscriptions/{topic}:pull", json={"wait_s": 30}).json()["messages"]
+    assert pulled["original_idempotency_key"] == "job"
+    for copy in (pulled, *[pulled | {"idempotency_key": "own"}] * 2):
+        results(http.post(path, json=copy, headers=NDJSON))
+    assert [one["payload"] for one in stored(http, path)] == ["a"] * 3
+
+
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [

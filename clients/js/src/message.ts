@@ -14,7 +14,7 @@ export interface WireMessage {
   payload?: string | null;
   base64?: string;
   tombstone?: boolean;
-  idempotency_key?: string | null;
+  original_idempotency_key?: string | null;
 }
 
 const encoder = new TextEncoder();
@@ -63,7 +63,7 @@ export class Message {
 
   /** The key with which a job was deduplicated, which a redrive keeps. A reader does not get it. */
   get idempotencyKey(): string | undefined {
-    return this.#wire.idempotency_key ?? undefined;
+    return this.#wire.original_idempotency_key ?? undefined;
   }
 
   /** Whether the value is null, which deletes the key from a compacted topic. */

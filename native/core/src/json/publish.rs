@@ -287,8 +287,19 @@ pub(super) const MESSAGE_MEMBERS: [&str; 11] = [
 ];
 
 /// The fields that a node adds to a message that it returns.
-const ASSIGNED_MEMBERS: [&str; 9] =
-    ["id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id", "expires"];
+const ASSIGNED_MEMBERS: [&str; 11] = [
+    "id",
+    "partition",
+    "offset",
+    "timestamp",
+    "topic",
+    "attempt",
+    "lease_until",
+    "ack_id",
+    "expires",
+    "original_idempotency_key",
+    "original_idempotency_key_base64",
+];
 /// The bits of the first four, which every returned message has.
 const ALWAYS_ASSIGNED: u16 = 0b1111;
 

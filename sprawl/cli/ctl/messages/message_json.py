@@ -106,6 +106,8 @@ class _MessageObject(msgspec.Struct, forbid_unknown_fields=True):
     attempt: object = UNSET
     lease_until: object = UNSET
     ack_id: object = UNSET
+    original_idempotency_key: object = UNSET
+    original_idempotency_key_base64: object = UNSET
     expires: Annotated[datetime, msgspec.Meta(tz=True)] | UnsetType = UNSET
 
 
@@ -113,6 +115,7 @@ _DECODER: Final = msgspec.json.Decoder(_MessageObject)
 # The fields that a node adds to a message that it returns. The first four are always present.
 _ASSIGNED_FIELDS: Final = (
     "id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id", "expires",
+    "original_idempotency_key", "original_idempotency_key_base64",
 )  # fmt: skip
 
 

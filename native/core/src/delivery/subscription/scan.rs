@@ -636,7 +636,7 @@ impl Scan<'_> {
             let attempt = attempts.count();
             encoded.write(of, offset, out, |out| encode::write_members(out, clock, &origin, record));
             if let Some(key) = idempotency_key {
-                encode::write_text_or_base64(out, b"idempotency_key", b"idempotency_key_base64", key);
+                encode::write_idempotency_key(out, key);
             }
             if attempts.needs_confirmation() {
                 out.extend_from_slice(b",\"confirm_start\":true");

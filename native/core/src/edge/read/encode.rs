@@ -62,7 +62,7 @@ pub fn write_message(
 ) {
     write_members(out, clock, origin, record);
     if let Some(key) = idempotency_key {
-        write_text_or_base64(out, b"idempotency_key", b"idempotency_key_base64", key);
+        write_idempotency_key(out, key);
     }
     if let Some(due_ns) = delay::due_ns(record.headers, append_ns) {
         out.extend_from_slice(b",\"at\":\"");
@@ -77,6 +77,12 @@ pub fn write_message(
         out.push(b'"');
     }
     out.extend_from_slice(b",\"attempt\":1}");
+}
+
+/// Appends a message's idempotency key. The field is not that of a publish, which ignores it, so a message
+/// that is published again is not a duplicate.
+pub fn write_idempotency_key(out: &mut Vec<u8>, key: &[u8]) {
+    write_text_or_base64(out, b"original_idempotency_key", b"original_idempotency_key_base64", key);
 }
 
 /// Completes an object begun by [`write_members`] with the attempt, lease deadline and ack id.
@@ -207,7 +213,7 @@ fn write_header_value(out: &mut Vec<u8>, value: &[u8]) {
     }
 }
 
-pub(crate) fn write_text_or_base64(out: &mut Vec<u8>, text_name: &[u8], base64_name: &[u8], value: &[u8]) {
+fn write_text_or_base64(out: &mut Vec<u8>, text_name: &[u8], base64_name: &[u8], value: &[u8]) {
     out.extend_from_slice(b",\"");
     if let Ok(text) = std::str::from_utf8(value) {
         out.extend_from_slice(text_name);

@@ -156,8 +156,7 @@ pub struct Reader {
     pub mirrored_ttl_s: Option<u64>,
     /// Whether the read starts at `earliest` or at a time instead of an explicit offset.
     pub names_no_offset: bool,
-    /// Whether JSON messages have their idempotency keys. By default they do not, so that one that is
-    /// published again is not a duplicate.
+    /// Whether JSON messages have their idempotency keys. Most keys are generated, and only add bytes.
     pub shows_idempotency_keys: bool,
     /// Offsets before the start of a binary read that the client skips itself. A batch that begins
     /// in this range is written whole instead of being re-encoded.
