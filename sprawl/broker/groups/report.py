@@ -14,7 +14,8 @@ from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
-from sprawl.delivery.groups.offsets import Committed, Groups, OffsetJump
+from sprawl.delivery.groups.jumps import OffsetJump
+from sprawl.delivery.groups.offsets import Committed, Groups
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import SprawlError, Unavailable
 

@@ -30,6 +30,7 @@ from sprawl.delivery.groups.configs import (
     GroupConfig,
     GroupConfigs,
 )
+from sprawl.delivery.groups.jumps import OffsetJump, jump_record, read_jumps
 from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_of_membership
 from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.pending_offsets import PendingOffset, PendingOffsets
@@ -37,6 +38,7 @@ from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records, key_in_slot, slot_of_subscription
 from sprawl.delivery.transactions.records import Producer
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
+from sprawl.features import Feature, FeatureSupport
 from sprawl.limits import (
     GROUP_COMMIT_METADATA_BYTES_MAX,
     GROUP_EXPIRY_TOPIC_PERCENT,
@@ -161,17 +163,7 @@ class Committed(Struct, frozen=True, gc=False):
     """The Kafka leader epoch of the last consumed record, or -1."""
 
 
-class OffsetJump(Struct, frozen=True, gc=False):
-    """A commit that has advanced so far from ``previous_offset`` that it may have crossed a gap."""
-
-    topic: str
-    topic_id: int
-    partition: int
-    previous_offset: int
-    at_ns: int
-
-
-class TopicLookup(Protocol):
+class TopicLookup(FeatureSupport, Protocol):
     """The topic lookups that groups need from the engine."""
 
     has_all_metadata: bool
@@ -212,7 +204,6 @@ class Groups:
         self._committed_partitions: NameMap[dict[str, set[int]]] = NameMap()
         self._names_by_topic: Final[dict[str, set[str]]] = {}
         self._metadata_bytes = 0
-        # The latest jump of each group's offsets. It is not stored.
         self._jumps: Final[dict[str, OffsetJump]] = {}
         # A commit needs no membership, so it has no credential and counts against its topic.
         self._group_shares: Final = FairShare(GROUPS_MAX, "consumer groups")
@@ -259,6 +250,7 @@ class Groups:
                 self._loaded_at_ns_by_slot[slot] = now_ns
             elif is_membership(key):
                 self._slots_with_groups.add(slot_of_membership(key))
+        self._jumps.update(read_jumps(found, self._committed_partitions))
         self._slots_with_groups.update(map(slot_of_group, self.pending.load(found)))
         self._slots_with_groups.update(map(slot_of_group, self.configs.load(found)))
         self._changed_names.update(dict.fromkeys(self.memberships.load(found)))
@@ -494,8 +486,11 @@ class Groups:
     def delete_offset(self, place: Place) -> None:
         """Delete the offset of a (group, topic, partition), if there is one."""
         if place in self._offsets:
-            digest = _offset_digest(place)
-            self._write(place[0], [(kind + digest, None) for kind in COMMITTED_OFFSET_KINDS])
+            name, digest = place[0], _offset_digest(place)
+            is_last = name in self._jumps and self.offsets_count(name) == 1
+            records = self._jump_records(name, None) if is_last else []
+            records += ((kind + digest, None) for kind in COMMITTED_OFFSET_KINDS)
+            self._write(name, records)
             self._uncache_offset(place)
 
     def delete_offsets_in(self, name: str, topic: str) -> None:
@@ -521,10 +516,6 @@ class Groups:
                 self._group_shares.add(Owner("topic", topic))
                 self._names_by_topic.setdefault(topic, set()).add(name)
             by_topic.setdefault(topic, set()).add(partition)
-        elif previous.topic_id == committed.topic_id and is_jump(previous.offset, committed.offset):
-            self._jumps[name] = OffsetJump(
-                topic, committed.topic_id, partition, previous.offset, committed.at_ns
-            )
         self._offsets[place] = committed
 
     def _uncache_offset(self, place: Place) -> None:
@@ -564,7 +555,7 @@ class Groups:
         return found
 
     def last_jump(self, name: str) -> OffsetJump | None:
-        """Return the latest jump of a group's offsets that this node has seen, in an existing topic."""
+        """Return the latest jump of a group's offsets, if its topic still exists."""
         jump = self._jumps.get(name)
         return jump if jump is not None and jump.topic_id == self._topic_id(jump.topic) else None
 
@@ -756,9 +747,24 @@ class Groups:
         commits: dict[Place, Committed],
         history: Sequence[tuple[bytes, bytes]] = (),
     ) -> None:
-        self._write(name, [*history, *offset_records(commits, self._offsets)])
+        jump = self._find_jump(commits)
+        jumps = () if jump is None else self._jump_records(name, jump)
+        self._write(name, [*jumps, *history, *offset_records(commits, self._offsets)])
         for place, committed in commits.items():
             self._cache_offset(place, committed)
+        if jump is not None:
+            self._jumps[name] = jump
+
+    def _find_jump(self, commits: Mapping[Place, Committed]) -> OffsetJump | None:
+        for place, new in commits.items():
+            old = self._offsets.get(place)
+            if old is not None and is_jump(old.offset, new.offset) and old.topic_id == new.topic_id:
+                return OffsetJump(place[1], new.topic_id, place[2], old.offset, new.at_ns)
+        return None
+
+    def _jump_records(self, name: str, jump: OffsetJump | None) -> list[tuple[bytes, bytes | None]]:
+        is_supported = self._topic_lookup.supports(Feature.OFFSET_JUMPS)
+        return [jump_record(name, jump)] if is_supported else []
 
     def check_new_topics(self, name: str, topics: Collection[str]) -> None:
         """Raise RateLimited if offsets in ``topics`` would make too many groups or group topics."""

@@ -97,6 +97,12 @@ def test_a_consumer_crosses_the_offset_jump_of_a_bucket_restore(nodes, tmp_path,
             for offset in (2, 7, end - 1):
                 assert values(wire.fetch("t", offset, version=version)) == [b"c"]
 
+    http(node, "PUT", "/offsets/t/stopped", json={"partition": 0, "offset": end + 1})
+    node.stop()
+    node.start()
+    diagnosis = http(node, "GET", "/v1/consumer-groups/stopped")["diagnosis"]
+    assert diagnosis["code"] == "offset_gap" and "committed offset 1." in diagnosis["detail"]
+
 
 def test_a_failover_raises_the_epoch_and_keeps_positions_valid(nodes):
     cluster = start_sharded(nodes, 4)

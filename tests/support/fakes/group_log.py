@@ -9,6 +9,7 @@ class Log:
     """An engine with one partition per topic, which keeps the latest record of each key."""
 
     has_all_metadata = False
+    is_finalized = True
 
     def __init__(self):
         self.records = {}
@@ -32,6 +33,9 @@ class Log:
 
     def topic_id_and_partitions(self, _name):
         return 0, 1
+
+    def supports(self, _feature):
+        return self.is_finalized
 
     def leads_topic(self, _name):
         return True

@@ -80,6 +80,8 @@ record_kinds! {
     OFFSET_METADATA = b'd', 17, Slot;
     /// The Kafka leader epoch of a committed offset.
     OFFSET_LEADER_EPOCH = b'x', 17, Slot;
+    /// A group's latest commit that may have crossed a gap of lost offsets.
+    OFFSET_JUMP = b'J', 17, Slot;
     /// An offset in an open transaction.
     PENDING_OFFSET = b'w', 17, Slot;
     /// The offset that a transaction replaced.
