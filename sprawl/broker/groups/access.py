@@ -8,10 +8,12 @@ A Kafka ACL on the group replaces ownership and reserved names. HTTP responses i
 topics, so their callers still need rights on all of them.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import Groups
+from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
@@ -89,7 +91,14 @@ def require_group(
     if not topics and not groups.exists(name) and rights.may_consume(principal, name, ()):
         return
     if not may_use_group(principal, rules, groups, name, topics):
-        raise rights.forbidden(principal, f"use consumer group {name[:256]!r}")
+        raise group_denial(principal, name)
+
+
+def group_denial(principal: Principal | None, name: str) -> NotAllowed:
+    """Return the error for a caller that may not use a group."""
+    hint = "; another credential's group needs a matching --subscription or an ACL"
+    is_strict = principal is not None and principal.policy.is_strict
+    return rights.forbidden(principal, f"use consumer group {name[:256]!r}{hint * is_strict}")
 
 
 def require_delete_group(
@@ -139,6 +148,42 @@ def next_owner(
     if rules is not None and rules.is_granted_to_others(principal, name):
         return owner
     return principal.name if not owner or _is_unused(groups, name) else owner
+
+
+def owner_after_write(
+    principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
+) -> str | None:
+    """Return the new owner of a group whose offsets the caller sets, or None if it stays the same.
+
+    Only strict access needs an owner for a group without members.
+    """
+    if principal is None or not principal.policy.is_strict:
+        return None
+    previous = groups.memberships.stored(name).owner_credential
+    if previous == principal.name or groups.memberships.members_count(name):
+        return None
+    if principal.admin:
+        # An admin also maintains the groups of applications, which must keep their access.
+        return principal.name if not previous and _is_unused(groups, name) else None
+    owner = next_owner(principal, rules, groups, name)
+    return None if owner == previous else owner
+
+
+@contextmanager
+def claim_group(
+    principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
+) -> Iterator[None]:
+    """Store the owner of a group after a block that has set its offsets or its definition."""
+    previous = groups.memberships.stored(name).owner_credential
+    owner = owner_after_write(principal, rules, groups, name)
+    yield
+    # While the block waited, the group may have moved or gained another owner.
+    if (
+        owner is not None
+        and groups.memberships.stored(name).owner_credential == previous
+        and (groups.committed_topics(name) or groups.definition(name) is not None)
+    ):
+        groups.memberships.set_owner(name, owner)
 
 
 def _covers_topics(groups: Groups, name: str, is_allowed: Callable[[str], bool]) -> bool | None:

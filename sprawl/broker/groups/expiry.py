@@ -76,6 +76,8 @@ class GroupExpiry:
                         topic,
                         GROUP_ABANDONED_S // 86_400,
                     )
+            if self._has_only_an_owner(name):
+                groups.memberships.delete(name)
         if checked_count < _GROUPS_PER_ROUND:
             self._last_checked_name = ""
 
@@ -104,6 +106,17 @@ class GroupExpiry:
                 GROUP_ABANDONED_S // 86_400,
             )
         return deleted_count
+
+    def _has_only_an_owner(self, name: str) -> bool:
+        """Return True for a group whose offsets are gone, and which no Kafka coordinator will remove."""
+        groups = self._groups
+        return (
+            groups.memberships.is_idle(name)
+            and not groups.offsets_count(name)
+            and groups.definition(name) is None
+            and name not in groups.pending.names
+            and self._has_elapsed(groups.memberships.stored(name).saved_at_ns, GROUP_ABANDONED_S)
+        )
 
     def _abandoned_since_ns(self, name: str) -> int | None:
         """Return the time of a group's last use, or None if the group must be kept."""

@@ -96,7 +96,7 @@ class Membership(Struct, frozen=True):
     leader_id: str = ""
     members: tuple[Member, ...] = ()
     owner_credential: str = field(default="", name="owner")
-    """The credential of the first member or, with strict access, of the first commit."""
+    """The credential of the first member or, with strict access, of the first write."""
     group_type: GroupType = "classic"
     topic_metadata: dict[str, TopicMetadata] | None = None
     """The subscribed topics that existed when the generation started, or None if unknown."""
@@ -141,6 +141,9 @@ class Coordinator(Protocol):
 
     def active_group(self, name: str) -> ActiveGroup | None:
         """Return a group's state machine, or None if it is inactive."""
+
+    def set_owner(self, name: str, owner: str) -> None:
+        """Set and store the owner of a group."""
 
 
 class Memberships:
@@ -245,6 +248,18 @@ class Memberships:
             chunks = _encode(membership.without_members())
         self._replace_chunks(membership.name, chunks)
         self._cache(membership)
+
+    def set_owner(self, name: str, owner: str) -> None:
+        """Set and store the owner of a group, whether or not this node has a Kafka listener."""
+        if self._coordinator is None:
+            self.save(structs.replace(self.stored(name), owner_credential=owner))
+        else:
+            self._coordinator.set_owner(name, owner)
+
+    def is_idle(self, name: str) -> bool:
+        """Return True if a group has a snapshot without members, and no state machine."""
+        stored = self._stored_by_group.get(name)
+        return stored is not None and not stored.members and self._active_group(name) is None
 
     def delete(self, name: str) -> None:
         """Delete a group's snapshot, if it has one."""

@@ -5,7 +5,7 @@ from collections.abc import Collection
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker.groups.access import require_delete_group, require_group
+from sprawl.broker.groups.access import claim_group, require_delete_group, require_group
 from sprawl.broker.groups.offsets import commit_offset, reset_offset
 from sprawl.broker.groups.placeholder_offsets import store_placeholder_offsets
 from sprawl.broker.pacing import paced
@@ -66,10 +66,10 @@ async def put(call: Call) -> Response:
     if (depth := nesting_depth(metadata)) > JSON_DEPTH_MAX:
         raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
     count = call.broker.delivery.registry.groups_count
-    outcome = _authorized_groups(call, name, topics).put(
-        name, topics, consumers, metadata, registered_count=count
-    )
-    store_placeholder_offsets(call.broker.engine, call.broker.groups, name, topics)
+    groups = _authorized_groups(call, name, topics)
+    with claim_group(call.principal, call.broker.authenticator, groups, name):
+        outcome = groups.put(name, topics, consumers, metadata, registered_count=count)
+        store_placeholder_offsets(call.broker.engine, call.broker.groups, name, topics)
     # Build the response first: the group may change, move or be deleted during the wait.
     group = _describe(call, _authorized_groups(call, name).get(name))
     await call.broker.wait_propagated()
@@ -118,21 +118,26 @@ async def commit(call: Call) -> Response:
         raise missing("Missing required field: offset")
     place = (group, topic, _integer_field(fields, "partition", PARTITIONS_MAX - 1) or 0)
     generation = _integer_field(fields, "generation", OFFSET_MAX)
-    delivery, groups = call.broker.delivery, call.broker.groups
+    groups = call.broker.groups
     rights.require_read(call.principal, topic)
     require_group(call.principal, call.broker.authenticator, groups, group, (topic,))
-    if generation is None:
-        if group_subscription_name(group) in delivery:
-            access.require_manage(call.principal, delivery, group_subscription_name(group))
-        committed = await reset_offset(delivery, groups, place, offset)
-    else:
-        try:
-            committed = await commit_offset(delivery, groups, place, offset, generation)
-        except InvalidRequest as error:
-            # The legacy API reports an out-of-range offset as 400.
-            raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
+    with claim_group(call.principal, call.broker.authenticator, groups, group):
+        committed = await _store_offset(call, place, offset, generation)
     await call.broker.wait_durable()
     return json_response(_describe_offset(place, committed))
+
+
+async def _store_offset(call: Call, place: Place, offset: int, generation: int | None) -> Committed:
+    delivery, groups = call.broker.delivery, call.broker.groups
+    if generation is None:
+        if (name := group_subscription_name(place[0])) in delivery:
+            access.require_manage(call.principal, delivery, name)
+        return await reset_offset(delivery, groups, place, offset)
+    try:
+        return await commit_offset(delivery, groups, place, offset, generation)
+    except InvalidRequest as error:
+        # The legacy API reports an out-of-range offset as 400.
+        raise InvalidRequest(error.detail, code="invalid_member", location="/offset") from error
 
 
 def offset(call: Call) -> Response:

@@ -4,8 +4,10 @@ from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
 from sprawl.broker.groups.access import (
+    group_denial,
     may_participate,
     next_owner,
+    owner_after_write,
     require_describe_group,
 )
 from sprawl.delivery.groups.memberships import Member
@@ -103,7 +105,7 @@ def require_usable(
         raise Rejected(ErrorCode.invalid_group_id, "the group id is empty")
     coordinator.require_serving(name)
     if not (has_acl or may_use(call, name, topics, operation)):
-        raise rights.forbidden(call.principal, f"use consumer group {name!r}")
+        raise group_denial(call.principal, name)
 
 
 def owner_after_join(call: Call) -> str:
@@ -114,14 +116,8 @@ def owner_after_join(call: Call) -> str:
 
 def owner_after_commit(call: Call) -> str | None:
     """Return the new owner that a commit gives a group without members, or None if there is none."""
-    principal, memberships = call.principal, call.node.groups.memberships
-    if principal is None or principal.admin or not principal.policy.is_strict:
-        return None
-    name = call.request.group_id
-    if memberships.members_count(name):
-        return None
-    owner = owner_after_join(call)
-    return None if owner == memberships.stored(name).owner_credential else owner
+    node = call.node
+    return owner_after_write(call.principal, node.authenticator, node.groups, call.request.group_id)
 
 
 async def wait_for_removal(

@@ -457,11 +457,12 @@ class GroupCoordinator:
                     audit.record("remove_group_member", "ok", fields | details)
 
     def _on_timer(self, group: _Group) -> None:
+        groups = self._node.groups
         try:
             if group.members_count or group.next_deadline_s < inf:
                 with self._mutate_group(group):
                     group.expire(self._loop.time())
-            elif self._node.groups.committed_topics(group.name):
+            elif groups.committed_topics(group.name) or groups.definition(group.name):
                 self.unload(group.name)
             else:
                 self._store.delete(group.name)

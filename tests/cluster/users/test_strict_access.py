@@ -2,6 +2,7 @@
 
 import shutil
 from contextlib import closing
+from functools import partial
 
 import httpx
 import pytest
@@ -12,11 +13,14 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.node.data.identity import read_identity
 from sprawl.security.auth_file import create_token, rotate_token
 from sprawl.security.principal import Principal
+from tests.support.api.calls import retry_unavailable
+from tests.support.api.imports import SOURCE
 from tests.support.kafka import acls
 from tests.support.kafka.nodes import connect
 from tests.support.kafka.wire import Wire, batch
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import StartFailed
+from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 from tests.support.ports import free_port
@@ -64,6 +68,52 @@ def test_strict_rules(nodes, tmp_path):
     admin.call(node, "POST", "/v1/topics/jobs:undelete")
     send(node, owner, "DELETE", "/v1/topics/jobs").raise_for_status()
     assert send(node, owner, "POST", "/v1/topics/jobs:undelete").status_code == 200
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_the_first_write_over_http_makes_a_group_owner(nodes, tmp_path, count):
+    admin = Admin(tmp_path)
+    settings = admin.settings()
+    if count == 1:
+        node = nodes.start("n", **settings)
+    else:
+        del settings["SPRAWL_KAFKA_PORT"]
+        headers = {"Authorization": f"Bearer {admin.token}"}
+        node = start_sharded(nodes, count, headers=headers, **settings)[0]
+    owner = admin.create(node, "owner", read=["jobs"], manage=["jobs"])
+    reader = admin.create(node, "reader", read=["jobs"])
+    granted = admin.create(node, "granted", read=["jobs"], subscriptions=["*"])
+    admin.call(node, "PUT", "/v1/topics/jobs", mirror=SOURCE)
+    copied = {"offsets": [{"topic": "jobs", "partition": 0, "offset": 0}]}
+    writes = [
+        ("PUT", "/offsets/jobs/{}", {"offset": 0}),
+        ("POST", "/v1/consumer-groups/{}/offsets:reset", {"topic": "jobs", "to": "earliest"}),
+        ("PUT", "/consumer-groups/{}", {"topic": "jobs"}),
+    ]
+
+    def status(token, group, method, path, body=None):
+        path = path.format(group)
+        return retry_unavailable(lambda: send(node, token, method, path, body)).status_code
+
+    for token, warns in ((admin.token, True), (owner, False)):
+        method, path, body = writes[1]
+        preview = partial(send, node, token, method, f"{path.format('g')}?dry_run=true", body)
+        warning = retry_unavailable(preview).headers.get("sprawl-warning", "")
+        assert ("--subscription" in warning) == warns
+
+    creators = {}
+    for token in (owner, admin.token):
+        for write in (*writes, ("PUT", "/v1/consumer-groups/{}/mirror-offsets", copied)):
+            creators[group := f"g{len(creators)}"] = token
+            assert status(token, group, *write) < 300
+    node.stop()
+    node.start()
+    until(lambda: login_status(node, reader) == 200)
+    for group, token in creators.items():
+        for write in (*writes, ("DELETE", "/v1/consumer-groups/{}")):
+            assert status(reader, group, *write) == 403, (group, write)
+        for allowed in (admin.token, granted, token):
+            assert status(allowed, group, *writes[0]) == 200
 
 
 @pytest.mark.parametrize("is_strict", [True, False])

@@ -331,12 +331,13 @@ def test_with_strict_access_only_the_owner_or_a_grant_may_use_a_group(strict):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", ["commit", "transaction", "after-admin"])
+@pytest.mark.parametrize("first", ["commit", "transaction", "http"])
 def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
     name = unique("g")
-    if first == "after-admin":
-        assert not commit(connect(strict, "root", name), "orders.eu")
-    if first == "transaction":
+    if first == "http":
+        url = f"{strict.nodes[0].url}/offsets/orders.eu/{name}"
+        strict.http.put(url, json={"offset": 0}, headers=bearer(strict, "app")).raise_for_status()
+    elif first == "transaction":
         producer = Transactor(ports_of(strict.nodes), token=strict.tokens["app"]).started()
         assert not producer.commit_offset(name, "orders.eu", 0) and not producer.commit()
         assert producer.offset(name, "orders.eu") == 0
@@ -351,3 +352,17 @@ def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
         assert reader.ask(api.DELETE_GROUPS, groups_names=[name]).results[0].error_code == DENIED
         for user in ("app", "granted", "root"):
             assert not commit(connect(strict, user, name), "orders.eu")
+
+
+@pytest.mark.long
+def test_with_strict_access_an_admin_owns_only_a_group_that_it_creates(strict):
+    created, joined = unique("g"), unique("g")
+    assert not commit(connect(strict, "root", created), "orders.eu")
+    reader = connect(strict, "app", created, **consumer("orders.eu"))
+    assert commit(reader, "orders.eu") == reader.ask(api.JOIN).error_code == DENIED
+    join(connect(strict, "granted", created, **consumer("orders.eu")), bytes(10))
+
+    owner = connect(strict, "app", joined, **consumer("orders.eu"))
+    assert not owner.ask(api.LEAVE, members=[join(owner, bytes(10))]).error_code
+    assert not commit(connect(strict, "root", joined), "orders.eu")
+    assert not commit(connect(strict, "app", joined), "orders.eu")

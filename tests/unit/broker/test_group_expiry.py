@@ -183,3 +183,17 @@ async def test_each_round_checks_the_offsets_of_a_bounded_number_of_groups(monke
         node.commit(name, topic)
     assert await topics_after(node, 8, "c") == {"jobs"}
     assert await topics_after(node, 0, "c") == set()
+
+
+async def test_an_owner_is_kept_only_while_its_group_has_offsets():
+    node = Node()
+    node.commit("billing", "orders")
+    node.groups.memberships.set_owner("billing", "app")
+    node.now_ns += 2 * GROUP_ABANDONED_S * SECOND_NS
+    await node.expire_offsets()
+    node.restart()
+    assert node.groups.memberships.stored("billing").owner_credential == "app"
+    node.groups.delete_offsets_in("billing", "orders")
+    node.now_ns += 2 * GROUP_ABANDONED_S * SECOND_NS
+    await node.expire_offsets()
+    assert not node.groups.exists("billing") and not node.log.records
