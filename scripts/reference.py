@@ -119,7 +119,8 @@ PUBLIC_LIMITS = {
         heartbeat_s kafka_idle_timeout_s""",
     "Topics": """
         topics_max topic_bytes_max partitions_max topics_page_max retention_lag_s_max
-        ttl_history_max dedup_window_s_max dedup_memory_percent dedup_disk_percent""",
+        ttl_history_max dedup_window_s_max dedup_memory_percent dedup_disk_percent
+        mirror_records_max""",
     "Subscriptions": """
         subscriptions_max subscription_topics_max subscription_in_flight_max subscription_retries_max
         subscription_fair_keys_max subscription_rate_keys_max

@@ -96,6 +96,7 @@ class Feature(IntEnum):
     DURABLE_REPLIES = 12  # Replies to requests are records in the slot of their topic.
     DIRECT_PULLS = 12  # The owner of a subscription delegates pulls and acks to other nodes.
     GROUP_MIGRATION = 12  # A consumer group's snapshot can have classic members.
+    MIRROR_RECORDS = 12  # The coordinator stores deleted promoted topics and copied ACLs.
     PREVIEWS = 12  # The operations that compute the effects of a change.
     PUBLISHER_QUOTAS = 12  # Quotas are enforced for users that manage no topics.
     PUSH_BACKOFF = 12  # A subscription's record stores its webhook's `Retry-After`.

@@ -28,6 +28,8 @@ IMPORT_OFFSETS_MAX: Final = 1 << 46
 MIRROR_REPORT_TIMEOUT_S: Final = 60
 # Characters that are kept of the error in a copier's report.
 MIRROR_ERROR_LENGTH_MAX: Final = 1_000
+# Deleted promoted topics and copied ACLs that the cluster remembers; more is 429.
+MIRROR_RECORDS_MAX: Final = 200_000
 # Bytes that a compressed batch may inflate to.
 INFLATED_BYTES_MAX: Final = 64 * MIB
 # Compression ratio of a large WebSocket frame, or of a batch while older nodes are in the cluster.

@@ -24,6 +24,7 @@ from sprawl.broker.groups.offset_lookups import OffsetLookups
 from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.idempotency.key_checks import KeyChecks
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
+from sprawl.broker.mirrors.history import MirrorHistory
 from sprawl.broker.mirrors.status import MirrorMonitor
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation
@@ -123,6 +124,7 @@ class BrokerServices(ABC):
         self._reply_forwarder: Final = ReplyForwarder(self.replies, engine, view, router)
         slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
         self.follower_commits: Final = slots.follower_commits
+        self.mirror_history: Final = MirrorHistory(self.delivery.mirrors, slots)
         self.user_coordinator: Final = UserCoordinator(self.delivery.users, slots, peers, spawn)
         self.users: Final = (
             None

@@ -129,6 +129,7 @@ class Ownership:
             self._delivery.schedules.give_up(lost)
             self._delivery.replies.give_up(lost)
             self._delivery.users.give_up(lost)
+            self._delivery.mirrors.give_up(lost)
             self._delivery.transactions.give_up(lost)
             for name in self._delivery.loader.give_up(lost):
                 self._on_subscription_changed(name)
@@ -280,6 +281,7 @@ class Ownership:
                 self._delivery.schedules.take_over(records)
                 self._delivery.replies.take_over(records)
                 self._delivery.users.take_over(records)
+                self._delivery.mirrors.take_over(records)
                 self._delivery.transactions.take_over(records)
                 self._delivery.transactions.load_invalid(slot, records)
                 loader.load_inactive(slot, records)

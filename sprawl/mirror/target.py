@@ -81,10 +81,14 @@ class Target:
     async def list_promoted(self, cluster_id: str) -> set[tuple[str, str]]:
         """Return the name and the source's id of each topic that was promoted from a cluster.
 
-        A deleted topic is included until it is purged, or for as long as this process runs.
+        Deleted topics are included. An older target forgets them, so this process remembers them too.
         """
         await self._load_promoted()
         return self._promoted[cluster_id]
+
+    async def forget_promotion(self, name: str) -> bool:
+        """Let a promoted and purged topic be copied again. Return False if there was none."""
+        return bool((await self._call("POST", "/v1/mirrors:forget", {"topic": name}))["forgotten"])
 
     async def has_mirror_of(self, cluster_id: str) -> bool:
         """Return whether a topic is still being copied from a cluster."""

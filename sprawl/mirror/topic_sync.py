@@ -227,7 +227,8 @@ class TopicSync:
                 plan.error = error.detail
         if plan.was_promoted_and_deleted:
             self.problems.warn(
-                f"topic {name} was promoted and then deleted, so it is not copied again"
+                f"topic {name} was promoted and then deleted, so it is not copied again; "
+                "see sprawlctl mirror forget"
             )
         if plan.is_promoted:
             self.forget_topic(name)

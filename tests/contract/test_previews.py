@@ -22,6 +22,7 @@ HARMLESS_ROUTES = {
     *("publish", "publish_transaction", "put_reply", "create_ticket", "create_user"),
     *("import_users", "put_schedule", "undelete_topic", "redrive", "run_backup_step"),
     *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier", "flush_cloud_tier"),
+    "forget_promotion",
     # A consumer handles its own messages.
     *("pull", "ack", "nack", "extend", "term", "receive_reply"),
     # They change only when or where messages are delivered.
@@ -43,7 +44,7 @@ HARMLESS_COMMANDS = {
     "group": "ls show",
     "key": "generate rotate show",
     "message": "explain get promote",
-    "mirror": "copy-back plan run status verify",
+    "mirror": "copy-back forget plan run status verify",
     "schedule": "create ls show",
     "secure": "add-node init remove-node renew",
     "subscription": "ls messages pause resume retry show workers",

@@ -19,6 +19,7 @@ from sprawl.broker.operations.requests import subscriptions
 from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
+from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.requests.users import (
     GetUsersVersion,
@@ -249,6 +250,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         FindOffsets([(TopicPartition(77, 1, 9), 1_700_000_000_000)]),
         FindOffsetLookups(TopicPartition(77, 1, 9), [("billing", "10.0.0.9")]),
         ReservePartitions("orders", 12),
+        RememberPromotion("orders", "east", "t1", "shop"),
         subscriptions.PutSubscription("billing", {"topics": ["orders"]}, replaces=True),
         subscriptions.PatchSubscription("billing", {"lease_s": 5}, {"lease_s": 30}, {"lease_s": 5}),
         subscriptions.DescribeSubscription("billing"),

@@ -28,7 +28,8 @@ impl Engine {
             let mirror = topic.config.as_deref()?.mirror.as_deref().filter(|mirror| mirror.is_promoted)?;
             Some((topic.name_str().into(), mirror.cluster_id.clone(), mirror.topic_id.clone()))
         };
-        self.lock().edge.log.topics().mirrors_with_deleted().filter_map(describe).collect()
+        let log = &self.lock().edge.log;
+        log.topics().mirrors_with_deleted().filter(|topic| !topic.is_purged()).filter_map(describe).collect()
     }
 
     fn active_mirror_ids(&self) -> Vec<u64> {

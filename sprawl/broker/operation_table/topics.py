@@ -17,6 +17,7 @@ from sprawl.broker.effects.topics import (
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
+from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
@@ -98,7 +99,10 @@ async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
     it.status = 204
     is_final = it.principal is not None and it.principal.policy.is_strict and it.principal.admin
-    return await it.broker.topics.delete(op.topic, op.topic_id, needs_admin_to_restore=is_final)
+    credential = "" if it.principal is None else it.principal.name
+    return await it.broker.topics.delete(
+        op.topic, op.topic_id, credential=credential, needs_admin_to_restore=is_final
+    )
 
 
 async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
@@ -167,6 +171,12 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         preview=_preview_purge,
         audit=Audit("purge_topic", "POST", f"{_PATH}:purge"),
         audit_fields=lambda op: body_fields({"topic_id": op.topic_id, "below": op.below}),
+    ),
+    Row(
+        RememberPromotion,
+        COORDINATOR,
+        lambda it, op: it.broker.mirror_history.remember_promotion(op),
+        feature=Feature.MIRROR_RECORDS,
     ),
     _quota(
         requests.ExchangeStoredBytes,

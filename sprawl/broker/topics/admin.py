@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from sprawl._native import slot_of, topic_id_text
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.topics import PartitionDescription, PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
@@ -132,20 +133,36 @@ class TopicAdmin:
         return current_id
 
     async def delete(
-        self, name: str, topic_id: str | None = None, *, needs_admin_to_restore: bool = False
+        self,
+        name: str,
+        topic_id: str | None = None,
+        *,
+        credential: str = "",
+        needs_admin_to_restore: bool = False,
     ) -> str:
         """Delete a topic and return its id. It keeps its messages until the grace period ends.
 
         Raises NotFound if it does not exist or, given ``topic_id``, has another id. Raises
-        InvalidRequest if it is private.
+        InvalidRequest if it is private. A promoted topic also needs the coordinator.
         """
         current_id = self.check_delete(name, topic_id)
+        await self._remember_promotion(name, credential)
+        self.check_delete(name, current_id)
         if needs_admin_to_restore and self._engine.supports(Feature.DATA_RIGHTS):
             self._engine.topic_put(name, {"tagged": {_DELETED_BY_ADMIN: True}})
         if not self._engine.topic_delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
         await self._wait_propagated()
         return current_id
+
+    async def _remember_promotion(self, name: str, credential: str) -> None:
+        """Keep a copier from creating a promoted topic again once it is purged."""
+        mirror = find_topic(self._engine, name)["config"].get("mirror")
+        if not isinstance(mirror, dict) or not mirror["promoted"]:
+            return
+        if self._engine.supports(Feature.MIRROR_RECORDS):
+            source = mirror["cluster_id"], mirror["topic_id"]
+            await self._router.run(RememberPromotion(name, *source, credential))
 
     def needs_admin_to_restore(self, name: str, topic_id: str | None) -> bool:
         """Return True if an admin deleted ``topic_id`` or, without one, any topic called ``name``."""

@@ -43,6 +43,7 @@ from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.keyring import Keyring
+from sprawl.delivery.state.mirrors import MirrorRecords
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     LastSeek,
@@ -213,6 +214,7 @@ class Subscriptions:
         self.schedules: Final = ScheduleTable(records, found)
         self.replies: Final = ReplyRecords(records, found)
         self.users: Final = UserTable(records, found)
+        self.mirrors: Final = MirrorRecords(records, found)
         self.transactions: Final = TransactionTable(records, found)
         self._background_job_steps: Final = self._background_jobs()
         self.loader.take_over(slots, found)

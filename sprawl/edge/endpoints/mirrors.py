@@ -26,12 +26,24 @@ def endpoints() -> Iterator[Endpoint]:
         method="GET",
         path="/v1/mirrors:promoted",
         name="list_promoted_topics",
-        summary="List promoted topics, including deleted ones that are not purged yet.",
+        summary="List promoted topics, including deleted and purged ones.",
         permission="authenticated",
         handler=mirrors.promoted_page,
         parameters=PAGE,
         responses={200: schemas.PromotedPage},
         errors=("invalid_parameter",),
+        since="0.6.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/mirrors:forget",
+        name="forget_promotion",
+        summary="Let a promoted and purged topic be copied again. Needs `manage` on the topic.",
+        permission="authenticated",
+        handler=mirrors.forget,
+        request=schemas.ForgetPromotion,
+        responses={200: schemas.ForgottenPromotions},
+        errors=("bad_json", "invalid_member", "missing_member", "invalid_topic", "topic_conflict"),
         since="0.6.0",
     )
     yield Endpoint(

@@ -45,10 +45,22 @@ class PromotedTopic(TypedDict):
 
 
 class PromotedPage(TypedDict):
-    """Promoted topics in name order, including deleted ones that are not purged yet."""
+    """Promoted topics in name order, including deleted and purged ones."""
 
     topics: list[PromotedTopic]
     next_page_token: str | None
+
+
+class ForgetPromotion(Struct, forbid_unknown_fields=True):
+    """The name of a topic that was promoted, deleted and purged."""
+
+    topic: Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
+
+
+class ForgottenPromotions(TypedDict):
+    """The number of source topics that a copier may copy again."""
+
+    forgotten: int
 
 
 class MirrorOffsets(Struct, forbid_unknown_fields=True):

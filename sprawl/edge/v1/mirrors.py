@@ -6,13 +6,21 @@ from starlette.responses import Response
 
 from sprawl.broker.groups.access import claim_group, require_group
 from sprawl.broker.mirrors.group_offsets import store_mirrored_offsets
+from sprawl.broker.mirrors.status import MirrorSource
 from sprawl.broker.pacing import paced
+from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import integer
-from sprawl.edge.schemas.mirrors import MirrorOffsets, MirrorPage, MirrorReport, PromotedPage
+from sprawl.edge.schemas.mirrors import (
+    ForgetPromotion,
+    MirrorOffsets,
+    MirrorPage,
+    MirrorReport,
+    PromotedPage,
+)
 from sprawl.limits import TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
 from sprawl.security import rights
 from sprawl.security.acls import Operation
@@ -43,21 +51,31 @@ async def page(call: Call) -> Response:
 
 
 async def promoted_page(call: Call) -> Response:
-    """Return one page of the promoted topics that the caller may see."""
+    """Return one page of the promoted topics that the caller may see. Runs on the coordinator."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     after = call.query.get("page_token", "")
     document: PromotedPage = {"topics": [], "next_page_token": None}
     listed = document["topics"]
-    found = sorted(one for one in call.engine.promoted_topics() if one[0] > after)
-    async for name, cluster_id, topic_id in paced(found):
+    await call.broker.mirror_history.require_current()
+    # Deleted topics can share a name, and the token must not separate them.
+    async for found in paced(call.broker.mirror_history.promotions(after)):
+        name = found[0].topic
         if not all(rights.may_use_topic(call.principal, name, one) for one in _LIST_OPERATIONS):
             continue
-        # Deleted topics can share a name, and the token must not separate them.
-        if len(listed) >= limit and name != listed[-1]["topic"]:
+        if len(listed) >= limit:
             document["next_page_token"] = listed[-1]["topic"]
             break
-        listed.append({"topic": name, "source": {"cluster_id": cluster_id, "topic_id": topic_id}})
+        for one in found:
+            source: MirrorSource = {"cluster_id": one.cluster_id, "topic_id": one.topic_id}
+            listed.append({"topic": name, "source": source})
     return json_response(document)
+
+
+async def forget(call: Call) -> Response:
+    """Let a copier create a promoted and purged topic again. Runs on the coordinator."""
+    topic = check_topic_name(decode(call.body, ForgetPromotion).topic)
+    rights.require_manage(call.principal, topic)
+    return json_response({"forgotten": await call.broker.mirror_history.forget_promotions(topic)})
 
 
 def report(call: Call) -> Response:

@@ -108,6 +108,11 @@ def register_limits(
         partial(largest_author, delivery.schedules, broker.authenticator),
         "Delete unused schedules, or use delayed messages for one-time work.",
     )
+    register(
+        "mirror_records_max",
+        delivery.mirrors.usage,
+        "Run sprawlctl mirror forget for the promoted topics that their source no longer has.",
+    )
     register("groups_max", groups.groups_usage, _DELETE_GROUPS)
     register("group_offsets_max", groups.offsets_usage, _DELETE_GROUPS)
     register(

@@ -32,5 +32,8 @@ def test_a_copier_needs_the_manage_right(secured):
     # The coordinator lists the mirrors, and may learn of a new topic later than its leader.
     until(lambda: len(secured.ok("observer", "GET", "/v1/mirrors")["mirrors"]) == 1)
     assert secured.ok("outsider", "GET", "/v1/mirrors")["mirrors"] == []
+    for role, status in (("app", 403), ("manager", 200)):
+        response = secured.call(role, "POST", "/v1/mirrors:forget", json={"topic": topic})
+        assert response.status_code == status
     secured.ok("manager", "DELETE", f"/v1/topics/{topic}")
     secured.ok("admin", "DELETE", "/v1/consumer-groups/copied")

@@ -137,7 +137,8 @@ class Mirror:
         self._source, self._options = source, ["-n", ",".join(urls), *options]
 
     def command(self, verb, *arguments):
-        source = [] if verb == "status" or "--force" in arguments else ["--source", self._source]
+        needs_source = verb not in ("status", "forget") and "--force" not in arguments
+        source = ["--source", self._source] if needs_source else []
         words = [verb, *source, *arguments, *self._options]
         return [sys.executable, "-m", "sprawl.cli.ctl", "mirror", *map(str, words)]
 

@@ -128,11 +128,14 @@ def test_a_deleted_group_is_copied_again_but_not_a_promoted_topic(source, sprawl
     assert row["result"] == f"group {group} has no offset in the target, not 4"
     mirror.promote(topic)
     sprawl.call("DELETE", f"/v1/topics/{topic}").raise_for_status()
+    sprawl.call("POST", f"/v1/topics/{topic}:purge", json={}).raise_for_status()
     with mirror.running("--topics", topic) as copier:
         wait_for_log(copier, "was promoted and then deleted")
     assert topic not in target.topics()
     assert mirror.call("plan", "--topics", topic)[0]["action"] == "skip"
     assert mirror.call("status", "--source", source.address, "--topics", topic) == []
+    assert mirror.call("forget", topic) == [{"topic": topic, "status": "forgotten"}]
+    assert mirror.call("plan", "--topics", topic)[0]["action"] == "copy"
 
 
 def test_a_group_moves_topic_by_topic(source, target, mirror):

@@ -394,6 +394,26 @@ def promote(
     _run(nodes, work, cluster)
 
 
+@mirror.command()
+@click.argument("names", metavar="TOPIC...", nargs=-1, required=True)
+@nodes_option
+@output_option
+def forget(names: tuple[str, ...], nodes: tuple[str, ...], output: str) -> None:
+    """Let a restarted mirror run copy topics again that were promoted, deleted and purged."""
+
+    async def work(target: Target) -> bool:
+        selected = sorted(set(names))
+        found = await map_concurrently(target.forget_promotion, selected)
+        rows = [
+            {"topic": name, "status": "forgotten" if was_known else "not promoted"}
+            for name, was_known in zip(selected, found, strict=True)
+        ]
+        out.rows(rows, output)
+        return True
+
+    _run(nodes, work)
+
+
 @mirror.command("copy-back")
 @click.argument("names", metavar="TOPIC...", nargs=-1, required=True)
 @option_set(_source_option(), _groups_option, _listener_option)

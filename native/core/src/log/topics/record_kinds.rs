@@ -97,6 +97,8 @@ record_kinds! {
 
     /// A user's credentials, rights and quotas, in the coordinator's slot.
     USER = b'A', 17, Slot;
+    /// A promoted topic that was deleted, or an ACL that a mirror has copied, in the coordinator's slot.
+    MIRROR = b'M', 17, Slot;
 
     /// A chunk of a transactional id's state.
     TRANSACTIONAL_ID = b'y', 17, Slot;

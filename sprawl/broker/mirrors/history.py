@@ -1,0 +1,85 @@
+"""Serve what a copier must know about earlier runs. Runs on the coordinator.
+
+See "Stored history" in ``docs/design/mirror.md``.
+"""
+
+import time
+from collections.abc import Iterator
+from heapq import merge
+from itertools import groupby
+from operator import attrgetter
+from typing import Final, TypeVar
+
+from sprawl.broker.operations.requests.mirrors import RememberPromotion
+from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.delivery.groups.name_map import NameMap
+from sprawl.delivery.state.mirrors import MirrorRecords, Promotion
+from sprawl.errors import Conflict
+from sprawl.features import Feature
+from sprawl.model import COORDINATOR_SLOT
+from sprawl.security.fair_share import owner_of
+
+_V = TypeVar("_V")
+
+
+class MirrorHistory:
+    """The promoted topics, including those that no longer exist."""
+
+    def __init__(self, table: MirrorRecords, slots: ServedSlots) -> None:
+        self._table: Final = table
+        self._slots: Final = slots
+        self._engine: Final = slots.engine
+
+    async def require_current(self) -> None:
+        """Raise Unavailable unless this node has all entries. Call this before reading them."""
+        if self._engine.supports(Feature.MIRROR_RECORDS):
+            await self._slots.confirm(COORDINATOR_SLOT, time.monotonic())
+
+    def promotions(self, after: str) -> Iterator[list[Promotion]]:
+        """Yield the promotions of each topic name above ``after``, in name order."""
+        by_topic = attrgetter("topic")
+        known = [
+            Promotion(*one) for one in sorted(self._engine.promoted_topics()) if one[0] > after
+        ]
+        stored = (
+            one for some in _values_after(self._table.promotions, after) for one in tuple(some)
+        )
+        for name, found in groupby(merge(known, stored, key=by_topic), by_topic):
+            # A new mirror with the name needs the ACLs of its source again.
+            mirror = self._engine.mirror_topic(name)
+            current = {one for one in found if mirror is None or one.cluster_id != mirror[3]}
+            if current:
+                yield sorted(current, key=attrgetter("cluster_id", "topic_id"))
+
+    async def remember_promotion(self, request: RememberPromotion) -> None:
+        """Durably store a promotion. Raises RateLimited, Timeout or Unavailable."""
+        self._slots.require(COORDINATOR_SLOT)
+        promotion = Promotion(request.topic, request.cluster_id, request.topic_id)
+        self._table.add([promotion], owner_of(request.credential, request.topic))
+        await self._wait_durable()
+
+    async def forget_promotions(self, topic: str) -> int:
+        """Durably delete the promotions of a topic name, and return their number.
+
+        Raises Conflict while the promoted topic exists or can be restored.
+        """
+        await self.require_current()
+        if any(name == topic for name, *_ in self._engine.promoted_topics()):
+            raise Conflict(
+                f"the promoted topic {topic} still has its messages; delete it, and then run "
+                f"`sprawlctl topic purge {topic}`",
+                code="topic_conflict",
+            )
+        found = tuple(self._table.promotions.get(topic, ()))
+        self._table.remove(found)
+        await self._wait_durable()
+        return len(found)
+
+    async def _wait_durable(self) -> None:
+        await self._slots.disk_waits.synced(self._engine.mark())
+
+
+def _values_after(names: NameMap[_V], after: str) -> Iterator[_V]:
+    while (name := names.first_name_from(f"{after}\0")) is not None:
+        yield names[name]
+        after = name
