@@ -6,6 +6,7 @@ Each pass reads both clusters, and changes nothing unless it has both lists.
 import time
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from typing import Final
 
 from sprawl.errors import NotAllowed, NotAvailable, SprawlError
 from sprawl.mirror.acls import ALL_USERS, Acl, create_acls, delete_acls, list_acls
@@ -15,13 +16,17 @@ from sprawl.mirror.problems import Problems
 from sprawl.mirror.target import Target
 from sprawl.security.acls import PatternType, ResourceType
 
+# The target is older or not finalized, or the credential is not an admin.
+_NO_HISTORY_STATUSES: Final = (403, 404, 405, 501)
+
 
 @dataclass(kw_only=True)
 class AclSync:
     """Makes the bindings of the target's ``listener`` equal to the source's.
 
     The target may have bindings of its own. Unless ``prunes`` is set, a binding is therefore deleted
-    only if this process has seen it in the source. The bindings of promoted topics are left alone.
+    only if a copier has seen it in the source, which the target remembers. The bindings of promoted
+    topics are left alone.
     """
 
     source: KafkaCluster
@@ -35,12 +40,18 @@ class AclSync:
     async def sync(self) -> None:
         """Compare the clusters, and apply the differences. Raise SprawlError."""
         started_s = time.monotonic()
+        # Read this first. Otherwise a binding that another copier has just added would seem removed.
+        history = await self._read_history()
         wanted = await list_acls(self.source)
         await self.source.fetch_metadata(())
         # If another cluster has taken the source's address, its lack of a binding means nothing.
         seen = self._seen.setdefault(cluster_id := self.source.cluster_id, set())
         seen |= wanted
         stored = await list_acls(self.listener)
+        recorded = {digest for source_id, digest in history or () if source_id == cluster_id}
+        seen |= {one for one in stored - seen if one.digest in recorded}
+        if history is not None:
+            await self.target.update_copied_acls(cluster_id, "add", _digests(wanted) - recorded)
         promoted = {name for name, _ in await self.target.list_promoted(cluster_id)}
         frozen = select_for_topics(wanted | stored, promoted, stored)
 
@@ -63,6 +74,7 @@ class AclSync:
         allowed = [one for one in missing - errors.keys() if not one.is_denial]
         errors |= await create_acls(self.listener, allowed)
         seen &= wanted | (stored - obsolete)
+        await self.target.update_copied_acls(cluster_id, "remove", recorded - _digests(seen))
 
         for acl, error in errors.items():
             self.problems.warn(f"ACL {acl} is not copied: {error}")
@@ -71,6 +83,23 @@ class AclSync:
         counts = {"not copied": len(errors), "only in the target": len(extra - obsolete)}
         notes = [f"{count:,} {what}" for what, count in counts.items() if count]
         self.comparison.succeed(started_s, f"ACLs: {', '.join(notes)}" if notes else None)
+
+    async def _read_history(self) -> set[tuple[str, str]] | None:
+        """Return the bindings that copiers have recorded, or None if the target cannot store them."""
+        try:
+            return await self.target.list_copied_acls()
+        except SprawlError as error:
+            if error.status not in _NO_HISTORY_STATUSES:
+                raise
+            self.problems.warn(
+                "the target cannot remember the copied ACLs, so use --prune-acls to delete those that "
+                f"are removed between two runs: {error.detail}"
+            )
+            return None
+
+
+def _digests(acls: Iterable[Acl]) -> set[str]:
+    return {one.digest for one in acls}
 
 
 @dataclass

@@ -1,8 +1,11 @@
 """List, create and delete the ACL bindings of a cluster."""
 
+import hashlib
 from collections.abc import Collection
 from enum import IntEnum
 from typing import Final, NamedTuple
+
+import msgspec
 
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.kafka.errors import ErrorCode
@@ -37,6 +40,11 @@ class Acl(NamedTuple):
     @property
     def is_denial(self) -> bool:
         return self.permission_type != Permission.ALLOW
+
+    @property
+    def digest(self) -> str:
+        """The hash under which the target remembers the binding."""
+        return hashlib.sha256(msgspec.json.encode(self)).hexdigest()[:32]
 
     def matches(self, name: str) -> bool:
         """Return whether the binding's pattern matches a resource name."""

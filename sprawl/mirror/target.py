@@ -5,7 +5,7 @@ import random
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from itertools import groupby
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
@@ -17,7 +17,7 @@ from sprawl.client.retry import Retry
 from sprawl.client.topics import TopicDetails
 from sprawl.client.urls import path_segment
 from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError, Unavailable
-from sprawl.limits import COLD_BODY_BYTES_MAX
+from sprawl.limits import COLD_BODY_BYTES_MAX, TOPICS_PAGE_MAX
 from sprawl.mirror.last_record import LastRecord
 from sprawl.mirror.selection import Partition
 
@@ -25,6 +25,8 @@ Fields = dict[str, Any]
 _Item = TypeVar("_Item")
 
 _IMPORT_HEADERS: Final = (("Content-Type", "application/vnd.sprawl.import+msgpack"),)
+_JSON_HEADERS: Final = (("Content-Type", "application/json"),)
+_ACLS_PATH: Final = "/v1/mirrors:acls"
 # Long enough for a failover.
 _RETRY: Final = Retry(tries_max=100, timeout_s=30, backoff_ms_max=1000)
 # A report that arrives late would pass for a recent comparison, so a new one replaces it.
@@ -89,6 +91,22 @@ class Target:
     async def forget_promotion(self, name: str) -> bool:
         """Let a promoted and purged topic be copied again. Return False if there was none."""
         return bool((await self._call("POST", "/v1/mirrors:forget", {"topic": name}))["forgotten"])
+
+    async def list_copied_acls(self) -> set[tuple[str, str]]:
+        """Return the source's cluster id and the digest of each ACL that a copier has recorded."""
+        return {(one["cluster_id"], one["digest"]) for one in await self._list(_ACLS_PATH, "acls")}
+
+    async def update_copied_acls(
+        self, cluster_id: str, change: Literal["add", "remove"], digests: Collection[str]
+    ) -> None:
+        """Record that a source has gained or lost ACLs."""
+        ordered = sorted(digests)
+        for start in range(0, len(ordered), TOPICS_PAGE_MAX):
+            body = {"cluster_id": cluster_id, change: ordered[start : start + TOPICS_PAGE_MAX]}
+            encoded = msgspec.json.encode(body)
+            await self._caller.call(
+                Request("POST", _ACLS_PATH, _JSON_HEADERS, encoded, is_idempotent=True)
+            )
 
     async def has_mirror_of(self, cluster_id: str) -> bool:
         """Return whether a topic is still being copied from a cluster."""

@@ -1,8 +1,12 @@
 """The target remembers what a restarted copier must know."""
 
+import asyncio
+from contextlib import aclosing
+
 import httpx
 import pytest
 
+from sprawl.mirror.target import Target
 from tests.support.api.calls import retry_unavailable
 from tests.support.api.imports import SOURCE
 from tests.support.kafka.nodes import http
@@ -60,3 +64,21 @@ def test_a_purged_topic_stays_promoted_until_it_is_forgotten(nodes, count):
     assert [forget("t2").json()["forgotten"] for _ in range(2)] == [1, 0]
     http(node, "PUT", "/v1/topics/t3", json={"mirror": SOURCE})
     until(lambda: promoted(node) == ["t0", "t1", "t4", "t5"])
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_the_copied_acls_survive_a_crash_of_the_coordinator(nodes, count):
+    cluster = start_sharded(nodes, count) if count > 1 else [nodes.start("a")]
+    digests = [f"{number:032x}" for number in range(1_200)]
+
+    async def update(node, *changes):
+        async with aclosing(Target((node.url,))) as target:
+            await target.connect()
+            for one in changes:
+                await target.update_copied_acls(*one)
+            return await target.list_copied_acls()
+
+    changes = [("east", "add", digests), ("west", "add", digests[:1])]
+    asyncio.run(update(cluster[0], *changes, ("east", "remove", digests[:2])))
+    expected = {("west", digests[0]), *(("east", one) for one in digests[2:])}
+    assert asyncio.run(update(replace_coordinator(cluster))) == expected

@@ -22,7 +22,7 @@ HARMLESS_ROUTES = {
     *("publish", "publish_transaction", "put_reply", "create_ticket", "create_user"),
     *("import_users", "put_schedule", "undelete_topic", "redrive", "run_backup_step"),
     *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier", "flush_cloud_tier"),
-    "forget_promotion",
+    *("forget_promotion", "update_copied_acls"),
     # A consumer handles its own messages.
     *("pull", "ack", "nack", "extend", "term", "receive_reply"),
     # They change only when or where messages are delivered.

@@ -4,7 +4,7 @@ See "Stored history" in ``docs/design/mirror.md``.
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import groupby
 from operator import attrgetter
@@ -13,17 +13,17 @@ from typing import Final, TypeVar
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.delivery.groups.name_map import NameMap
-from sprawl.delivery.state.mirrors import MirrorRecords, Promotion
+from sprawl.delivery.state.mirrors import CopiedAcl, MirrorRecords, Promotion
 from sprawl.errors import Conflict
-from sprawl.features import Feature
+from sprawl.features import Feature, require_feature
 from sprawl.model import COORDINATOR_SLOT
-from sprawl.security.fair_share import owner_of
+from sprawl.security.fair_share import Owner, owner_of
 
 _V = TypeVar("_V")
 
 
 class MirrorHistory:
-    """The promoted topics, including those that no longer exist."""
+    """The promoted topics, including those that no longer exist, and the copied ACLs."""
 
     def __init__(self, table: MirrorRecords, slots: ServedSlots) -> None:
         self._table: Final = table
@@ -74,6 +74,23 @@ class MirrorHistory:
         self._table.remove(found)
         await self._wait_durable()
         return len(found)
+
+    async def copied_acls(self, after: str) -> Iterator[CopiedAcl]:
+        """Return the copied ACLs whose ``sort_key`` is above ``after``, in that order."""
+        require_feature(self._engine, Feature.MIRROR_RECORDS, "remembering copied ACLs")
+        await self.require_current()
+        return _values_after(self._table.acls, after)
+
+    async def update_copied_acls(
+        self, cluster_id: str, added: Sequence[str], removed: Sequence[str], credential: str
+    ) -> None:
+        """Durably add and remove the digests of a source's ACLs. Raises RateLimited."""
+        require_feature(self._engine, Feature.MIRROR_RECORDS, "remembering copied ACLs")
+        self._slots.require(COORDINATOR_SLOT)
+        author = Owner("credential", credential)
+        self._table.add((CopiedAcl(cluster_id, one) for one in added), author)
+        self._table.remove(CopiedAcl(cluster_id, one) for one in removed)
+        await self._wait_durable()
 
     async def _wait_durable(self) -> None:
         await self._slots.disk_waits.synced(self._engine.mark())

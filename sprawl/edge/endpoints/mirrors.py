@@ -47,6 +47,30 @@ def endpoints() -> Iterator[Endpoint]:
         since="0.6.0",
     )
     yield Endpoint(
+        method="GET",
+        path="/v1/mirrors:acls",
+        name="list_copied_acls",
+        summary="List the digests of the ACLs that copiers have seen in their sources.",
+        permission="admin",
+        handler=mirrors.acls_page,
+        parameters=PAGE,
+        responses={200: schemas.CopiedAclPage},
+        errors=("invalid_parameter", "not_available"),
+        since="0.6.0",
+    )
+    yield Endpoint(
+        method="POST",
+        path="/v1/mirrors:acls",
+        name="update_copied_acls",
+        summary="Add digests to that list, and remove others.",
+        permission="admin",
+        handler=mirrors.update_acls,
+        request=schemas.CopiedAclChanges,
+        responses={204: None},
+        errors=("bad_json", "invalid_member", "missing_member", "not_available"),
+        since="0.6.0",
+    )
+    yield Endpoint(
         method="POST",
         path="/v1/mirrors:report",
         name="report_mirrors",

@@ -6,9 +6,13 @@ from msgspec import Meta, Struct
 
 from sprawl.broker.mirrors.group_offsets import MirrorOffset, MirrorOffsetResult
 from sprawl.broker.mirrors.status import MirrorPartitionReport, MirrorSource, MirrorStatus
-from sprawl.limits import PARTITIONS_MAX, TOPIC_BYTES_MAX
+from sprawl.limits import PARTITIONS_MAX, TOPIC_BYTES_MAX, TOPICS_PAGE_MAX
 
 _ITEMS_MAX: Final = 32_768
+_Digests = Annotated[
+    list[Annotated[str, Meta(pattern="^[0-9a-f]{32}$", max_length=32)]],
+    Meta(max_length=TOPICS_PAGE_MAX),
+]
 
 
 class MirrorTopicReport(Struct, forbid_unknown_fields=True):
@@ -61,6 +65,28 @@ class ForgottenPromotions(TypedDict):
     """The number of source topics that a copier may copy again."""
 
     forgotten: int
+
+
+class CopiedAclDigest(TypedDict):
+    """An ACL binding that a copier has seen in a source cluster."""
+
+    cluster_id: str
+    digest: str
+
+
+class CopiedAclPage(TypedDict):
+    """The bindings that a copier deletes once their source no longer has them."""
+
+    acls: list[CopiedAclDigest]
+    next_page_token: str | None
+
+
+class CopiedAclChanges(Struct, forbid_unknown_fields=True):
+    """The digests of the bindings that a source cluster has gained and lost."""
+
+    cluster_id: Annotated[str, Meta(max_length=255)]
+    add: _Digests = []
+    remove: _Digests = []
 
 
 class MirrorOffsets(Struct, forbid_unknown_fields=True):

@@ -1,5 +1,6 @@
 """Handlers for the status and the group offsets of mirror topics."""
 
+from itertools import islice
 from typing import Final
 
 from starlette.responses import Response
@@ -15,6 +16,8 @@ from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.mirrors import (
+    CopiedAclChanges,
+    CopiedAclPage,
     ForgetPromotion,
     MirrorOffsets,
     MirrorPage,
@@ -76,6 +79,28 @@ async def forget(call: Call) -> Response:
     topic = check_topic_name(decode(call.body, ForgetPromotion).topic)
     rights.require_manage(call.principal, topic)
     return json_response({"forgotten": await call.broker.mirror_history.forget_promotions(topic)})
+
+
+async def acls_page(call: Call) -> Response:
+    """Return one page of the ACLs that copiers have seen. Runs on the coordinator."""
+    limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
+    acls = await call.broker.mirror_history.copied_acls(call.query.get("page_token", ""))
+    found = list(islice(acls, limit + 1))
+    document: CopiedAclPage = {
+        "acls": [{"cluster_id": one.cluster_id, "digest": one.digest} for one in found[:limit]],
+        "next_page_token": found[limit - 1].sort_key if len(found) > limit else None,
+    }
+    return json_response(document)
+
+
+async def update_acls(call: Call) -> Response:
+    """Store which ACLs a copier has seen in a source. Runs on the coordinator."""
+    changes = decode(call.body, CopiedAclChanges)
+    credential = "" if call.principal is None else call.principal.name
+    await call.broker.mirror_history.update_copied_acls(
+        changes.cluster_id, changes.add, changes.remove, credential
+    )
+    return Response(status_code=204)
 
 
 def report(call: Call) -> Response:

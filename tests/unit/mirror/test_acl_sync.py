@@ -1,10 +1,11 @@
 """The copier changes ACLs only after it has read both clusters, and leaves moved applications alone."""
 
+from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
 
-from sprawl.errors import SprawlError
+from sprawl.errors import NotAvailable, SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.acl_sync import AclSync, compare_acls
 from sprawl.mirror.acls import Acl
@@ -25,7 +26,14 @@ HR = acls("hr", "allow read topic hr", "allow read group hr")
 async def sides():
     async with fake_cluster() as source, fake_cluster() as target:
         source.acls |= SHOP | HR
-        http = AsyncMock(list_promoted=AsyncMock(return_value=set()))
+        http, history = AsyncMock(list_promoted=AsyncMock(return_value=set())), set()
+
+        def update(cluster_id, change, digests):
+            apply = history.update if change == "add" else history.difference_update
+            apply({(cluster_id, one) for one in digests})
+
+        http.list_copied_acls.side_effect = history.copy
+        http.update_copied_acls.side_effect = update
         sync = AclSync(
             source=source.client, listener=target.client, target=http, problems=Problems(print)
         )
@@ -75,6 +83,25 @@ async def test_the_targets_own_bindings_stay_unless_they_are_pruned(sides):
     sync.prunes = True
     await sync.sync()
     assert target.acls == SHOP and sync.comparison.note is None
+
+
+async def test_a_new_copier_deletes_what_the_source_has_lost_in_the_meantime(sides):
+    source, target, sync = sides
+    target.acls |= (own := acls("local", "allow write topic hr"))
+    source.acls -= HR
+    await replace(sync, _seen={}).sync()
+    assert target.acls == SHOP | own
+    target.acls |= HR
+    await replace(sync, _seen={}).sync()
+    assert target.acls == SHOP | own | HR
+
+
+async def test_a_target_without_a_history_still_follows_a_running_copier(sides, capsys):
+    source, target, sync = sides
+    sync.target.list_copied_acls.side_effect = NotAvailable("not finalized")
+    source.acls -= HR
+    await sync.sync()
+    assert target.acls == SHOP and "cannot remember the copied ACLs" in capsys.readouterr().out
 
 
 async def test_another_cluster_at_the_sources_address_deletes_nothing(sides):
