@@ -21,6 +21,8 @@ const FULL_PERMILLE: u64 = 1_000;
 const CHECKED_QUOTAS_MAX: usize = 8;
 
 type User = Arc<str>;
+/// Users in ascending order.
+type Users = Arc<[User]>;
 
 /// A number of partitions and of stored bytes. As a limit, 0 is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,7 +38,8 @@ struct Quota {
     limit: Footprint,
     /// Otherwise the usage is only measured.
     is_enforced: bool,
-    topics: HashSet<u32>,
+    /// The ids of the [`QuotaSet`]s that contain it.
+    sets: HashSet<u64>,
     /// All partitions, and the bytes of those that this node leads.
     used: Footprint,
     /// The bytes that other leaders have reported.
@@ -97,9 +100,18 @@ impl Quota {
 /// Users in the order of their usage, in thousandths of a limit.
 type Ranking = BTreeSet<(u64, User)>;
 
-#[derive(Default)]
+/// The topics that count against the same quotas. They share one list of users.
+struct QuotaSet {
+    users: Users,
+    topics: HashSet<u32>,
+}
+
 struct TrackedTopic {
-    users: Vec<User>,
+    set_id: u64,
+    /// The users of its set.
+    users: Users,
+    /// Its quotas depend on more than its name, so it stays tracked without any.
+    is_reassigned: bool,
     measured: Footprint,
     is_stale: bool,
 }
@@ -117,7 +129,10 @@ pub struct QuotaTable {
     /// The topics that publishes are waiting to create.
     pub creations: PendingCreations,
     topics: BTreeMap<u32, TrackedTopic>,
-    stale: Vec<u32>,
+    sets: HashMap<u64, QuotaSet>,
+    set_ids: HashMap<Users, u64>,
+    last_set_id: u64,
+    stale: BTreeSet<u32>,
     /// The users whose bytes have changed since [`QuotaTable::take_local_bytes`].
     changed: HashSet<User>,
     /// The topic index at which [`QuotaTable::mark_next_stale`] continues.
@@ -152,7 +167,7 @@ impl QuotaTable {
             patterns: patterns.to_vec(),
             limit,
             is_enforced,
-            topics: HashSet::new(),
+            sets: HashSet::new(),
             used: Footprint::default(),
             remote_bytes: self.remote_bytes.get(&*user).copied().unwrap_or(0),
             ranks: [None; 2],
@@ -177,12 +192,79 @@ impl QuotaTable {
                 self.by_prefix.remove(prefix);
             }
         }
-        for index in quota.topics {
-            let Some(topic) = self.topics.get_mut(&index) else { continue };
-            topic.users.retain(|other| **other != *user);
-            if topic.users.is_empty() {
-                self.topics.remove(&index);
+        for id in quota.sets {
+            let QuotaSet { users, topics } = &self.sets[&id];
+            let others: Vec<User> = users.iter().filter(|other| ***other != *user).cloned().collect();
+            let indexes: Vec<u32> = topics.iter().copied().collect();
+            let new_id = self.find_or_add_set(&others);
+            for index in &indexes {
+                self.move_topic(*index, new_id);
             }
+            for index in indexes {
+                if others.is_empty() && !self.topics[&index].is_reassigned {
+                    self.remove_topic(index);
+                }
+            }
+        }
+    }
+
+    /// Returns the id of the set of `users`, which are sorted. The caller must add a topic to it.
+    fn find_or_add_set(&mut self, users: &[User]) -> u64 {
+        if let Some(id) = self.set_ids.get(users) {
+            return *id;
+        }
+        self.last_set_id += 1;
+        let (id, users) = (self.last_set_id, Users::from(users));
+        for user in &*users {
+            if let Some(quota) = self.quotas.get_mut(user) {
+                quota.sets.insert(id);
+            }
+        }
+        self.set_ids.insert(Arc::clone(&users), id);
+        self.sets.insert(id, QuotaSet { users, topics: HashSet::new() });
+        id
+    }
+
+    /// Moves a topic into another set, and tracks it if it is new. This changes no usage.
+    fn move_topic(&mut self, index: u32, set_id: u64) {
+        let Some(set) = self.sets.get_mut(&set_id) else { return };
+        set.topics.insert(index);
+        let users = Arc::clone(&set.users);
+        if let Some(topic) = self.topics.get_mut(&index) {
+            topic.users = users;
+            let old_id = std::mem::replace(&mut topic.set_id, set_id);
+            self.leave_set(index, old_id);
+        } else {
+            let measured = Footprint::default();
+            let topic = TrackedTopic { set_id, users, is_reassigned: false, measured, is_stale: false };
+            self.topics.insert(index, topic);
+        }
+    }
+
+    /// Removes a topic from a set, and the set with its last topic.
+    fn leave_set(&mut self, index: u32, set_id: u64) {
+        let Some(set) = self.sets.get_mut(&set_id) else { return };
+        set.topics.remove(&index);
+        if !set.topics.is_empty() {
+            return;
+        }
+        let Some(QuotaSet { users, .. }) = self.sets.remove(&set_id) else { return };
+        self.set_ids.remove(&users);
+        for user in &*users {
+            if let Some(quota) = self.quotas.get_mut(user) {
+                quota.sets.remove(&set_id);
+            }
+        }
+    }
+
+    /// Makes a topic count against exactly `users`. If that is a change, it must be measured again.
+    fn assign(&mut self, index: u32, mut users: Vec<User>) {
+        users.sort_unstable();
+        users.dedup();
+        if self.topics.get(&index).is_none_or(|topic| *topic.users != *users) {
+            self.record(index, Footprint::default());
+            let set_id = self.find_or_add_set(&users);
+            self.move_topic(index, set_id);
         }
     }
 
@@ -211,11 +293,8 @@ impl QuotaTable {
     /// Makes a topic count against every quota that covers it.
     pub(super) fn add_topic(&mut self, index: u32, name: &[u8]) {
         let users: Vec<User> = self.covering(name).map(|(user, _)| Arc::clone(user)).collect();
-        for user in users {
-            self.record(index, Footprint::default());
-            if self.quotas.get_mut(&user).is_some_and(|quota| quota.topics.insert(index)) {
-                self.topics.entry(index).or_default().users.push(user);
-            }
+        if !users.is_empty() {
+            self.assign(index, users);
             self.mark_stale(index);
         }
     }
@@ -225,32 +304,24 @@ impl QuotaTable {
     /// It stays tracked without any such quota, because its sources can change.
     pub(crate) fn reassign_topic(&mut self, index: u32, name: &[u8], sources: &[String]) {
         let charged = self.covering(name).filter(|(_, quota)| !quota.exempts(name, sources));
-        let users: BTreeSet<User> = charged.map(|(user, _)| Arc::clone(user)).collect();
-        let Some(TrackedTopic { users: old, .. }) = self.topics.get(&index) else { return };
-        if old.len() == users.len() && old.iter().all(|user| users.contains(user)) {
-            return;
+        let users = charged.map(|(user, _)| Arc::clone(user)).collect();
+        self.assign(index, users);
+        if let Some(topic) = self.topics.get_mut(&index) {
+            topic.is_reassigned = true;
         }
-        self.remove_topic(index);
-        for user in &users {
-            if let Some(quota) = self.quotas.get_mut(user) {
-                quota.topics.insert(index);
-            }
-        }
-        self.topics.entry(index).or_default().users.extend(users);
     }
 
     pub(super) fn remove_topic(&mut self, index: u32) {
         self.record(index, Footprint::default());
-        for user in self.topics.remove(&index).unwrap_or_default().users {
-            if let Some(quota) = self.quotas.get_mut(&user) {
-                quota.topics.remove(&index);
-            }
+        self.stale.remove(&index);
+        if let Some(topic) = self.topics.remove(&index) {
+            self.leave_set(index, topic.set_id);
         }
     }
 
     pub(super) fn mark_stale(&mut self, index: u32) {
         if self.topics.get_mut(&index).is_some_and(|topic| !std::mem::replace(&mut topic.is_stale, true)) {
-            self.stale.push(index);
+            self.stale.insert(index);
         }
     }
 
@@ -270,7 +341,7 @@ impl QuotaTable {
 
     /// Returns a topic that must be measured and passed to [`QuotaTable::record`].
     pub(crate) fn pop_stale(&mut self) -> Option<u32> {
-        self.stale.pop()
+        self.stale.pop_first()
     }
 
     /// Replaces a topic's measurement.
@@ -281,7 +352,7 @@ impl QuotaTable {
         if new == old {
             return;
         }
-        for user in &topic.users {
+        for user in &*topic.users {
             if let Some(quota) = self.quotas.get_mut(user) {
                 quota.used.partitions = quota.used.partitions + new.partitions - old.partitions;
                 quota.used.bytes = quota.used.bytes + new.bytes - old.bytes;
@@ -360,7 +431,7 @@ impl QuotaTable {
     /// Rejects a publish to a topic whose storage quota is used up.
     #[inline]
     pub(crate) fn admit_publish(&mut self, index: u32, uses_reserve: bool) -> Result<(), Problem> {
-        if self.topics.is_empty() {
+        if self.quotas.is_empty() {
             return Ok(());
         }
         self.check_stored_bytes(index, uses_reserve)
@@ -370,7 +441,7 @@ impl QuotaTable {
     fn check_stored_bytes(&mut self, index: u32, uses_reserve: bool) -> Result<(), Problem> {
         let Some(topic) = self.topics.get_mut(&index) else { return Ok(()) };
         if !std::mem::replace(&mut topic.is_stale, true) {
-            self.stale.push(index);
+            self.stale.insert(index);
         }
         if topic.users.len() <= CHECKED_QUOTAS_MAX {
             return topic
@@ -380,8 +451,39 @@ impl QuotaTable {
         }
         let used_up = self.rankings[1].iter().rev().take_while(|(permille, _)| *permille >= FULL_PERMILLE);
         used_up
-            .map(|(_, user)| (user, &self.quotas[user]))
-            .filter(|(_, quota)| quota.topics.contains(&index))
-            .try_for_each(|(user, quota)| quota.admit_publish(user, uses_reserve))
+            .filter(|(_, user)| topic.users.binary_search(user).is_ok())
+            .try_for_each(|(_, user)| self.quotas[user].admit_publish(user, uses_reserve))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_with_the_same_quotas_share_their_list() {
+        let (mut table, one) = (QuotaTable::default(), Footprint { partitions: 1, bytes: 2 });
+        let users: Vec<String> = (0..20).map(|number| format!("user{number}")).collect();
+        for user in &users {
+            table.put(user, &["team.>".into(), format!("{user}.>")], one, true);
+            for index in 0..50 {
+                table.add_topic(index, format!("team.t{index}").as_bytes());
+            }
+        }
+        table.add_topic(50, b"user3.t");
+        while let Some(index) = table.pop_stale() {
+            table.record(index, one);
+        }
+        assert_eq!(table.sets.len(), 2);
+        assert!(Arc::ptr_eq(&table.topics[&0].users, &table.topics[&49].users));
+        assert!(table.admit_publish(0, false).is_err());
+
+        for user in &users[1..] {
+            table.remove(user);
+        }
+        assert_eq!(table.usage("user0"), Some(Footprint { partitions: 50, bytes: 100 }));
+        assert_eq!((table.sets.len(), table.topics.len()), (1, 50));
+        table.remove("user0");
+        assert!(table.sets.is_empty() && table.set_ids.is_empty() && table.topics.is_empty());
     }
 }
