@@ -19,6 +19,7 @@ from sprawl.broker.operations.requests.topics import (
 )
 from sprawl.broker.topics.admin import await_metadata
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
@@ -104,7 +105,9 @@ class TopicClient:
         config = decode_fields(msgspec.json.encode(config), TopicConfig)
         if getattr(self._call.request, "validate_only", False):
             # The caller has asked the leader whether the topic exists.
-            await self._call.node.topics.check_put(self._name, config, "any")
+            node = self._call.node
+            charged = charge_growth(node.engine, self._call.principal, self._name, config)
+            await node.topics.check_put(self._name, charged, "any")
             return None
         stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
         count = len(stored.partitions)

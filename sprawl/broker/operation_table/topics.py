@@ -21,6 +21,7 @@ from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
+from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.features import Feature
 from sprawl.security import rights
 from sprawl.security.acls import Operation
@@ -62,7 +63,8 @@ def _allowed_mode(it: Execution, op: requests.PutTopic) -> requests.PutMode:
 
 async def put_topic(it: Execution, op: requests.PutTopic, effects: Effects) -> TopicInfo:
     """Apply a request that was just authorized, and return the topic as the engine has it."""
-    topic, is_created = await it.broker.topics.put(op.topic, op.config, _allowed_mode(it, op))
+    config = charge_growth(it.broker.engine, it.principal, op.topic, op.config)
+    topic, is_created = await it.broker.topics.put(op.topic, config, _allowed_mode(it, op))
     log_effects(op.topic, effects)
     it.status = 201 if is_created else 200
     return topic

@@ -15,6 +15,7 @@ from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import requests_compaction
 from sprawl.broker.topics.lookup import find_topic, visible_topics_page
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import SlotView
 from sprawl.edge.request.call import Call
@@ -47,7 +48,8 @@ async def put(call: Call) -> Response:
     # The topic may have been created or deleted during the preview.
     authorize(execution, operation)
     if is_dry:
-        await call.broker.topics.check_put(name, config, mode)
+        charged = charge_growth(call.engine, call.principal, name, config)
+        await call.broker.topics.check_put(name, charged, mode)
         found = find_topic(call.engine, name)
     else:
         found = await put_topic(execution, operation, effects)

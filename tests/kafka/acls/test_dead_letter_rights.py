@@ -182,3 +182,23 @@ def test_a_quota_neither_pays_for_them_nor_blocks_them(secured, queue):
     queue.subscribe()
     queue.fail_one()
     assert user.request("GET", "/v1/whoami").json()["usage"]["partitions"] == 1
+
+
+def test_a_quota_pays_only_for_the_partitions_that_its_team_adds(secured, queue):
+    rights = {"manage": queue.own, "read": [queue.source]}
+    user, topic = secured.user(**rights, quotas={"partitions": 5}), f"/v1/topics/{queue.dead}"
+
+    def used():
+        return user.request("GET", "/v1/whoami").json()["usage"]["partitions"]
+
+    queue.subscribe()
+    queue.fail_one()
+    assert secured.user(manage=["*.dead"]).status("PUT", topic, partitions=2) == 200
+    secured.call("PUT", topic, partitions=3)
+    assert used() == 0
+    # Another credential of the team has no quota of its own.
+    for one in (user, secured.user(**rights)):
+        for query in ("", "?dry_run=true"):
+            assert one.status("PUT", topic + query, partitions=6) == 429
+    assert user.status("PUT", topic, partitions=5) == 200
+    until(lambda: used() == 5)

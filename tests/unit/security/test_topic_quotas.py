@@ -118,13 +118,15 @@ def test_dead_letters_of_other_topics_do_not_count():
     engine.remove_dead_letter_sources("billing.dead", ["cards"])
     engine.quota_measure_bytes(False)
     assert engine.quota_usage("billing")[0] == 1
+    engine.topic_put("billing.dead", {"partitions": 2})
+    assert engine.quota_usage("billing")[0] == 1
     with pytest.raises(RateLimited):
-        engine.topic_put("billing.dead", {"partitions": 2})
+        engine.topic_put("billing.dead", {"partitions": 3, "tagged": {"$counts_by_name": True}})
 
     engine.add_dead_letter_sources("billing.dead", ["billing.own"])
     engine.quota_measure_bytes(False)
     engine.quota_measure_bytes(False)
-    assert engine.quota_usage("billing")[0] == 2
+    assert engine.quota_usage("billing")[0] == 3
 
 
 @pytest.mark.parametrize(

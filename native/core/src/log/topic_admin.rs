@@ -111,7 +111,7 @@ impl Log {
     fn create(&mut self, name: &[u8], config: Option<Box<Config>>, now_ns: i64) -> Result<u32, Problem> {
         self.replication.check_topic_leader(name)?;
         let count = config.as_ref().map_or(1, |c| c.partitions);
-        self.admit_topic(name, count)?;
+        self.admit_topic(name, config.as_deref())?;
         let id = loop {
             let id = ids::topic_id(name, self.next_random());
             if id > INTERNAL_ID_MAX && self.storage.topics.find_id(id).is_none() {
@@ -211,7 +211,7 @@ impl Log {
         ids::valid_topic(name)?;
         check_config(config)?;
         self.require_features(config)?;
-        let Some(index) = self.topic(name) else { return self.admit_topic(name, config.partitions) };
+        let Some(index) = self.topic(name) else { return self.admit_topic(name, Some(config)) };
         let old = self.storage.topics.get(index).config();
         if old == *config || self.replication.check_topic_leader(name).is_err() {
             return Ok(());
@@ -219,8 +219,9 @@ impl Log {
         self.admit_change(index, &old, config, now_ns)
     }
 
-    /// Checks that the limits allow a new topic with `count` partitions.
-    fn admit_topic(&mut self, name: &[u8], count: u32) -> Result<(), Problem> {
+    /// Checks that the limits allow a new topic. `None` stands for the default settings.
+    fn admit_topic(&mut self, name: &[u8], config: Option<&Config>) -> Result<(), Problem> {
+        let count = config.map_or(1, |config| config.partitions);
         let bound = self.storage.setup.topics_max;
         if self.storage.topics.known() >= bound {
             return Err(Problem::new(
@@ -229,7 +230,7 @@ impl Log {
             ));
         }
         self.check_partition_limit(count)?;
-        self.admit_partitions(name, count, &[])
+        self.admit_partitions_with(name, config, count, &[])
     }
 
     fn require_features(&self, config: &Config) -> Result<(), Problem> {
@@ -263,7 +264,8 @@ impl Log {
             return Err(Problem::new(Code::TopicConflict, detail).at("/partitions"));
         }
         self.check_partition_limit(config.partitions - old.partitions)?;
-        self.admit_partitions(&self.storage.topics.get(index).name.clone(), config.partitions, &[])?;
+        let name = self.storage.topics.get(index).name.clone();
+        self.admit_partitions_with(&name, Some(config), config.partitions, &[])?;
         if config.cleanup_policy.compacts() && !old.cleanup_policy.compacts() {
             self.admit_compaction(index, config, now_ns)?;
         }
@@ -402,7 +404,8 @@ impl Log {
     pub fn undelete(&mut self, name: &[u8], topic_id: Option<u64>, may_rename: bool) -> Result<u32, Problem> {
         let index = self.storage.find_deleted(name, topic_id, &self.replication)?;
         let name = self.choose_name(name, self.storage.topics.get(index).id, may_rename)?;
-        self.admit_partitions(&name, self.storage.topics.get(index).config().partitions, &[])?;
+        let config = self.storage.topics.get(index).config();
+        self.admit_partitions_with(&name, Some(&config), config.partitions, &[])?;
         self.storage.note_change(index, &self.replication);
         self.storage.topics.rename(index, &name);
         self.storage.topics.mark_live(index);

@@ -2,13 +2,20 @@
 
 use super::topics::name_hash;
 use super::topics::quota_table::Footprint;
-use super::{has_dead_letter_suffix, Log};
+use super::{has_dead_letter_suffix, Config, Feature, Log, TaggedValue};
 use crate::ids::original_name;
 use crate::problem::Problem;
 
 /// The partitions that each periodic measurement visits besides those of changed topics. This
 /// detects retention, compaction and leader changes in idle topics.
 const SWEEP_PARTITIONS: u64 = 8_192;
+
+/// The tagged setting that makes a dead-letter topic count against every quota that covers its name.
+const COUNTS_BY_NAME_SETTING: &str = "$counts_by_name";
+
+fn tagged<'a>(config: Option<&'a Config>, name: &str) -> Option<&'a TaggedValue> {
+    config?.tagged.as_ref()?.0.get(name)
+}
 
 impl Log {
     /// Updates the usage of the quotas. Call this periodically.
@@ -23,7 +30,8 @@ impl Log {
             let topic = self.storage.topics.get(index);
             if has_dead_letter_suffix(&topic.name) {
                 let name = topic.name.to_vec();
-                let sources = self.quota_sources(&name, Some(index), topic.config().partitions);
+                let count = topic.handles.as_slice().len() as u32;
+                let sources = self.quota_sources(&name, Some(index), topic.config.as_deref(), count);
                 self.storage.topics.quotas.reassign_topic(index, &name, &sources);
             }
             let (topics, partitions) = (&mut self.storage.topics, &self.storage.partitions);
@@ -48,6 +56,19 @@ impl Log {
         count: u32,
         reserved: &[(String, u32)],
     ) -> Result<(), Problem> {
+        let topics = &self.storage.topics;
+        let config = topics.find(name, name_hash(name)).and_then(|at| topics.get(at).config.clone());
+        self.admit_partitions_with(name, config.as_deref(), count, reserved)
+    }
+
+    /// Like [`Log::admit_partitions`], for a topic that will have the settings `config`.
+    pub(super) fn admit_partitions_with(
+        &mut self,
+        name: &[u8],
+        config: Option<&Config>,
+        count: u32,
+        reserved: &[(String, u32)],
+    ) -> Result<(), Problem> {
         if !self.storage.topics.quotas.limits_partitions(name) {
             return Ok(());
         }
@@ -62,16 +83,26 @@ impl Log {
             .iter()
             .map(|(other, count)| (other.as_bytes(), added(other.as_bytes(), *count)))
             .collect();
-        let sources = self.quota_sources(name, topics.find(name, name_hash(name)), count);
+        let sources = self.quota_sources(name, topics.find(name, name_hash(name)), config, count);
         topics.quotas.admit_partitions(name, &sources, added(name, count), &reserved)
     }
 
     /// Returns the sources that decide whose quota a dead-letter topic counts against.
     ///
-    /// The broker creates such a topic with one partition. With more, its name decides, because a user
-    /// could otherwise escape its partition quota by subscribing to another team's topic.
-    fn quota_sources(&self, name: &[u8], index: Option<u32>, partitions: u32) -> Vec<String> {
-        if partitions > 1 || !has_dead_letter_suffix(name) {
+    /// There are none if only its name decides, because a user has added partitions to it.
+    fn quota_sources(
+        &self,
+        name: &[u8],
+        index: Option<u32>,
+        config: Option<&Config>,
+        partitions: u32,
+    ) -> Vec<String> {
+        let counts_by_name = if self.replication.features.supports(Feature::DATA_RIGHTS) {
+            tagged(config, COUNTS_BY_NAME_SETTING).is_some()
+        } else {
+            partitions > 1
+        };
+        if counts_by_name || !has_dead_letter_suffix(name) {
             return Vec::new();
         }
         let stored = self.stored_dead_letter_sources_at(index);
