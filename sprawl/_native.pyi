@@ -1906,6 +1906,9 @@ class Engine:
     def quota_set_remote_bytes(self, by_user: dict[str, int], is_full: bool) -> None:
         """Set the bytes in partitions that other nodes lead. ``is_full`` resets all other users."""
 
+    def quota_charged_topics(self, topic: str) -> str:
+        """Return a topic's setting ``$charged_topics``, or an empty string."""
+
     def quota_limits_partitions(self, topic: str) -> bool:
         """Return True if a partition quota covers the topic name."""
 

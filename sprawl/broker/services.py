@@ -3,6 +3,7 @@
 import asyncio
 import uuid
 from abc import ABC, abstractmethod
+from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
 from sprawl.broker.activity.recorder import ActivityRecorder
@@ -47,6 +48,7 @@ from sprawl.broker.timestamps.lookup import TimeLookup
 from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.auto_creations import AutoCreations
+from sprawl.broker.topics.quota_charges import charged_topics
 from sprawl.broker.transactions.revocation import RevocationMonitor
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
@@ -225,7 +227,9 @@ class BrokerServices(ABC):
         self.dead_letter_protection: DeadLetterProtection | None = None
         if authenticator is not None:
             authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
-            protection = DeadLetterProtection(engine, self.delivery, router)
+            charges = partial(charged_topics, engine, authenticator, self.topics.quotas.by_user)
+            self.redrives.charged_topics = charges
+            protection = DeadLetterProtection(engine, self.delivery, router, charges)
             self.dead_letter_protection = authenticator.policy.subscriptions = protection
             self.dead_letter_writer.prepare_topic = protection.store_sources
             router.forwarding = authenticator.forwarding

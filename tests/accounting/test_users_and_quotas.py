@@ -30,9 +30,12 @@ def check_usage(context):
 
     def is_current():
         topics = [deployment.call("GET", f"/v1/topics/{one.name}") for one in context.model.topics]
+        listed = deployment.call("GET", "/v1/topics")["topics"]
+        names = [one["name"] for one in listed if one["name"].endswith(".dead")]
+        letters = [deployment.call("GET", f"/v1/topics/{name}") for name in names]
         usage = {
             "partitions": sum(len(one["partitions"]) for one in topics),
-            "stored_bytes": sum(one["bytes"] for one in topics),
+            "stored_bytes": sum(one["bytes"] for one in topics + letters),
         }
         found = [deployment.call("GET", USER, node=node)["usage"] for node in deployment.running]
         context.log(f"usage {found}, expected {usage}")

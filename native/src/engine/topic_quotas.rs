@@ -59,6 +59,10 @@ impl Engine {
         quotas.set_remote_bytes(by_user, is_full);
     }
 
+    fn quota_charged_topics(&self, topic: &str) -> String {
+        self.lock().edge.log.charged_topics(topic.as_bytes()).to_owned()
+    }
+
     fn quota_limits_partitions(&self, topic: &str) -> bool {
         self.lock().edge.log.topics().quotas.limits_partitions(topic.as_bytes())
     }

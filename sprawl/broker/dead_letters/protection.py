@@ -16,7 +16,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.topics.config import DEAD_LETTER_SOURCES
+from sprawl.broker.topics.config import CHARGED_TOPICS, DEAD_LETTER_SOURCES
 from sprawl.broker.topics.names import check_topic_name, subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
@@ -39,7 +39,14 @@ class DeadLetterProtection:
     A topic lists itself among its stored sources once those cover all of its letters.
     """
 
-    def __init__(self, engine: Engine, delivery: Subscriptions, router: OperationRouter) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        delivery: Subscriptions,
+        router: OperationRouter,
+        charged_topics: Callable[[LiveSubscription], str],
+    ) -> None:
+        self._charged_topics: Final = charged_topics
         self._engine: Final = engine
         self._delivery: Final = delivery
         self._router: Final = router
@@ -61,13 +68,16 @@ class DeadLetterProtection:
         return self._engine.dead_letter_sources(topic)
 
     async def store_sources(self, live: LiveSubscription) -> None:
-        """Add a subscription's topics to its dead-letter topic, which is created if necessary."""
+        """Add a subscription's topics and payers to its dead-letter topic, creating it if needed."""
         topic = live.config.dead_letter
         if topic != live.name + DEAD_LETTER_SUFFIX or not self._engine.supports(
             Feature.DATA_RIGHTS
         ):
             return
         await self._store_missing(topic, live.config.topics, "any")
+        charged = self._charged_topics(live)
+        if charged and charged != self._engine.quota_charged_topics(topic):
+            await self._router.run(PutTopic(topic, {CHARGED_TOPICS: charged}, "update"))
 
     async def run(self) -> None:
         """Protect the letters that no subscription has stored under these rules.

@@ -1,6 +1,7 @@
 """Keep a job runner for each owned subscription that has had a redrive or purge."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -34,6 +35,8 @@ class RedriveManager:
         self._router: Final = router
         self._spawn: Final = spawn
         self._runners: Final[dict[LiveSubscription, tuple[JobRunner, asyncio.Task[None]]]] = {}
+        self.charged_topics: Callable[[LiveSubscription], str] = lambda _: ""
+        """Returns the setting that selects the quotas for a subscription's redriven copies."""
 
     def start(self) -> None:
         """Resume the jobs of the current subscriptions and of those that this node takes over."""
@@ -49,7 +52,14 @@ class RedriveManager:
     def runner(self, live: LiveSubscription) -> JobRunner:
         """Return the runner of an owned subscription, starting it if needed."""
         if live not in self._runners:
-            store = RedriveStore(live, self._delivery, self._engine, self._disk_waits, self._router)
+            store = RedriveStore(
+                live,
+                self._delivery,
+                self._engine,
+                self._disk_waits,
+                self._router,
+                charged_topics=self.charged_topics,
+            )
             runner = JobRunner(live, store, self._router, self._delivery.now_ns)
             self._runners[live] = runner, self._spawn("delivery.redrive", self._run(live, runner))
         return self._runners[live][0]

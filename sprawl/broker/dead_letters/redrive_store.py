@@ -4,7 +4,7 @@ Each copy names its dead letter, so the copies are also the ledger's write-ahead
 last checkpoint and replaying the later copies therefore never repeats or skips a dead letter.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 import msgspec
@@ -17,6 +17,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.topics.config import CHARGED_TOPICS
 from sprawl.client.message import Message
 from sprawl.decoding import prepared
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -41,7 +42,10 @@ class RedriveStore:
         engine: Engine,
         disk: DiskWaits,
         router: OperationRouter,
+        *,
+        charged_topics: Callable[[LiveSubscription], str],
     ) -> None:
+        self._charged_topics: Final = charged_topics
         self._live: Final = live
         self._delivery: Final = delivery
         self._engine: Final = engine
@@ -71,7 +75,9 @@ class RedriveStore:
     async def save(self, ledger: Ledger) -> None:
         """Write a checkpoint and wait until it is durable. Earlier copies must be synced."""
         self._check_owner()
-        self._engine.topic_put(self._redrive_topics.copies, _COPIES_CONFIG)
+        charged = self._charged_topics(self._live)
+        tagged = {"tagged": {CHARGED_TOPICS: charged}} if charged else {}
+        self._engine.topic_put(self._redrive_topics.copies, {**_COPIES_CONFIG, **tagged})
         self._engine.topic_put(self._redrive_topics.checkpoints, _CHECKPOINTS_CONFIG)
         ledger.copies_end = self._offset_range(self._redrive_topics.copies).stop
         value = msgspec.msgpack.encode(ledger)

@@ -22,6 +22,8 @@ DEAD_LETTER_SOURCES: Final = "$dead_letter_sources"
 """A member that only the broker sets. Its list is added to the topic's stored sources."""
 COUNTS_BY_NAME: Final = "$counts_by_name"
 """Another such member. It makes a dead-letter topic count against every quota that matches it."""
+CHARGED_TOPICS: Final = "$charged_topics"
+"""Another such member. The quotas that cover one of its comma-separated items pay for the topic."""
 # Leaves room for the other tagged settings.
 _SOURCES_CHARS_MAX: Final = 6_000
 
@@ -102,8 +104,7 @@ def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> d
     if isinstance(added := config.get(DEAD_LETTER_SOURCES), list):
         stored = engine.stored_dead_letter_sources(name)
         tagged[DEAD_LETTER_SOURCES] = _join_sources([*stored, *added])
-    if COUNTS_BY_NAME in config:
-        tagged[COUNTS_BY_NAME] = True
+    tagged |= {one: config[one] for one in (COUNTS_BY_NAME, CHARGED_TOPICS) if one in config}
     for setting in TOPIC_SETTINGS:
         if setting.tagged is not None and setting.is_in(config):
             value = setting.read(config, setting.default)

@@ -1,16 +1,53 @@
-"""Decide whose quota pays for a dead-letter topic. See "Dead letters" in ``docs/design/quotas.md``."""
+"""Decide whose quota pays for dead letters. See "Dead letters" in ``docs/design/quotas.md``."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
-from sprawl._native import has_dead_letter_suffix
+from sprawl._native import has_dead_letter_suffix, pattern_covers
 from sprawl.broker.engine import Engine
 from sprawl.broker.topics.config import COUNTS_BY_NAME
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import Unavailable
 from sprawl.features import Feature
 from sprawl.security import rights
 from sprawl.security.acls import Operation
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
+from sprawl.security.topic_quotas import TopicQuota
+
+# The sources take most of the space for a topic's tagged settings.
+_CHARGED_CHARS_MAX: Final = 1_000
+
+
+def charged_topics(
+    engine: Engine,
+    rules: RuleAuthenticator,
+    quotas: Mapping[str, TopicQuota],
+    live: LiveSubscription,
+) -> str:
+    """Return the setting ``$charged_topics`` for a subscription's dead letters and redriven copies.
+
+    It is empty if no quota pays, or if the creator's rights are not known now.
+    """
+    if not (rules.policy.is_strict and live.creator and engine.supports(Feature.DATA_RIGHTS)):
+        return ""
+    try:
+        creator = rules.current_rights(live.creator)
+    except Unavailable:
+        return ""
+    sources = live.config.topics
+    if (quota := quotas.get(live.creator)) is not None and quota.stored_bytes:
+        patterns = quota.patterns
+    else:
+        # The quota of a JWT has the name of its rule.
+        patterns = (creator.manage or creator.publish) if creator.quotas.stored_bytes else ()
+    if patterns:
+        own = (one for one in patterns if any(pattern_covers(one, it) for it in sources))
+        return next(own, patterns[0])
+    # A mere reader must not be able to use up the quota of a topic's owner.
+    text = ",".join(one for one in sources if rights.is_worker(creator, one, (live.name,)))
+    return text if len(text) <= _CHARGED_CHARS_MAX else text[:_CHARGED_CHARS_MAX].rpartition(",")[0]
 
 
 def charge_growth(

@@ -123,6 +123,9 @@ def check_usage(context: Context) -> None:
         live_bytes = sum(one["bytes"] for one in topics)
         # Deleted topics count too, but no response has their size in the whole cluster.
         has_deleted = bool(client.call("GET", f"{listing}&deleted=true")["topics"])
+        # So do dead letters and their redriven copies, whose size no response has either.
+        everything = context.deployment.call("GET", f"/v1/topics?prefix={context.user.name}")
+        has_letters = any(one["name"].endswith(".dead") for one in everything["topics"])
         nodes = context.deployment.running
         found = [client.call("GET", "/v1/whoami", node=node)["usage"] for node in nodes]
         context.log(f"{found}, expected {partitions} partitions and {live_bytes} bytes")
@@ -130,7 +133,7 @@ def check_usage(context: Context) -> None:
             one["partitions"] == partitions
             and (
                 one["stored_bytes"] == live_bytes
-                or (has_deleted and one["stored_bytes"] > live_bytes)
+                or ((has_deleted or has_letters) and one["stored_bytes"] > live_bytes)
             )
             for one in found
         )

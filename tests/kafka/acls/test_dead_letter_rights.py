@@ -1,6 +1,7 @@
 """A default dead-letter topic has the protection of its sources, on every path."""
 
 import asyncio
+import secrets
 from contextlib import ExitStack, aclosing, suppress
 
 import httpx
@@ -202,3 +203,50 @@ def test_a_quota_pays_only_for_the_partitions_that_its_team_adds(secured, queue)
             assert one.status("PUT", topic + query, partitions=6) == 429
     assert user.status("PUT", topic, partitions=5) == 200
     until(lambda: used() == 5)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("role", "payer"), [("with quota", "creator"), ("worker", "owner"), ("reader", None)]
+)
+def test_dead_letters_and_redriven_copies_count_against_a_quota(secured, role, payer):
+    name, source, size = unique("mail"), unique("cards"), 100_000
+    quotas, path = {"stored_bytes": 100 * size, "partitions": 1}, f"/v1/subscriptions/{name}"
+    rights = {
+        "with quota": {"manage": [f"{unique('team')}.>"], "quotas": quotas},
+        "worker": {"subscriptions": [name]},
+        "reader": {},
+    }
+    users = {
+        "creator": secured.user(read=[source], **rights[role]),
+        "owner": secured.user(manage=[source], quotas=quotas),
+    }
+
+    def check_usage(copies):
+        """Wait until only the payer has ``copies`` of the message, besides the original."""
+        for kind, user in users.items():
+            own = int(kind == "owner")
+            expected = own + copies * (kind == payer), own
+
+            def usage(user=user):
+                found = user.request("GET", "/v1/whoami").json()["usage"]
+                return found and (round(found["stored_bytes"] / size), found["partitions"])
+
+            until(lambda usage=usage, expected=expected: usage() in (None, expected))
+
+    secured.call("POST", f"/v1/topics/{source}/messages", text=secrets.token_urlsafe(size)[:size])
+    body = {"topics": [source], "from": "earliest"}
+    users["creator"].request("PUT", path, **body).raise_for_status()
+    (message,) = secured.call("POST", f"{path}:pull", wait_s=30)["messages"]
+    secured.call("POST", f"{path}:term", ack_ids=[message["ack_id"]])
+    until(lambda: secured.call("GET", f"{path}/dead-letters")["messages"])
+    check_usage(1)
+
+    if payer is not None:
+        secured.call("PATCH", f"/v1/users/{users[payer].name}", quotas={"stored_bytes": 1})
+        probe = "POST", f"/v1/topics/{name}.dead/messages", {"a": 1}
+        until(lambda: secured.admin.request(secured.nodes[0], *probe).status_code == 507)
+    secured.call("POST", f"{path}:redrive")
+    until(lambda: secured.call("GET", f"/v1/topics/{name}.dead")["bytes"] < size / 2)
+    assert secured.call("POST", f"{path}:pull", wait_s=30)["messages"]
+    check_usage(1)

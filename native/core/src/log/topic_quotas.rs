@@ -1,7 +1,7 @@
 //! Measures topics for the partition and storage quotas. See `docs/design/quotas.md`.
 
 use super::topics::name_hash;
-use super::topics::quota_table::Footprint;
+use super::topics::quota_table::{may_hold_dead_letters, Attribution, Footprint};
 use super::{has_dead_letter_suffix, Config, Feature, Log, TaggedValue};
 use crate::ids::original_name;
 use crate::problem::Problem;
@@ -12,12 +12,32 @@ const SWEEP_PARTITIONS: u64 = 8_192;
 
 /// The tagged setting that makes a dead-letter topic count against every quota that covers its name.
 const COUNTS_BY_NAME_SETTING: &str = "$counts_by_name";
+/// The tagged setting with the comma-separated [`Attribution::charged_topics`].
+const CHARGED_TOPICS_SETTING: &str = "$charged_topics";
 
 fn tagged<'a>(config: Option<&'a Config>, name: &str) -> Option<&'a TaggedValue> {
     config?.tagged.as_ref()?.0.get(name)
 }
 
+fn charged_topics(config: Option<&Config>) -> &str {
+    match tagged(config, CHARGED_TOPICS_SETTING) {
+        Some(TaggedValue::Text(text)) => text,
+        _ => "",
+    }
+}
+
+fn split(list: &str) -> Vec<String> {
+    list.split_terminator(',').map(str::to_owned).collect()
+}
+
 impl Log {
+    /// Returns the comma-separated names and patterns whose quotas pay for a live topic.
+    #[must_use]
+    pub fn charged_topics(&self, name: &[u8]) -> &str {
+        let topics = &self.storage.topics;
+        charged_topics(topics.find(name, name_hash(name)).and_then(|at| topics.get(at).config.as_deref()))
+    }
+
     /// Updates the usage of the quotas. Call this periodically.
     pub fn sweep_quota_usage(&mut self) {
         self.storage.topics.quotas.mark_next_stale(SWEEP_PARTITIONS);
@@ -28,18 +48,24 @@ impl Log {
     pub fn measure_stale_topics(&mut self) {
         while let Some(index) = self.storage.topics.quotas.pop_stale() {
             let topic = self.storage.topics.get(index);
-            if has_dead_letter_suffix(&topic.name) {
+            let count = topic.handles.as_slice().len() as u32;
+            // A user cannot delete a topic outside its patterns, so the broker's one partition is free.
+            let mut counts_partitions = true;
+            if may_hold_dead_letters(&topic.name) {
                 let name = topic.name.to_vec();
-                let count = topic.handles.as_slice().len() as u32;
-                let sources = self.quota_sources(&name, Some(index), topic.config.as_deref(), count);
-                self.storage.topics.quotas.reassign_topic(index, &name, &sources);
+                let attribution = Attribution {
+                    sources: self.quota_sources(&name, Some(index), topic.config.as_deref(), count),
+                    charged_topics: split(charged_topics(topic.config.as_deref())),
+                };
+                let is_named = self.storage.topics.quotas.reassign_topic(index, &name, &attribution);
+                counts_partitions = is_named || count > 1;
             }
             let (topics, partitions) = (&mut self.storage.topics, &self.storage.partitions);
             let topic = topics.get(index);
             let handles = topic.handles.as_slice();
             let led = handles.iter().filter(|handle| self.replication.leadership.leads(**handle, partitions));
             let footprint = Footprint {
-                partitions: if topic.deleted_ns == 0 { handles.len() as u64 } else { 0 },
+                partitions: if topic.deleted_ns == 0 && counts_partitions { count.into() } else { 0 },
                 bytes: if topic.is_purged() { 0 } else { led.map(|handle| partitions[*handle].bytes).sum() },
             };
             topics.quotas.record(index, footprint);
@@ -69,7 +95,8 @@ impl Log {
         count: u32,
         reserved: &[(String, u32)],
     ) -> Result<(), Problem> {
-        if !self.storage.topics.quotas.limits_partitions(name) {
+        let charged = if count > 1 { charged_topics(config) } else { "" };
+        if charged.is_empty() && !self.storage.topics.quotas.limits_partitions(name) {
             return Ok(());
         }
         self.measure_stale_topics();
@@ -79,12 +106,17 @@ impl Log {
                 topics.find(name, name_hash(name)).map_or(0, |at| topics.get(at).handles.as_slice().len());
             u64::from(count).saturating_sub(current as u64)
         };
+        if added(name, count) == 0 {
+            return Ok(());
+        }
         let reserved: Vec<_> = reserved
             .iter()
             .map(|(other, count)| (other.as_bytes(), added(other.as_bytes(), *count)))
             .collect();
-        let sources = self.quota_sources(name, topics.find(name, name_hash(name)), config, count);
-        topics.quotas.admit_partitions(name, &sources, added(name, count), &reserved)
+        let index = topics.find(name, name_hash(name));
+        let sources = self.quota_sources(name, index, config, count);
+        let attribution = Attribution { sources, charged_topics: split(charged) };
+        topics.quotas.admit_partitions(name, index, &attribution, count.into(), &reserved)
     }
 
     /// Returns the sources that decide whose quota a dead-letter topic counts against.

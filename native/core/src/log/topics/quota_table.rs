@@ -5,7 +5,7 @@
 
 use super::pending_creations::PendingCreations;
 use crate::access::pattern_covers;
-use crate::ids::original_name;
+use crate::ids::{original_name, redrive_slot};
 use crate::log::has_dead_letter_suffix;
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
@@ -97,6 +97,19 @@ impl Quota {
     }
 }
 
+/// Returns true if more than a topic's name decides its quotas.
+pub(crate) fn may_hold_dead_letters(name: &[u8]) -> bool {
+    has_dead_letter_suffix(name) || redrive_slot(name).is_some()
+}
+
+/// What decides the quotas of a topic that holds dead letters or their copies.
+pub(crate) struct Attribution {
+    /// A quota that covers the topic's name must cover one of these too, unless there are none.
+    pub sources: Vec<String>,
+    /// A quota that covers one of these names or patterns pays, whatever the topic's name is.
+    pub charged_topics: Vec<String>,
+}
+
 /// Users in the order of their usage, in thousandths of a limit.
 type Ranking = BTreeSet<(u64, User)>;
 
@@ -110,8 +123,10 @@ struct TrackedTopic {
     set_id: u64,
     /// The users of its set.
     users: Users,
-    /// Its quotas depend on more than its name, so it stays tracked without any.
+    /// Its quotas depend on more than its name and can change, so it stays tracked without any.
     is_reassigned: bool,
+    /// It has redriven copies. They replace dead letters, so a full quota does not reject them.
+    has_copies: bool,
     measured: Footprint,
     is_stale: bool,
 }
@@ -236,7 +251,14 @@ impl QuotaTable {
             self.leave_set(index, old_id);
         } else {
             let measured = Footprint::default();
-            let topic = TrackedTopic { set_id, users, is_reassigned: false, measured, is_stale: false };
+            let topic = TrackedTopic {
+                set_id,
+                users,
+                is_reassigned: false,
+                has_copies: false,
+                measured,
+                is_stale: false,
+            };
             self.topics.insert(index, topic);
         }
     }
@@ -293,22 +315,32 @@ impl QuotaTable {
     /// Makes a topic count against every quota that covers it.
     pub(super) fn add_topic(&mut self, index: u32, name: &[u8]) {
         let users: Vec<User> = self.covering(name).map(|(user, _)| Arc::clone(user)).collect();
-        if !users.is_empty() {
+        let is_reassigned = may_hold_dead_letters(name);
+        if is_reassigned || !users.is_empty() {
             self.assign(index, users);
+            if let Some(topic) = self.topics.get_mut(&index) {
+                (topic.is_reassigned, topic.has_copies) = (is_reassigned, redrive_slot(name).is_some());
+            }
             self.mark_stale(index);
         }
     }
 
-    /// Makes a dead-letter topic count only against the quotas that also cover one of its `sources`.
-    ///
-    /// It stays tracked without any such quota, because its sources can change.
-    pub(crate) fn reassign_topic(&mut self, index: u32, name: &[u8], sources: &[String]) {
-        let charged = self.covering(name).filter(|(_, quota)| !quota.exempts(name, sources));
-        let users = charged.map(|(user, _)| Arc::clone(user)).collect();
+    /// Iterates over the quotas that pay for a topic. A quota may be repeated.
+    fn paying<'a>(
+        &'a self,
+        name: &'a [u8],
+        attribution: &'a Attribution,
+    ) -> impl Iterator<Item = (&'a User, &'a Quota)> {
+        let Attribution { sources, charged_topics } = attribution;
+        let by_name = self.covering(name).filter(move |(_, quota)| !quota.exempts(name, sources));
+        by_name.chain(charged_topics.iter().flat_map(move |topic| self.covering(topic.as_bytes())))
+    }
+
+    /// Selects the quotas of a topic with dead letters again. Returns true if one pays by its name.
+    pub(crate) fn reassign_topic(&mut self, index: u32, name: &[u8], attribution: &Attribution) -> bool {
+        let users = self.paying(name, attribution).map(|(user, _)| Arc::clone(user)).collect();
         self.assign(index, users);
-        if let Some(topic) = self.topics.get_mut(&index) {
-            topic.is_reassigned = true;
-        }
+        self.covering(name).any(|(_, quota)| !quota.exempts(name, &attribution.sources))
     }
 
     pub(super) fn remove_topic(&mut self, index: u32) {
@@ -405,15 +437,20 @@ impl QuotaTable {
         self.covering(name).any(|(_, quota)| quota.limits_partitions())
     }
 
-    /// Checks that a topic may gain `added` partitions, after other topics gain those in `reserved`.
+    /// Checks that a topic may grow to `count` partitions, after other topics gain those in `reserved`.
     pub(crate) fn admit_partitions(
         &self,
         name: &[u8],
-        sources: &[String],
-        added: u64,
+        index: Option<u32>,
+        attribution: &Attribution,
+        count: u64,
         reserved: &[(&[u8], u64)],
     ) -> Result<(), Problem> {
-        for (user, quota) in self.covering(name).filter(|(_, quota)| !quota.exempts(name, sources)) {
+        let tracked = index.and_then(|index| self.topics.get(&index));
+        for (user, quota) in self.paying(name, attribution) {
+            // The present partitions of a dead-letter topic may not count against this quota yet.
+            let counted = tracked.filter(|topic| topic.users.binary_search(user).is_ok());
+            let added = count.saturating_sub(counted.map_or(0, |topic| topic.measured.partitions));
             let reserved = reserved.iter().filter(|(other, _)| quota.covers(other)).map(|(_, count)| count);
             let (used, limit) = (quota.used.partitions + reserved.sum::<u64>(), quota.limit.partitions);
             if quota.limits_partitions() && added > 0 && used + added > limit {
@@ -442,6 +479,9 @@ impl QuotaTable {
         let Some(topic) = self.topics.get_mut(&index) else { return Ok(()) };
         if !std::mem::replace(&mut topic.is_stale, true) {
             self.stale.insert(index);
+        }
+        if topic.has_copies {
+            return Ok(());
         }
         if topic.users.len() <= CHECKED_QUOTAS_MAX {
             return topic
