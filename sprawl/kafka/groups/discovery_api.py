@@ -15,6 +15,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import group_outcome
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.transactions.errors import require_enabled
+from sprawl.kafka.transactions.stalled_producer import expect_interrupted_commit
 from sprawl.security import rights
 
 _GROUP_KEY_TYPE: Final = 0
@@ -41,7 +42,7 @@ async def _coordinator_result(call: Call, key: str) -> Fields:
 async def _find_coordinator(call: Call, name: str) -> Fields:
     key_type = getattr(call.request, "key_type", _GROUP_KEY_TYPE)
     if key_type == _TRANSACTION_KEY_TYPE:
-        return _broker_fields(_transaction_coordinator(call, name))
+        return _broker_fields(await _transaction_coordinator(call, name))
     if key_type != _GROUP_KEY_TYPE:
         raise Rejected(ErrorCode.invalid_request, f"key type {key_type} is not supported")
     if not rights.may_describe_subscription(call.principal, name, ()):
@@ -49,7 +50,7 @@ async def _find_coordinator(call: Call, name: str) -> Fields:
     return _broker_fields(await _serving_broker(call, slot_of_group(name)))
 
 
-def _transaction_coordinator(call: Call, name: str) -> Broker | None:
+async def _transaction_coordinator(call: Call, name: str) -> Broker | None:
     if call.version > _LIBRDKAFKA_VERSION_MAX:
         require_enabled(call.node)
     else:
@@ -59,6 +60,8 @@ def _transaction_coordinator(call: Call, name: str) -> Broker | None:
         detail = rights.forbidden(call.principal, f"use transactional id {name[:256]!r}").detail
         call.deny(detail)
         raise Rejected(ErrorCode.transactional_id_authorization_failed, detail)
+    if call.version <= _LIBRDKAFKA_VERSION_MAX:
+        await expect_interrupted_commit(call, name)
     return call.brokers.leader_of_slot(slot_of_transaction(name))
 
 

@@ -1,6 +1,7 @@
 """A librdkafka producer sends offsets again after its group's coordinator has left the metadata."""
 
 from contextlib import closing
+from functools import partial
 from itertools import count
 
 import pytest
@@ -11,7 +12,8 @@ from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.transactions.records import slot_of_transaction
 from sprawl.limits import KAFKA_STALLED_PRODUCER_TIMEOUT_S
 from tests.support.kafka.deployment import TIMEOUT_S
-from tests.support.kafka.nodes import KafkaNodes, address, http
+from tests.support.kafka.nodes import KafkaNodes, address, connect, http, kafka_port
+from tests.support.kafka.transactions import ADD_OFFSETS, FIND, Transactor
 from tests.support.nodes.sharded import slot_rows, start_sharded
 from tests.support.polling import until
 
@@ -52,3 +54,27 @@ def test_only_a_stalled_producer_is_disconnected_and_it_commits(tmp_path):
         producer.begin_transaction()
         producer.send_offsets_to_transaction([TopicPartition(topic, 0, 2)], group, TIMEOUT_S)
         producer.commit_transaction(TIMEOUT_S)
+
+
+def test_a_producer_is_disconnected_if_a_coordinator_fails_during_its_offset_commit(tmp_path):
+    with closing(KafkaNodes(tmp_path)) as nodes:
+        survivor, _, _, failed = cluster = start_sharded(nodes, 4)
+        ports, topic = list(map(kafka_port, cluster)), "orders"
+        http(survivor, "PUT", f"/v1/topics/{topic}", json={})
+        group = name_led_by(failed, slot_of_group)
+        moved, kept = (
+            Transactor(ports, 1, name=name_led_by(one, slot_of_transaction)).started()
+            for one in (failed, survivor)
+        )
+        assert not moved.ask(ADD_OFFSETS, 0, {"group_id": group}).error_code
+        with connect(survivor) as added, connect(survivor) as found, connect(survivor) as idle:
+            assert not added.call(ADD_OFFSETS, 0, kept.identity() | {"group_id": group}).error_code
+            assert not kept.commit_offset(group, topic, 0, adds_group=False)
+            failed.kill()
+            for wire, name in ((idle, "unused"), (found, moved.name)):
+                lookup = partial(wire.call, FIND, 2, {"key": name, "key_type": 1})
+                until(lambda lookup=lookup: not lookup().error_code)
+            assert added.is_closed() and found.is_closed()
+            assert idle.metadata(topic)
+        assert not moved.commit_offset(group, topic, 0, adds_group=False)
+        assert not moved.commit() and not kept.commit()
