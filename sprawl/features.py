@@ -88,6 +88,7 @@ class Feature(IntEnum):
     # Version 0.6.0. From here on, a node announces a level only once the upgrade is finalized.
     FLUSH_PROGRESS = 12  # A leader reports whether it has finished a requested upload.
     XXH3_SEGMENTS = 12  # Manifest version 3, whose hash of the segment is XXH3-128.
+    LOST_BATCHES = 12  # Records of the corrupt batches that uploads have omitted.
     LIVE_TOPICS_OBJECT = 12  # The bucket has the list of readable topics for other SQL engines.
     JOB_IDS = 12  # Idempotency keys outlive their window, and are found after partitions are added.
     JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.

@@ -16,12 +16,12 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
-from itertools import chain
 from typing import Final
 
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.audit.unreadable_segments import UnreadableSegments
 from sprawl.cloud.cleanup.preparation import Preparation
+from sprawl.cloud.commit.lost_batches import LostBatches
 from sprawl.cloud.commit.slot_leaders import RETRY_INTERVAL_S
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
@@ -87,6 +87,7 @@ class CloudTier:
         )
         connection = Connection(log, remote, membership, planner, cluster_id)
         self._unreadable: Final = UnreadableSegments(log, connection.prefix)
+        self._lost_batches: Final = LostBatches(log, membership.supports)
         preparation = Preparation(
             log,
             planner,
@@ -98,7 +99,7 @@ class CloudTier:
         )
         self._connection: Final = connection
         self._maintenance: Final = Maintenance(connection, preparation, run, age_s)
-        self._uploads: Final = Uploads(connection, self._maintenance.janitor)
+        self._uploads: Final = Uploads(connection, self._maintenance.janitor, self._lost_batches)
         missing = MissingSegments(log, self._maintenance.read_repair.request)
         self.reads: Final = CloudReader(
             remote,
@@ -113,7 +114,7 @@ class CloudTier:
             cache_bytes=cache_bytes,
             on_unreadable=self._unreadable.add,
         )
-        self._audit: Final = Audit(connection, self.reads, self._unreadable)
+        self._audit: Final = Audit(connection, self.reads, self._unreadable, self._lost_batches)
         self._flushes: Final = Flushes(
             log,
             membership,
@@ -365,8 +366,11 @@ class CloudTier:
 
     def problems(self) -> dict[str, str]:
         """Return the lost or unreadable data and the harmful bucket rules, by problem code."""
-        sources = self._unreadable, self._audit.rules, self._uploads.builder
-        return dict(chain.from_iterable(one.problems() for one in sources))
+        details: dict[str, list[str]] = {}
+        for source in (self._unreadable, self._lost_batches, self._audit.rules):
+            for code, detail in source.problems():
+                details.setdefault(code, []).append(detail)
+        return {code: "; ".join(of_code) for code, of_code in details.items()}
 
     def _covered_lsn(self) -> int:
         return max(self._connection.planner.covered_lsn, self._uploads.window_tracker.covered_lsn)

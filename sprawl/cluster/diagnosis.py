@@ -108,8 +108,8 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "corrupt_batch_omitted": (
         "warning",
         (
-            "Readers get no gap, and can see older values of its keys. Search the node's log for "
-            '"an upload omits". Publish the values again or restore a backup. A restart clears this.'
+            "Publish the messages again or restore a backup. Readers may get no gap, and a restart "
+            "clears this, until you finalize the upgrade with: sprawlctl cluster upgrade"
         ),
     ),
     "commit_discarded": (

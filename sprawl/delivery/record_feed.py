@@ -38,8 +38,10 @@ _POLL_S: Final = 0.02
 # Long-running work yields to the event loop at this interval.
 _TIME_SLICE_S: Final = 0.005
 _RECORDS_PER_STEP: Final = 64
-# The kinds of records that the engine itself writes and applies.
-_ENGINE_KEY_PREFIXES: Final = tuple(map(kind_code, ("START_OFFSET", "RELEASED_KEY", "DELAY_HOLD")))
+# The kinds of records that the engine or the cloud tier writes and applies.
+_ENGINE_KEY_PREFIXES: Final = tuple(
+    map(kind_code, ("START_OFFSET", "RELEASED_KEY", "DELAY_HOLD", "LOST_BATCH"))
+)
 
 CommittedRecords = Iterable[tuple[bytes, bytes | None]]
 """Committed keys and values in log order. None is a tombstone."""

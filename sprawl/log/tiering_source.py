@@ -30,6 +30,7 @@ class TieringSource:
         self.release_to_cloud: Final = tier.maintenance.release_to_cloud
         self.evict_memory: Final = tier.evict_memory
         self.seal_until_now: Final = tier.sealer.seal_until_now
+        self.range_from_entry_header: Final = tier.corruption.range_from_entry_header
 
     @property
     def is_replica(self) -> bool:

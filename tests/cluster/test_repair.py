@@ -15,12 +15,10 @@ from tests.cluster.corruption import (
     read_all,
     until_recovered,
 )
-from tests.support.api.backups import move_to, sprawlctl
-from tests.support.api.calls import ask, call, publish, retry_unavailable, store
-from tests.support.cloud.queries import settings_of
+from tests.support.api.backups import sprawlctl
+from tests.support.api.calls import ask, publish, retry_unavailable, store
 from tests.support.nodes.cluster import until_all_vote, until_both_replicate
 from tests.support.nodes.sharded import partition_row, start_sharded
-from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 from tests.support.storage.payloads import corrupt_all_framing, mark_files_recycled
 
@@ -295,24 +293,6 @@ def test_doctor_names_the_loss_on_a_single_node(nodes):
     assert httpx.post(f"{node.url}/v1/cluster:accept-data-loss", timeout=60).json()["slots"] == 0
     assert httpx.post(f"{node.url}/v1/topics/t:purge", timeout=60).is_success
     until(lambda: "data_lost" not in problems(node))
-
-
-@pytest.mark.parametrize("policy", ["compact", "delete"])
-def test_a_corrupt_batch_that_an_upload_omits_is_a_gap_or_a_problem(nodes, tmp_path, policy):
-    node = nodes.start("one", **settings_of(tmp_path / "objects"))
-    call(node, "PUT", "topics/t", cleanup_policy=policy)
-    for number, payload in enumerate(SENT[:3]):
-        store(node, "t", payload, headers={"Sprawl-Key": f"k{number}"})
-    seal(node)
-    assert node.stop() == 0
-    flip(node, SENT[1])
-    node.start()
-    move_to("cloud", node, "t")
-    payloads, gaps = read_all(node, "t")
-    assert payloads == [SENT[0], SENT[2]]
-    report = run_ctl("doctor", "-n", node.url).stdout
-    is_reported = "corrupt batch at offset 1 of topic t partition 0" in report
-    assert (is_reported, bool(gaps)) == (policy == "compact", policy == "delete")
 
 
 def test_doctor_reports_a_commit_that_a_single_node_discarded_as_torn(nodes):

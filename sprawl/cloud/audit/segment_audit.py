@@ -11,6 +11,7 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.cloud.audit.unreadable_segments import UnreadableSegments
+from sprawl.cloud.commit.lost_batches import LostBatches
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.store.layout import DATA_PREFIX
@@ -35,6 +36,7 @@ class SegmentAudit:
         prefix: Prefix,
         reader: CloudReader,
         unreadable: UnreadableSegments,
+        lost_batches: LostBatches,
         is_connected: Callable[[], bool],
     ) -> None:
         self._engine: Final = log.engine
@@ -42,6 +44,7 @@ class SegmentAudit:
         self._prefix: Final = prefix
         self._reader: Final = reader
         self._unreadable: Final = unreadable
+        self._lost_batches: Final = lost_batches
         self._is_connected: Final = is_connected
         self._rounds_count = 0
         self._last_day = ""
@@ -57,6 +60,7 @@ class SegmentAudit:
 
     async def run_round(self) -> None:
         """Check the known unreadable segments again, and audit the next day. Raises SprawlError."""
+        await self._lost_batches.refresh()
         if not self._is_connected():
             return
         await self._unreadable.refresh()

@@ -11,8 +11,10 @@ from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
 from sprawl.features import Feature
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
+from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.payloads import ClaimedBatch
 from sprawl.native_types import ReplicaPosition
 
 Records = Sequence[tuple[bytes, bytes | None]]
@@ -48,6 +50,9 @@ class Disk(Protocol):
 
     async def has_corruption(self) -> bool:
         """Return whether corruption was found in the log, in this run or an earlier one."""
+
+    def range_from_entry_header(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
+        """Return the offsets in the header of an unindexed, corrupt entry, if plausible. Blocks."""
 
     async def wait_until_synced(self, end_lsn: int) -> None:
         """Wait until everything below ``end_lsn`` is on disk."""

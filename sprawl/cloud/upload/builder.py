@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from sprawl._native import SegmentManifest, last_entries, topic_id_text
+from sprawl._native import SegmentManifest, last_entries
+from sprawl.cloud.commit.lost_batches import LostBatches, OmittedBatch
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
@@ -34,8 +35,8 @@ from sprawl.limits import (
     CLOUD_OBJECT_TIMEOUT_S,
 )
 from sprawl.log.catalogue.manifest_records import Record, slot_records
-from sprawl.log.index.windows import Window
-from sprawl.log.recovery.scan import corrupt_ranges
+from sprawl.log.index.windows import PartitionBatch, Window
+from sprawl.log.recovery.scan import find_corruption
 from sprawl.log.store.payloads import Corruption, LogBytes, Range, StoredRanges
 from sprawl.worker.frames import Body
 from sprawl.worker.work import Response
@@ -94,6 +95,7 @@ class SegmentBuilder:
         transactions: TransactionScanner,
         supports: Callable[[Feature], bool],
         pacing: UploadPacing,
+        lost_batches: LostBatches,
     ) -> None:
         self._object_store: Final = remote
         self._recorder: Final = recorder
@@ -107,14 +109,9 @@ class SegmentBuilder:
         self._transactions: Final = transactions
         self._supports: Final = supports
         self._pacing: Final = pacing
+        self._lost_batches: Final = lost_batches
         # More requests that carry a whole window could exceed `WORKER_REQUEST_BYTES_MAX`.
         self._window_copies: Final = asyncio.Semaphore(2)
-        self._omitted_batch = ""
-
-    def problems(self) -> Iterator[tuple[str, str]]:
-        """Yield the problem code and its detail, if an upload has left a loss without a gap."""
-        if self._omitted_batch:
-            yield "corrupt_batch_omitted", self._omitted_batch
 
     async def pending_slots(self, window: LocalWindow, slots: Epochs) -> Sequences:
         """Map each of ``slots`` with data to upload in a log window to its last sequence there."""
@@ -166,17 +163,18 @@ class SegmentBuilder:
             return await request(())
         except LogDamaged:
             # Omit the batches that no replica can read, and upload the rest.
-            find_corrupt = partial(corrupt_ranges, self._log_store.payloads)
+            find_corrupt = partial(find_corruption, self._log_store.payloads)
+            omitted: list[OmittedBatch] = []
             patches = [
-                (start, end, await self._fetch_from_peers(stored, start, end))
+                (one.lsn, one.end_lsn, await self._fetch_from_peers(stored, one, omitted))
                 for stored in self._find_windows(window)
-                for start, end in await asyncio.to_thread(
-                    find_corrupt, stored.first_lsn, stored.end_lsn
-                )
+                for one in await asyncio.to_thread(find_corrupt, stored.first_lsn, stored.end_lsn)
             ]
             if not patches:
                 raise
-            return await request(patches)
+            build = await request(patches)
+            await self._lost_batches.record(omitted, slots)
+            return build
 
     def has_removed_rows(self, build: WindowBuild) -> bool:
         """Return whether a purge or retention has removed rows of a build since it was made. Blocks."""
@@ -228,13 +226,16 @@ class SegmentBuilder:
                     f"index of window {stored.first_lsn} was corrupt and has been rebuilt"
                 )
 
-    async def _fetch_from_peers(self, stored: Window, start: int, end: int) -> bytes:
+    async def _fetch_from_peers(
+        self, stored: Window, corrupt: Corruption, omitted: list[OmittedBatch]
+    ) -> bytes:
         """Fetch the batches of a corrupt LSN range from other replicas, in log order.
 
-        Replicas drop their copies after the upload, so this raises Unavailable if a peer that may
-        have a batch does not respond. It also does if a single node lacks a log file.
+        Add those that none has to ``omitted``. Replicas drop their copies after the upload, so this
+        raises Unavailable if a peer that may have a batch does not respond. It also does if a single
+        node lacks a log file.
         """
-        peers = self._peers()
+        peers, start, end = self._peers(), corrupt.lsn, corrupt.end_lsn
         has_missing_file = self._log_store.files.has_missing_file
         if not self._disk.is_replica and await asyncio.to_thread(has_missing_file, start, end):
             paths = ", ".join(map(str, self._log_store.missing_files()))
@@ -249,13 +250,17 @@ class SegmentBuilder:
             lambda: sorted(self._windows.batches_at(stored, start, end), key=itemgetter(4))
         )
         intact: list[bytes] = []
-        for topic_id, partition, offset, records, _, length in entries:
+        for entry in entries:
+            topic_id, partition, offset, _, _, length = entry
             if topic_id > INTERNAL_TOPIC_ID_MAX:
                 data = b"" if peers is None else await peers.read_entry(topic_id, partition, offset)
                 if len(data) == length:
                     intact.append(data)
                 else:
-                    self._report_omitted(topic_id, partition, offset, offset + records)
+                    omitted.append(await asyncio.to_thread(self._describe_omitted, stored, entry))
+        read_header = partial(self._disk.range_from_entry_header, corrupt.claim, corrupt.why)
+        if not entries and (lost := await asyncio.to_thread(read_header)):
+            omitted.append((lost.topic_id, lost.partition, lost.first, lost.end, stored.newest_ns))
         _log.warning(
             "log positions %d to %d are corrupt on this node; other nodes have %d of %d batches",
             start,
@@ -265,15 +270,11 @@ class SegmentBuilder:
         )
         return b"".join(intact)
 
-    def _report_omitted(self, topic_id: int, partition: int, first: int, end: int) -> None:
-        """Report a lost batch of a compacted topic, whose readers get no gap after the upload."""
-        engine = self._engine
-        if engine.may_have_compacted(topic_id) and engine.is_needed(topic_id, partition, end):
-            self._omitted_batch = (
-                f"an upload omits the corrupt batch at offset {first} of topic id "
-                f"{topic_id_text(topic_id)} partition {partition}, which is compacted"
-            )
-            _log.error("%s", self._omitted_batch)
+    def _describe_omitted(self, stored: Window, batch: PartitionBatch) -> OmittedBatch:
+        topic_id, partition, offset, records, _, _ = batch
+        found = next(self._windows.batches_in(stored, topic_id, partition, offset), None)
+        append_ns = stored.newest_ns if found is None else found.append_ns
+        return topic_id, partition, offset, offset + records, append_ns
 
     async def _request_build(
         self,

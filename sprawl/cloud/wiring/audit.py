@@ -7,6 +7,7 @@ from sprawl.cloud.audit.renewal import Renewal
 from sprawl.cloud.audit.rule_check import RuleCheck
 from sprawl.cloud.audit.segment_audit import SegmentAudit
 from sprawl.cloud.audit.unreadable_segments import UnreadableSegments
+from sprawl.cloud.commit.lost_batches import LostBatches
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.wiring.connection import Connection
 
@@ -15,10 +16,16 @@ class Audit:
     """The audit of segments, the check of the bucket's rules, and the renewal of control objects."""
 
     def __init__(
-        self, connection: Connection, reader: CloudReader, unreadable: UnreadableSegments
+        self,
+        connection: Connection,
+        reader: CloudReader,
+        unreadable: UnreadableSegments,
+        lost_batches: LostBatches,
     ) -> None:
         log, recorder, is_bound = connection.log, connection.recorder, connection.session.is_bound
-        self.segments: Final = SegmentAudit(log, connection.prefix, reader, unreadable, is_bound)
+        self.segments: Final = SegmentAudit(
+            log, connection.prefix, reader, unreadable, lost_batches, is_bound
+        )
         self.rules: Final = RuleCheck(
             connection.prefix, lambda: recorder.epoch is not None and is_bound()
         )

@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from sprawl.cloud.cleanup.janitor import Janitor
+from sprawl.cloud.commit.lost_batches import LostBatches
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.upload.backlog_handover import BacklogHandover
 from sprawl.cloud.upload.builder import SegmentBuilder
@@ -19,7 +20,7 @@ from sprawl.cloud.wiring.connection import Connection
 class Uploads:
     """The upload loop and its steps. The loop also runs the ``janitor``, between uploads."""
 
-    def __init__(self, connection: Connection, janitor: Janitor) -> None:
+    def __init__(self, connection: Connection, janitor: Janitor, lost_batches: LostBatches) -> None:
         log, membership, remote = connection.log, connection.membership, connection.prefix.remote
         self.deferred_slots: Final = DeferredSlots(log, connection.window_queries)
         started = StartedBuilds(log)
@@ -51,6 +52,7 @@ class Uploads:
             transactions=connection.transaction_scanner,
             supports=membership.supports,
             pacing=self._pacing,
+            lost_batches=lost_batches,
         )
         self.steps: Final = UploadSteps(
             log,

@@ -77,6 +77,7 @@ _PARTITION_KINDS: Final = frozenset(
         "START_OFFSET",
         "DELAY_HOLD",
         "SETTLED_RANGES",
+        "LOST_BATCH",
     )
 )
 

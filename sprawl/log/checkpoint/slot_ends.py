@@ -15,6 +15,7 @@ from msgspec import msgpack
 from sprawl._native import SlotSnapshots
 from sprawl.decoding import prepared
 from sprawl.limits import SLOTS_COUNT
+from sprawl.log.checkpoint.lost_batches import load_lost_batches
 from sprawl.log.checkpoint.records import sequence_states
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
 from sprawl.log.wire_types import SlotEnd
@@ -80,7 +81,10 @@ def restore_slot_ends(log: SlotSnapshots, store: StateStore) -> None:
 
 
 def restore_skipped_offsets(log: SlotSnapshots, store: StateStore) -> None:
-    """Load the offsets that snapshots skipped. Call after the log tail is replayed."""
+    """Load the offsets that snapshots and uploads skipped. Call after the log tail is replayed."""
+    # No segment has the end of a partition whose last batch was lost.
+    for lost in load_lost_batches(store):
+        log.resume_partition(lost.topic_id, lost.partition, lost.end)
     for name, value in store.items(SLOT_END_STATE):
         if len(name) == _PARTITION_KEY_STRUCT.size:
             *_, topic_id, partition = _PARTITION_KEY_STRUCT.unpack(name)

@@ -119,7 +119,7 @@ class CorruptionRegistry:
         """
         if any(lsn in ignored for ignored in self._ignored_lsn_ranges):
             return
-        if found := self._range_from_entry_header(claim, why):
+        if found := self.range_from_entry_header(claim, why):
             self.record(found)
             return
         with self._lock:
@@ -139,7 +139,7 @@ class CorruptionRegistry:
                 if (one.topic_id, one.partition) not in partitions
             ]
 
-    def _range_from_entry_header(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
+    def range_from_entry_header(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
         """Return the offsets in a corrupt entry's header if they are plausible, else None.
 
         The header itself may be corrupt. It is trusted only if its offsets overlap no intact batch,

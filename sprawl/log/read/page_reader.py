@@ -11,9 +11,12 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Final, TypeVar
 
+from msgspec import Struct
+
 from sprawl._native import LoadedRecords, Page, ReadPlan, RecordRead
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BUFFERS_IDLE_S
+from sprawl.log.checkpoint.lost_batches import LostBatch, find_lost_batch
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.read.disk_loader import DiskLoader, LoadedPlan
@@ -26,7 +29,14 @@ _log: Final = logging.getLogger("sprawl.log")
 
 _T = TypeVar("_T")
 
-_Result = Page | CloudReadRequest | UnverifiedPage | None
+
+class _LostBatchRead(Struct, frozen=True):
+    """A request for the offsets of a batch that an upload has omitted."""
+
+    request: ReadRequest
+
+
+_Result = Page | CloudReadRequest | UnverifiedPage | _LostBatchRead | None
 """A page, its location in the cloud, a partly pruned or corrupt page, or None if the read failed."""
 
 PageCallback = Callable[[Page | None], None]
@@ -156,6 +166,29 @@ class PageReader:
             self._loader.release_buffers()
 
     def _read_local(self, request: ReadRequest, *, is_last: bool) -> _Result:
+        if (lost := self._find_lost_batch(request)) is not None:
+            if lost.first <= request.offset:
+                return _LostBatchRead(request._replace(end=min(lost.end, request.end)))
+            request = request._replace(end=lost.first)
+        return self._read_stored(request, is_last=is_last)
+
+    def _find_lost_batch(self, request: ReadRequest) -> LostBatch | None:
+        log = self._log
+        slot = log.locator.slot(*request.partition_id) if log.has_cloud else None
+        return None if slot is None else find_lost_batch(self._store.state, slot, request)
+
+    async def _read_lost_batch(self, request: ReadRequest) -> _Result:
+        """Return a gap, unless the batch was repaired before its upload was repeated."""
+        stored = await self._pool.run(partial(self._read_stored, request, is_last=True))
+        result: asyncio.Future[Page | None] = self._loop.create_future()
+        self._dispatch(
+            request, stored, lambda page: None if result.done() else result.set_result(page)
+        )
+        if (page := await result) is None or page.first_record < page.end:
+            return page
+        return Page(request, page.end, [], [(request.offset, page.end)])
+
+    def _read_stored(self, request: ReadRequest, *, is_last: bool) -> _Result:
         report = self._report_corruption
         return read_page(
             self._store.payloads,
@@ -183,6 +216,8 @@ class PageReader:
             self._read_cloud(result, done)
         elif isinstance(result, UnverifiedPage):
             self._continue_in_task(request, self._complete_from_peers(request, result), done)
+        elif isinstance(result, _LostBatchRead):
+            self._continue_in_task(request, self._read_lost_batch(result.request), done)
         else:
             done(result)
 

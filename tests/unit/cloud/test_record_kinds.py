@@ -35,6 +35,7 @@ VALUES = {
     "TRANSACTIONAL_ID": msgpack.encode(["id", *[None] * 12]),
     "OFFSET_HISTORY": msgpack.encode(ReplacedOffset(1, 0, 0, {})),
     "START_OFFSET": bytes(8),
+    "LOST_BATCH": bytes(16),
     "RELEASED_KEY": NOW.to_bytes(8, "little"),
 }
 

@@ -121,6 +121,8 @@ record_kinds! {
     RELEASED_KEY = b'r', 19, Slot;
     /// The offsets of a partition that a restore from the bucket hid.
     HIDDEN_ROWS = b'H', 27, Slot;
+    /// The offsets of a corrupt batch that an upload omitted.
+    LOST_BATCH = b'L', 27, Slot;
 
     /// The keys that sign ack ids.
     ACK_KEYS = b'k', 3, Cluster;
