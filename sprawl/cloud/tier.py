@@ -86,7 +86,7 @@ class CloudTier:
             builds_max=builds_max,
         )
         connection = Connection(log, remote, membership, planner, cluster_id)
-        self._unreadable: Final = UnreadableSegments(log, connection.prefix)
+        self._unreadable: Final = UnreadableSegments(log, connection.prefix, membership.supports)
         self._lost_batches: Final = LostBatches(log, membership.supports)
         preparation = Preparation(
             log,

@@ -118,3 +118,17 @@ def test_the_documented_table_has_each_live_row_once(nodes, tmp_path: Path) -> N
         return ast.literal_eval(done.stdout) if done.returncode == 0 else done.stderr
 
     until(lambda: counts() == [("kept", 3), ("purged", 1)], lambda: str(counts()), interval_s=1)
+
+
+def test_a_missing_segment_is_reported_at_once_after_a_restart(nodes, tmp_path: Path) -> None:
+    node = nodes.start("n0", **queries.settings_of(tmp_path / "objects"))
+    upload(node, "jobs", "first")
+    until(lambda: not tiers(node)["disk"]["bytes"], "the window is deleted")
+    (segment,) = (tmp_path / "objects").rglob("*.parquet")
+    segment.unlink()
+    assert ask(node, "/v1/topics/jobs/messages?from=earliest")["gaps"]
+    assert "data_lost" in problem_codes(node)
+    assert node.stop() == 0
+    node.start()
+    exit_status, details = doctor(node)
+    assert exit_status == 1 and segment.name in details["data_lost"]

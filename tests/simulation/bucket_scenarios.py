@@ -67,9 +67,10 @@ def missing_segment(nodes: SimulatedNodes, folder: Path) -> None:
     (segment,) = cluster_objects(folder / "bucket", _SEGMENTS)
     segment.rename(folder / "lost")
     _wait_for_problem(deployment, "data_lost")
+    time.sleep(1)
     deployment.stop(deployment.nodes[0], is_graceful=False)
     deployment.start_stopped()
-    _wait_for_problem(deployment, "data_lost")
+    assert "data_lost" in _problems(deployment), "the restart has cleared the problem"
     report = _ctl(deployment, "doctor", status=1).stdout
     assert "topic jobs partition 0 offsets 0 to 4" in report and segment.name in report, report
     (folder / "lost").rename(segment)

@@ -61,9 +61,11 @@ class SegmentAudit:
     async def run_round(self) -> None:
         """Check the known unreadable segments again, and audit the next day. Raises SprawlError."""
         await self._lost_batches.refresh()
+        await self._unreadable.save()
         if not self._is_connected():
             return
         await self._unreadable.refresh()
+        await self._unreadable.save()
         if not (days := await asyncio.to_thread(self._catalogue.days)):
             return
         self._rounds_count += 1

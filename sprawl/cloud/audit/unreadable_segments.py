@@ -1,29 +1,37 @@
 """Track the segments that reads have found missing, corrupt or archived, for ``doctor``."""
 
 import asyncio
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import Final, Literal
+
+from msgspec import DecodeError, msgpack
 
 from sprawl._native import topic_id_text
 from sprawl.cloud.commit.segment_scans import scan_parts
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.errors import ObjectArchived, ObjectNotFound, SprawlError
+from sprawl.decoding import prepared
+from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, SprawlError
+from sprawl.features import Feature
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.native_types import CloudSpan
 
 # Further segments are reported once these are repaired or removed.
 _SEGMENTS_MAX: Final = 32
 _RANGES_NAMED_MAX: Final = 5
+_FINDINGS_STATE: Final = b"unreadable-segments"
 
 _State = Literal["missing", "corrupt", "archived"]
 
 
 @dataclass(slots=True)
 class _Finding:
+    """An unreadable segment. The field names are a stored format."""
+
     state: _State
     spans: list[CloudSpan]
     version: int | None = None
@@ -33,10 +41,16 @@ class _Finding:
 class UnreadableSegments:
     """Keeps a segment until it can be read again, or until no retained message is in it."""
 
-    def __init__(self, log: LocalLog, prefix: Prefix) -> None:
+    def __init__(self, log: LocalLog, prefix: Prefix, supports: Callable[[Feature], bool]) -> None:
         self._local_log: Final = log
         self._prefix: Final = prefix
+        self._supports: Final = supports
         self._findings: Final[dict[str, _Finding]] = {}
+        # The audit finds the segments of a corrupt record again.
+        with suppress(LogDamaged, DecodeError):
+            if stored := log.store.state.get(_FINDINGS_STATE):
+                self._findings.update(msgpack.decode(stored, type=prepared(dict[str, _Finding])))
+        self._saved_findings = self._encode()
         self.changed: Final = asyncio.Event()
         """Set when a segment is added, whose other partitions ``refresh`` then finds."""
         self.archived_partitions: Final[set[tuple[int, int]]] = set()
@@ -68,6 +82,13 @@ class UnreadableSegments:
         if detail := self._describe("archived"):
             yield "data_archived", detail
 
+    async def save(self) -> None:
+        """Store the findings if they have changed, so that they survive a restart."""
+        encoded = self._encode()
+        if encoded != self._saved_findings and self._supports(Feature.STORED_AUDIT_FINDINGS):
+            await self._local_log.disk.put_states({_FINDINGS_STATE: encoded})
+            self._saved_findings = encoded
+
     async def refresh(self) -> None:
         """Forget the segments that were repaired, replaced or removed. Raises SprawlError."""
         for key, finding in list(self._findings.items()):
@@ -88,6 +109,15 @@ class UnreadableSegments:
             parts += chain(*(one.partitions for one in manifests.values() if one.key == key))
             slots = slots[len(scanned) :]
         return [span for span in parts if span.records and self._is_retained(span)]
+
+    def _encode(self) -> bytes:
+        """Encode the findings with the ranges that a report can name."""
+        return msgpack.encode(
+            {
+                key: replace(one, spans=one.spans[: _RANGES_NAMED_MAX + 1])
+                for key, one in self._findings.items()
+            }
+        )
 
     def _is_retained(self, span: CloudSpan) -> bool:
         log = self._local_log
