@@ -113,8 +113,15 @@ def test_a_bucket_gets_only_the_pending_jobs(nodes, cloud):
     crash(node)
     assert set(jobs.pending) <= set(jobs.read())
     to_cloud(node, "jobs")
-    sprawlctl("tier", "compact", "-n", node.url)
-    assert tiers(node)["cloud"]["bytes"] <= 2 * jobs.live_bytes
+
+    def is_small():
+        # The crash can precede the settled ranges of the last jobs. Those that lie between delayed
+        # ones count as settled again only after a pull has reread them.
+        assert call(node, "POST", "subscriptions/jobs:pull", wait_s=0).json()["messages"] == []
+        sprawlctl("tier", "compact", "-n", node.url)
+        return tiers(node)["cloud"]["bytes"] <= 2 * jobs.live_bytes
+
+    until(is_small, "the bucket has only the pending jobs", timeout_s=120)
     jobs.finish_pending()
 
 
