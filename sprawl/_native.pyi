@@ -4022,16 +4022,18 @@ class KeyIndex:
         cutoff_ns: int,
         horizon: int,
         aborted: Sequence[tuple[int, int]] = ...,
+        pinned_until_ns: int = ...,
     ) -> None:
         """Add a partition. Records after ``cutoff_ns`` stay, as do tombstones from ``horizon`` on.
 
-        ``aborted`` has the offset ranges of its aborted batches, which are removed.
+        ``aborted`` has the offset ranges of its aborted batches, which are removed. A value that is
+        due after ``pinned_until_ns`` pins the tombstone of its key.
         """
 
     def scan(self, page: Page, first: int, end: int) -> int:
         """Index a page's records in ``[first, end)``. Return the offset at which it stopped."""
 
-    def summaries(self) -> list[tuple[int, bool, int, int]]:
+    def summaries(self) -> list[tuple[int, bool, int, int, int]]:
         """Return the fields of the native ``ScanSummary`` for each partition, in order."""
 
     def compact(self, entries: Sequence[bytes]) -> list[bytes | None]:

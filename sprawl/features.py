@@ -90,6 +90,7 @@ class Feature(IntEnum):
     XXH3_SEGMENTS = 12  # Manifest version 3, whose hash of the segment is XXH3-128.
     LOST_BATCHES = 12  # Records of the corrupt batches that uploads have omitted.
     STORED_AUDIT_FINDINGS = 12  # A node stores the segments that it has found unreadable.
+    PINNED_TOMBSTONES = 12  # A horizon can pass the tombstones of delayed values, and then expires.
     LIVE_TOPICS_OBJECT = 12  # The bucket has the list of readable topics for other SQL engines.
     JOB_IDS = 12  # Idempotency keys outlive their window, and are found after partitions are added.
     JOB_STATE = 12  # Progress stores prefetched leases, failure reasons and settlement causes.

@@ -23,25 +23,27 @@ impl KeyIndex {
         self.inner.next_hash()
     }
 
-    #[pyo3(signature = (partition, cutoff_ns, horizon, aborted = Vec::new()))]
+    #[pyo3(signature = (partition, cutoff_ns, horizon, aborted = Vec::new(), pinned_until_ns = i64::MAX))]
     fn add_partition(
         &mut self,
         partition: (u64, u16),
         cutoff_ns: i64,
         horizon: u64,
         aborted: Vec<(u64, u64)>,
+        pinned_until_ns: i64,
     ) {
         let aborted: Vec<_> = aborted.into_iter().map(|(start, end)| start..end).collect();
-        self.inner.add_partition(partition, cutoff_ns, horizon, aborted.into());
+        self.inner.add_partition(partition, cutoff_ns, horizon, aborted.into(), pinned_until_ns);
     }
 
     fn scan(&mut self, py: Python<'_>, page: &Page, first: u64, end: u64) -> u64 {
         py.detach(|| self.inner.scan(&page.inner, first..end))
     }
 
-    fn summaries(&self, py: Python<'_>) -> Vec<(u64, bool, u64, u64)> {
-        let to_tuple =
-            |one: ScanSummary| (one.keys, one.has_obsolete, one.first_tombstone, one.first_shadowing);
+    fn summaries(&self, py: Python<'_>) -> Vec<(u64, bool, u64, u64, u64)> {
+        let to_tuple = |one: ScanSummary| {
+            (one.keys, one.has_obsolete, one.first_tombstone, one.first_shadowing, one.first_pinned)
+        };
         py.detach(|| self.inner.summaries().into_iter().map(to_tuple).collect())
     }
 

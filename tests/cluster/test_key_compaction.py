@@ -19,7 +19,7 @@ from tests.support.api.compaction import (
 )
 from tests.support.api.tiers import flip_in_indexes, metric, tiers, to_disk
 from tests.support.nodes.cluster import until_all_vote
-from tests.support.nodes.sharded import leader_first
+from tests.support.nodes.sharded import leader_first, until_settled
 from tests.support.polling import until
 
 
@@ -78,6 +78,17 @@ def test_lag_holds_and_delays_protect_records(nodes):
 
     assert "needs a key" in publish(node, "t", "x").text
     assert "own TTL" in publish(node, "t", "x", headers={"Sprawl-Key": "a", "Sprawl-TTL": "9"}).text
+
+
+@pytest.mark.long
+def test_a_delayed_value_keeps_no_other_tombstone_on_any_replica(nodes):
+    first = start(nodes, "a")
+    cluster = [first, *(start(nodes, name, first) for name in "bcd")]
+    until_settled(cluster)
+    call(first, "PUT", "topics/t", cleanup_policy="compact", tombstone_retention_s=0)
+    store(first, "t", "later", headers={"Sprawl-Key": "a", "Sprawl-Delay": "1h"})
+    write(first, "t", "a", "b=1", "b", "c=1")
+    until(lambda: [offsets_after_compaction(node, "t") for node in cluster] == [[0, 1, 4]] * 4)
 
 
 def test_retention_counts_only_the_remaining_records(nodes):

@@ -11,6 +11,7 @@ from sprawl import jobs
 from sprawl._native import KeyIndex
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Unavailable
+from sprawl.features import Feature
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
 from sprawl.log.compaction.max_lag import MaxLagEvictor
@@ -29,6 +30,9 @@ from sprawl.native_types import CompactedPartition
 
 _FINAL_PASS_STATE: Final = b"compacted"
 _NO_OFFSET: Final = (1 << 64) - 1
+_END_OF_TIME_NS: Final = (1 << 63) - 1
+# Allows for the duration of a pass, and for the difference between the clocks of replicas.
+_PIN_MARGIN_NS: Final = 300 * SECOND_NS
 
 
 @dataclass(slots=True)
@@ -38,17 +42,32 @@ class _Scanned:
     full_pass_ns: int
     end: int
     is_full: bool
+    pinned_until_ns: int
+    """The delayed values of the pinned tombstones are due after this time."""
     is_clean: bool = True
     keys: int = 0
     first_tombstone: int = _NO_OFFSET
     first_shadowing: int = _NO_OFFSET
+    first_pinned: int = _NO_OFFSET
     may_progress: bool = False
     """Whether another full pass may find that more deleted values are gone."""
 
     @property
     def clean_offset(self) -> int:
-        """No tombstone below this offset has an older record of its key."""
+        """No tombstone below this offset has an older record of its key, unless it is pinned."""
         return min(self.first_shadowing, self.end)
+
+    @property
+    def pin_expiry_ns(self) -> int:
+        """The time from which a replica may have removed the value of a pinned tombstone."""
+        return self.pinned_until_ns - _PIN_MARGIN_NS
+
+    def expire_pins(self, now_ns: int) -> None:
+        """Once the pins have expired, treat their tombstones like any with an older record."""
+        if self.first_pinned != _NO_OFFSET and now_ns >= self.pin_expiry_ns:
+            self.first_shadowing = min(self.first_shadowing, self.first_pinned)
+            # No full pass has tried to remove their values yet.
+            self.first_pinned, self.may_progress, self.is_full = _NO_OFFSET, True, False
 
 
 class Compactor:
@@ -86,7 +105,7 @@ class Compactor:
     def clean_offset(self, partition: CompactedPartition) -> int:
         """Return the offset up to which the last scan found no value of a deleted key."""
         last = self._last_scan_by_partition.get(partition.id)
-        return max(partition.start_offset, last.clean_offset if last else 0)
+        return max(partition.start_offset, min(last.clean_offset, last.first_pinned) if last else 0)
 
     def clean_offsets(self, wanted: Sequence[CleanOffset]) -> list[int]:
         """Return this replica's clean offset for each partition that a peer asks about.
@@ -102,7 +121,8 @@ class Compactor:
                 # The leader compacts the bucket, so only local windows can differ.
                 offsets.append(max(partition.start_offset, partition.cloud_end))
             else:
-                offsets.append(self.clean_offset(partition))
+                last = self._last_scan(partition.id)
+                offsets.append(max(partition.start_offset, last.clean_offset if last else 0))
                 self._awaited_offsets[partition.id] = offset
         return offsets
 
@@ -155,7 +175,11 @@ class Compactor:
             key: offset for key, offset in self._awaited_offsets.items() if key in known
         }
         stored = await self._run_in_pool(partial(load_horizons, self._store.state))
-        horizons = {key: horizon for key, horizon in stored.items() if key in known}
+        horizons = {
+            key: horizon
+            for key, horizon in stored.items()
+            if key in known and (horizon.expiry_ns is None or self._now_ns() < horizon.expiry_ns)
+        }
         full, grown = [], []
         for partition in await self.rewriter.prepare(partitions, is_requested=is_requested):
             if partition.start_offset >= partition.end:
@@ -200,8 +224,21 @@ class Compactor:
                 self._last_scan_by_partition.clear()
         await self._put_states({_FINAL_PASS_STATE: b"1"})
 
+    def _last_scan(self, partition: PartitionId) -> _Scanned | None:
+        if (last := self._last_scan_by_partition.get(partition)) is not None:
+            last.expire_pins(self._now_ns())
+        return last
+
+    def _pinned_until_ns(self, partition: CompactedPartition) -> int:
+        """Return a time that leaves room for the current horizon and the next one to end."""
+        if not self._engine.supports(Feature.PINNED_TOMBSTONES):
+            return _END_OF_TIME_NS
+        now_ns = self._now_ns()
+        retention_ns = now_ns - partition.tombstone_cutoff_ns
+        return min(now_ns + 2 * (retention_ns + _PIN_MARGIN_NS), _END_OF_TIME_NS)
+
     def _needs_full_pass(self, partition: CompactedPartition, horizon: Horizon | None) -> bool:
-        last = self._last_scan_by_partition.get(partition.id)
+        last = self._last_scan(partition.id)
         if last is None or _expired_offset(partition, horizon):
             return True
         awaited = self._awaited_offsets.get(partition.id, 0)
@@ -241,6 +278,7 @@ class Compactor:
                 self._now_ns() if is_full else self._last_scan_by_partition[one.id].full_pass_ns,
                 one.end,
                 is_full,
+                self._pinned_until_ns(one),
             )
             for one in partitions
         }
@@ -251,7 +289,11 @@ class Compactor:
             for one in partitions:
                 aborted = self._engine.transactions.aborted_ranges(*one.id, 0, one.end)
                 index.add_partition(
-                    one.id, one.cutoff_ns, _expired_offset(one, horizons.get(one.id)), aborted
+                    one.id,
+                    one.cutoff_ns,
+                    _expired_offset(one, horizons.get(one.id)),
+                    aborted,
+                    results[one.id].pinned_until_ns,
                 )
                 results[one.id].end = await self._index_offset_range(
                     index, one.id, one.start_offset, results[one.id].end
@@ -260,11 +302,12 @@ class Compactor:
             for one, summary in zip(
                 partitions, await self._run_in_pool(index.summaries), strict=True
             ):
-                keys, has_obsolete, first_tombstone, first_shadowing = summary
+                keys, has_obsolete, first_tombstone, first_shadowing, first_pinned = summary
                 result = results[one.id]
                 result.keys += keys
                 result.first_tombstone = min(result.first_tombstone, first_tombstone)
                 result.first_shadowing = min(result.first_shadowing, first_shadowing)
+                result.first_pinned = min(result.first_pinned, first_pinned)
                 result.is_clean &= not has_obsolete
                 # After a crash or an error, a window's index may still list removed records.
                 if has_obsolete or previous[one.id] is None:
@@ -301,7 +344,7 @@ class Compactor:
             (one, last)
             for one in partitions
             if one.id not in horizons
-            and (last := self._last_scan_by_partition.get(one.id))
+            and (last := self._last_scan(one.id))
             and last.first_tombstone < last.clean_offset
         ]
         offsets: Sequence[int] = [last.clean_offset for _, last in ready]
@@ -313,7 +356,9 @@ class Compactor:
             )
         for (one, last), offset in zip(ready, offsets, strict=True):
             if last.first_tombstone < offset:
-                horizons[one.id] = Horizon(min(offset, last.clean_offset), self._now_ns())
+                end = min(offset, last.clean_offset)
+                expiry_ns = last.pin_expiry_ns if last.first_pinned < end else None
+                horizons[one.id] = Horizon(end, self._now_ns(), expiry_ns)
 
 
 def _expired_offset(partition: CompactedPartition, horizon: Horizon | None) -> int:

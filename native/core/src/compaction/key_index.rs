@@ -26,6 +26,8 @@ struct Latest {
     scan: u32,
     is_tombstone: bool,
     has_older: bool,
+    /// Whether any value of the key is due after `Scan::pinned_until_ns`.
+    has_delayed_value: bool,
 }
 
 /// The scan of one partition.
@@ -35,6 +37,8 @@ struct Scan {
     cutoff_ns: i64,
     /// Tombstones below this offset have been retained long enough.
     horizon: u64,
+    /// A value that is due after this time pins the tombstone of its key.
+    pinned_until_ns: i64,
     /// The last record scanned. It always stays, because it may define the partition's end offset.
     last: u64,
     has_corruption: bool,
@@ -68,10 +72,12 @@ pub struct ScanSummary {
     pub keys: u64,
     /// Whether any record may be obsolete.
     pub has_obsolete: bool,
-    /// The first tombstone that is left for a later pass.
+    /// The first tombstone that is left for a later pass, and is not pinned.
     pub first_tombstone: u64,
-    /// The first tombstone whose key may still have an older record.
+    /// The first tombstone whose key may still have an older record, and that is not pinned.
     pub first_shadowing: u64,
+    /// The first tombstone that stays until after `pinned_until_ns`, because its key has a delayed value.
+    pub first_pinned: u64,
 }
 
 /// Maps keys to their latest records, for any number of partitions.
@@ -130,15 +136,17 @@ impl KeyIndex {
     /// Adds a partition, which must then be scanned in order from its log start offset. Records
     /// after `cutoff_ns` are ignored, and tombstones below offset `horizon` may be removed. `aborted` must have
     /// the aborted batches in the scanned range, which must end by the last stable offset.
+    /// A value that is due after `pinned_until_ns` pins the tombstone of its key.
     pub fn add_partition(
         &mut self,
         partition: PartitionId,
         cutoff_ns: i64,
         horizon: u64,
         aborted: HiddenRanges,
+        pinned_until_ns: i64,
     ) {
         self.scan_numbers.insert(partition, self.scans.len() as u32);
-        self.scans.push(Scan { cutoff_ns, horizon, aborted, ..Scan::default() });
+        self.scans.push(Scan { cutoff_ns, horizon, pinned_until_ns, aborted, ..Scan::default() });
     }
 
     /// Indexes the records of `page` within `offsets`, up to the cutoff time. Returns the offset at
@@ -153,7 +161,7 @@ impl KeyIndex {
         for marker in markers.take_while(|marker| marker.start < end) {
             scan.note_hidden(marker.start..marker.end.min(end));
         }
-        visit(page, offsets.start..end, |_, record| {
+        visit(page, offsets.start..end, |envelope, record| {
             let (scan, offset) = (&mut self.scans[number as usize], record.offset as u64);
             if scan.aborted.contains(offset) {
                 return scan.note_hidden(offset..offset + 1);
@@ -161,8 +169,16 @@ impl KeyIndex {
             (scan.last, scan.end) = (offset, scan.end.max(offset + 1));
             let hash = record.key.map(|key| digest(page.partition_id(), key));
             if let Some(hash) = hash.filter(|hash| self.hashes.contains(&hash.0)) {
-                let (is_tombstone, has_older) = (record.value.is_none(), self.latest.contains_key(&hash));
-                self.latest.insert(hash, Latest { offset, scan: number, is_tombstone, has_older });
+                let (is_tombstone, older) = (record.value.is_none(), self.latest.get(&hash));
+                let is_delayed = delay::due_ns(record.headers, envelope.append_ns)
+                    .is_some_and(|due_ns| due_ns > scan.pinned_until_ns);
+                let has_older = older.is_some();
+                let has_delayed_value =
+                    (is_delayed && !is_tombstone) || older.is_some_and(|older| older.has_delayed_value);
+                self.latest.insert(
+                    hash,
+                    Latest { offset, scan: number, is_tombstone, has_older, has_delayed_value },
+                );
                 self.shrink_to_limit();
             }
         });
@@ -187,6 +203,7 @@ impl KeyIndex {
             has_obsolete: false,
             first_tombstone: u64::MAX,
             first_shadowing: u64::MAX,
+            first_pinned: u64::MAX,
         };
         let mut summaries: Vec<_> = self
             .scans
@@ -197,6 +214,10 @@ impl KeyIndex {
             let (scan, summary) = (&self.scans[latest.scan as usize], &mut summaries[latest.scan as usize]);
             summary.keys += 1;
             summary.has_obsolete |= latest.has_older || scan.has_expired(latest);
+            if latest.is_tombstone && latest.has_delayed_value && !scan.has_corruption {
+                summary.first_pinned = summary.first_pinned.min(latest.offset);
+                continue;
+            }
             if latest.is_tombstone && latest.offset < scan.last && !scan.has_expired(latest) {
                 summary.first_tombstone = summary.first_tombstone.min(latest.offset);
             }

@@ -40,6 +40,38 @@ async def test_tombstone_retention_starts_when_the_value_is_removed(directory):
     await storage.tier.stop()
 
 
+async def open_with_a_delayed_value(directory):
+    """Store a delayed value and its tombstone, and then an ordinary value and its tombstone."""
+    storage = Storage(directory, 1)
+    storage.open()
+    storage.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 100})
+    delayed = b'{"key": "a", "payload": "1", "delay_s": 5000}'
+    storage.engine.publish_json("t", delayed, storage.now_ns)
+    await publish(storage, ("a", None), ("b", "1" * 500), ("b", None), ("c", "1"))
+    assert await offsets_after(storage, 1) == [0, 1, 3, 4]
+    return storage
+
+
+async def test_a_delayed_value_keeps_only_its_own_tombstone(directory):
+    storage = await open_with_a_delayed_value(directory)
+    await storage.tier.stop()
+    storage = Storage(directory, 2, now_ns=storage.now_ns)
+    storage.open()
+    assert await offsets_after(storage, 99) == [0, 1, 3, 4]
+    assert await offsets_after(storage, 2) == [0, 1, 4]
+    assert await offsets_after(storage, 86_400) == [1, 4]
+    assert await offsets_after(storage, 101) == [4]
+    await storage.tier.stop()
+
+
+async def test_a_pinned_tombstone_gets_its_whole_retention_after_a_long_pause(directory):
+    storage = await open_with_a_delayed_value(directory)
+    assert await offsets_after(storage, 6_000) == [1, 3, 4]
+    assert await offsets_after(storage, 99) == [1, 3, 4]
+    assert await offsets_after(storage, 2) == [4]
+    await storage.tier.stop()
+
+
 async def test_waiting_for_a_stopped_replica_does_not_repeat_full_passes(directory, monkeypatch):
     storage = Storage(directory, 1)
     storage.open()
