@@ -66,6 +66,8 @@ class OpenLog:
         self.key_sources: Final = recovered.key_sources
         self.catalogue: Final = recovered.catalogue
         self.has_cloud: Final = self.catalogue is not None
+        self.is_cloud_pending: Callable[[], bool] = lambda: False
+        """Returns whether uploads wait until all nodes have enabled the cloud tier."""
         self.locator: Final = PartitionLocator(engine, self.catalogue)
         self.clock: Final = clock
         self.now_ns: Final = now_ns
@@ -103,6 +105,11 @@ class OpenLog:
             store, self.windows, self.committer, run=self.pool.run, corruption=self.corruption
         )
         self.index_repair: Final = IndexRepair(self.scrubber, self.pool.run)
+
+    @property
+    def frees_space_by_upload(self) -> bool:
+        """Whether a full disk waits for uploads, instead of discarding messages."""
+        return self.has_cloud and not self.is_cloud_pending()
 
     def sealed_lsn(self) -> int:
         """Return the end of the last window, even if it has been deleted. Blocks."""

@@ -8,12 +8,13 @@ import httpx
 import pytest
 
 from sprawl.cli.ctl.app import main
+from tests.cluster.corruption import read_all
 from tests.support.api.calls import ask, call, payloads, publish, store
 from tests.support.api.compaction import start, write
 from tests.support.cloud.queries import BUCKET, rows_of, settings_of
 from tests.support.nodes.cluster import Nodes, until_both_replicate
 from tests.support.nodes.process import NodeProcess, StartFailed
-from tests.support.nodes.sharded import start_sharded
+from tests.support.nodes.sharded import leader_first, start_sharded, until_settled
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.needs("duckdb"), pytest.mark.timeout(300)]
@@ -134,6 +135,37 @@ def test_two_nodes_enable_the_cloud_tier_after_only_the_leader_dropped_data(
     nodes.close()
     ((messages, places),) = rows_of(objects, _COUNTS)
     assert messages == places
+
+
+@pytest.mark.long
+def test_a_full_node_discards_old_messages_until_uploads_start(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    objects = tmp_path / "objects"
+    cluster = first, *others = start_sharded(nodes, 3, **_SMALL)
+    call(first, "PUT", "topics/t", discard="old")
+    restart(first, settings_of(objects))
+    until_reported(first, "its cloud tier is off")
+    cluster = leader_first(cluster, "t")
+    if cluster[0] is not first:
+        restart(cluster[0], settings_of(objects))
+        others.remove(cluster[0])
+        until_settled(cluster)
+
+    def is_stored(payload: str) -> bool:
+        response = publish(cluster[0], "t", payload)
+        assert response.status_code in {201, 503}, response.text
+        return response.is_success
+
+    for number in range(120):
+        until(lambda number=number: is_stored(f"{number} ".ljust(250_000, "x")))
+    assert not objects.exists()
+    for node in others:
+        restart(node, settings_of(objects))
+    until_settled(cluster)
+    move_all(cluster)
+    kept = [int(payload.split()[0]) for payload in read_all(first, "t")[0]]
+    assert 0 < kept[0] < 100 and list(dict.fromkeys(kept)) == list(range(kept[0], 120))
 
 
 @pytest.mark.long

@@ -106,10 +106,9 @@ class DiskLimit:
     def _rejection_lsns(self) -> tuple[int, int]:
         """Return the positions at which ``discard=new`` topics and all topics reject publishes."""
         reject_lsn = self._lsn_at_usage_percent(DISK_REJECT_PERCENT)
-        # With a cloud tier, data is never dropped to free space.
-        return reject_lsn, reject_lsn if self._log.has_cloud else self._lsn_at_usage_percent(
-            DISK_DROP_PERCENT
-        )
+        if self._log.frees_space_by_upload:
+            return reject_lsn, reject_lsn
+        return reject_lsn, self._lsn_at_usage_percent(DISK_DROP_PERCENT)
 
     def _set_rejection_lsns(self, reject_lsn: int, reject_all_lsn: int) -> None:
         self._reject_lsn = reject_lsn

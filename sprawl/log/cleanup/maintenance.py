@@ -64,7 +64,7 @@ class LogMaintenance:
         """Run a round, then ask the cloud tier for space if that is needed."""
         log = self._log
         await self.step()
-        if self.make_room is None:
+        if self.make_room is None or not log.frees_space_by_upload:
             return
         if self.limit.state != "ok":
             # Upload the oldest windows early. Only evicted windows qualify. If one is already
@@ -189,7 +189,7 @@ class LogMaintenance:
                 await self.cleaner.clean(full_scan=True, skips_live_groups=True)
             percent = await limit.measure_percent()
         # Until the oldest window can be tried, `discard=old` topics get backpressure and not 507.
-        awaits_seal = not self._log.has_cloud and self._may_discard_after_seal()
+        awaits_seal = not self._log.frees_space_by_upload and self._may_discard_after_seal()
         can_discard = False
         while percent >= DISK_REJECT_PERCENT and await self._discard_oldest():
             can_discard = True
@@ -206,8 +206,8 @@ class LogMaintenance:
         return unsealed_bytes >= self.limit.bytes_max // CLEANED_FULL_SHARE
 
     async def _discard_oldest(self) -> bool:
-        """Drop the oldest batches whose topics allow that, unless there is a cloud tier."""
-        if self._log.has_cloud:
+        """Drop the oldest batches whose topics allow that, unless uploads free the space."""
+        if self._log.frees_space_by_upload:
             return False
         # Only evicted windows can be dropped. A window sealed here is seen by the next round.
         self._sealer.seal_now()
