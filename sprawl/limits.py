@@ -1141,8 +1141,8 @@ THROTTLE_ZONE_BYTES_MAX: Final = 256 * MIB
 THROTTLE_ZONE_S: Final = 0.5
 # While publishers are throttled, upload at least this multiple of the throttling zone's size.
 THROTTLE_UPLOAD_ZONES: Final = 3
-# Lowest throttled rate.
-THROTTLE_BYTES_PER_S_MIN: Final = MIB
+# The lowest throttled rate would use up the whole zone in this time.
+THROTTLE_ZONE_S_MAX: Final = 256
 # Windows in one request that asks slot leaders to upload early.
 CLOUD_EXPEDITED_WINDOWS_MAX: Final = 16
 # Interval at which a replica that is short of disk space seals a window to apply other leaders'

@@ -12,7 +12,7 @@ import pytest
 from websockets.sync.client import connect
 
 from sprawl._native import slot_of
-from sprawl.limits import KIB, MIB, THROTTLE_BYTES_PER_S_MIN
+from sprawl.limits import KIB, MIB
 from sprawl.testing.ports import reserve_port
 from tests.support.api.calls import store
 from tests.support.api.raw_http import Wire, chunked, exchange, next_response, request
@@ -114,11 +114,25 @@ def test_concurrent_publishes_to_a_filling_disk_are_stored_once(start):
 
 
 @pytest.mark.parametrize("count", [1, 4])
+def test_a_small_disk_rejects_no_publish_while_uploads_work(start, count):
+    leader, _ = start(count, 32 * MIB, 3 * MIB)
+
+    def publish_many(_):
+        with Wire(leader.port) as wire:
+            payloads = (random.randbytes(32 * KIB) for _ in range(768))
+            return {exchange(wire, request("POST", MESSAGES, one)).status for one in payloads}
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(publish_many, range(2))) == [{201}] * 2
+    assert metric(leader, "sprawl_cloud_throttled_milliseconds_total") > 0
+
+
+@pytest.mark.parametrize("count", [1, 4])
 def test_every_kind_of_publish_is_slowed_before_any_is_rejected(start, count):
     leader, entry = start(count, 48 * MIB, 64 * KIB)
 
-    def is_at_minimum_rate():
-        return metric(leader, "sprawl_cloud_publish_rate_limit_bytes") == THROTTLE_BYTES_PER_S_MIN
+    def is_slow():
+        return 0 < metric(leader, "sprawl_cloud_publish_rate_limit_bytes") <= MIB
 
     def wait_s(kind, started_s):
         publish(leader, entry, kind, 32 * KIB)
@@ -126,18 +140,18 @@ def test_every_kind_of_publish_is_slowed_before_any_is_rejected(start, count):
 
     waits_s = {}
     # Repeat the measurement if space was freed during it.
-    while not (waits_s and is_at_minimum_rate()):
-        while not is_at_minimum_rate():
+    while not (waits_s and is_slow()):
+        while not is_slow():
             publish(leader, entry, "raw", 128 * KIB)
         measure = partial(wait_s, started_s=time.monotonic())
-        # A rejected publish uses two seconds of the rate, but none of the remaining space.
-        invalid = request("POST", MESSAGES, bytes(2 * THROTTLE_BYTES_PER_S_MIN), Sprawl_TTL="x")
+        # A rejected publish uses at least two seconds of the rate, but none of the remaining space.
+        invalid = request("POST", MESSAGES, bytes(2 * MIB), Sprawl_TTL="x")
         with Wire(entry.port) as wire, ThreadPoolExecutor(len(KINDS)) as pool:
             assert exchange(wire, invalid).status == 400
             waits_s = dict(zip(KINDS, pool.map(measure, KINDS), strict=True))
     assert min(waits_s.values()) > 1, waits_s
     assert metric(leader, "sprawl_cloud_throttled_milliseconds_total") > 0
     with Wire(entry.port) as wire:
-        payloads = (random.randbytes(256 * KIB) for _ in range(1_000))
+        payloads = (random.randbytes(512 * KIB) for _ in range(1_000))
         responses = (exchange(wire, request("POST", MESSAGES, payload)) for payload in payloads)
         assert next(one.status for one in responses if one.status != 201) == 507

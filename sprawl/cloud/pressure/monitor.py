@@ -15,10 +15,10 @@ from sprawl.limits import (
     CLOUD_GROWTH_PERIOD_S,
     DISK_REJECT_PERCENT,
     DISK_WARN_PERCENT,
-    THROTTLE_BYTES_PER_S_MIN,
     THROTTLE_UPLOAD_ZONES,
     THROTTLE_ZONE_BYTES_MAX,
     THROTTLE_ZONE_S,
+    THROTTLE_ZONE_S_MAX,
 )
 from sprawl.log.cleanup.disk_limit import DiskLimit
 
@@ -43,9 +43,11 @@ def publish_rate_limit(headroom_bytes: int, zone_bytes: int) -> int:
     """Return the bytes per second at which the log may grow.
 
     The limit falls with the square of the headroom. The rest of the space then lasts long enough for
-    a slow upload to free a window, and publishers settle at the rate of the uploads.
+    a slow upload to free a window, and publishers settle at the rate of the uploads. The minimum is
+    proportional to the zone, so that this time does not depend on the disk limit.
     """
-    return max(THROTTLE_BYTES_PER_S_MIN, int(headroom_bytes**2 / (zone_bytes * THROTTLE_ZONE_S)))
+    rate = int(headroom_bytes**2 / (zone_bytes * THROTTLE_ZONE_S))
+    return max(rate, zone_bytes // THROTTLE_ZONE_S_MAX, 1)
 
 
 class DiskPressure:

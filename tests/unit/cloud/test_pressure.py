@@ -5,7 +5,7 @@ from typing import Any, cast
 import pytest
 
 from sprawl._native import Engine
-from sprawl.cloud.pressure.monitor import DiskPressure
+from sprawl.cloud.pressure.monitor import DiskPressure, publish_rate_limit
 from sprawl.cloud.pressure.throttle import PublishThrottle
 from sprawl.limits import MIB
 
@@ -86,6 +86,15 @@ async def test_publisher_settles_at_the_upload_rate(upload_bytes_per_s: int) -> 
         assert node.headroom_bytes > 0
     assert node.lsn - node.dropped_bytes > node.bytes_max / 2
     assert 0 < node.throttle.throttled_s <= node.now_s
+
+
+@pytest.mark.parametrize("zone_bytes", [2 * MIB, 7 * MIB, 256 * MIB])
+def test_a_zone_of_any_size_outlasts_two_permits(zone_bytes: int) -> None:
+    headroom_bytes, ticks = zone_bytes, 0
+    while headroom_bytes > 0:
+        headroom_bytes -= publish_rate_limit(headroom_bytes, zone_bytes) // 50
+        ticks += 1
+    assert 16 < ticks / 50 < 30
 
 
 async def test_uploads_run_ahead_while_throttling_hides_the_demand() -> None:
