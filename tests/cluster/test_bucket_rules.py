@@ -16,12 +16,13 @@ from minio.lifecycleconfig import Expiration, LifecycleConfig
 from minio.lifecycleconfig import Rule as LifecycleRule
 
 from sprawl.cloud.store.location import StoreLocation
+from tests.cluster.corruption import read_all
 from tests.support.api.tiers import ask, post, tiers
 from tests.support.cloud import queries, servers
 from tests.support.cloud.s3_proxy import Rule, S3Proxy, stall, status
 from tests.support.cloud.tier import settings_of
-from tests.support.nodes.process import NodeProcess
-from tests.support.nodes.sharded import start_sharded
+from tests.support.nodes.process import NodeProcess, StartFailed
+from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl, ctl_tier
 from tests.support.polling import until
 
@@ -132,3 +133,39 @@ def test_a_missing_segment_is_reported_at_once_after_a_restart(nodes, tmp_path: 
     node.start()
     exit_status, details = doctor(node)
     assert exit_status == 1 and segment.name in details["data_lost"]
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_an_operator_accepts_a_bucket_whose_objects_have_expired(nodes, tmp_path, count) -> None:
+    cloud = queries.settings_of(tmp_path / "objects")
+    cluster = [nodes.start("n0", **cloud)] if count == 1 else start_sharded(nodes, count, **cloud)
+    upload(cluster[0], "jobs", "expired")
+    node = until(lambda: next((one for one in cluster if tiers(one)["cloud"]["segments"]), None))
+    options = "--path", str(node.directory), "--bindPort", str(node.bind_port)
+
+    def accept(settings=cloud):
+        return ctl_tier(settings, "accept-empty-bucket", *options)
+
+    assert accept().returncode == 1, "the node is running"
+    for one in cluster:
+        one.kill()
+    assert "is not empty" in accept().stderr
+    for path in (tmp_path / "objects").rglob("*"):
+        if path.is_file():
+            path.unlink()
+    with pytest.raises(StartFailed, match="tier accept-empty-bucket"):
+        node.start()
+    assert accept(queries.settings_of(tmp_path / "unmounted")).returncode == 1
+    assert not (tmp_path / "unmounted").exists()
+
+    assert accept().returncode == 0
+    for one in cluster:
+        one.spawn()
+    until(node.is_ready)
+    if count > 1:
+        until_settled(cluster)
+    upload(node, "jobs", "new")
+    assert list((tmp_path / "objects").rglob("*.parquet"))
+    payloads, gaps = read_all(node, "jobs")
+    # A replica can still have the first message on its disk.
+    assert payloads == ["expired", "new"] or (payloads == ["new"] and gaps[0][0] == 0)

@@ -190,6 +190,7 @@ def missing_history_error(place: StoreLocation, prefix: str) -> StartError:
     return StartError(
         f"bucket {place.bucket} at {place.url} does not belong to this log: it has no "
         f"{prefix}{HISTORY_KEY}; check SPRAWL_S3_BUCKET and SPRAWL_S3_ENDPOINT, "
-        "or restore the bucket's objects",
+        "or restore the bucket's objects; if they have all expired, run: "
+        "sprawlctl tier accept-empty-bucket",
         location="SPRAWL_S3_BUCKET",
     )

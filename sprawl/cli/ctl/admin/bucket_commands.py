@@ -1,4 +1,4 @@
-"""The ``sprawlctl tier`` commands that read a bucket directly: verify, restore and query.
+"""The ``sprawlctl tier`` commands that use a bucket directly, without a node.
 
 Kept separate from ``tier`` so that other commands do not import the storage modules.
 """
@@ -8,7 +8,7 @@ import gc
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -32,6 +32,7 @@ from sprawl.cloud.tools import sql, verify
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_LISTED_MAX
+from sprawl.node.data.empty_bucket import accept_empty_bucket
 from sprawl.node.data.restore import RestoreMode, restore_directory
 
 _PROGRESS_DELAY_S: Final = 5
@@ -99,6 +100,17 @@ class Source:
             ),
         )
         return location, cluster_id
+
+
+def show_accepted(source: Source, path: str, bind_port: int, output: str) -> None:
+    """Assign an empty prefix to the log in the data directory ``path``."""
+    try:
+        location, _ = source.locate()
+    except SettingsError as error:
+        raise click.UsageError(error.detail) from error
+    with closing(open_store(location)) as store:
+        prefix = accept_empty_bucket(store, path, bind_port, SystemClock())
+    out.record({"bucket": location.bucket, "prefix": prefix}, output)
 
 
 def show_verified(source: Source, output: str) -> None:

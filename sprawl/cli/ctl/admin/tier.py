@@ -1,6 +1,6 @@
 """``sprawlctl tier``: inspect and manage storage tiers.
 
-``status``, ``move``, ``compact`` and ``fork`` call a node. The other commands read a bucket directly.
+``status``, ``move``, ``compact`` and ``fork`` call a node. The other commands use a bucket directly.
 """
 
 import asyncio
@@ -9,13 +9,14 @@ from typing import Any, Final
 
 import click
 
-from sprawl.cli.ctl.admin.bucket_options import source_options
+from sprawl.cli.ctl.admin.bucket_options import bucket_options, source_options
 from sprawl.cli.ctl.admin.restore_options import RestoreTarget, restore_options
 from sprawl.cli.ctl.admin.tier_compact import compact
 from sprawl.cli.ctl.admin.tier_move import move
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import (
+    SettingOption,
     nodes_option,
     output_option,
 )
@@ -122,6 +123,31 @@ def fork(nodes: tuple[str, ...], output: str) -> None:
         return exits.OK
 
     run(work())
+
+
+@tier.command("accept-empty-bucket")
+@click.option(
+    "--path",
+    required=True,
+    cls=SettingOption,
+    envvar=["SPRAWL_STORAGE_DISK_PATH", "SPRAWL_STORAGE_PATH"],
+    help="Data directory of a stopped node.",
+)
+@click.option(
+    "--bindPort", "--bind-port", "bind_port", type=click.IntRange(1, 65_535), default=7946,
+    cls=SettingOption, envvar="SPRAWL_BIND_PORT", show_default=True, help="Cluster port of the node.",
+)  # fmt: skip
+@bucket_options
+@output_option
+def accept_empty_bucket(path: str, bind_port: int, output: str, **bucket: Any) -> None:
+    """Let a cluster use its bucket again after all of its objects have expired.
+
+    Run this once, for any of its nodes. The messages that were only in the bucket become gaps, and
+    subscriptions skip them, so first check that this is the right bucket.
+    """
+    from sprawl.cli.ctl.admin.bucket_commands import Source, show_accepted
+
+    show_accepted(Source(from_=None, cluster_id="", **bucket), path, bind_port, output)
 
 
 @tier.command("verify")
