@@ -104,6 +104,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
+    "disk_limit_exceeded": (
+        "warning",
+        "Raise -diskMaxSize to at least four times the index, and then set -strictDiskLimit.",
+    ),
     "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
     "corrupt_batch_omitted": (
         "warning",

@@ -19,6 +19,7 @@ UNSET_DIFFERS: Final = frozenset(
         "memory_max_size",
         "s3_region",
         "strict_access",
+        "strict_disk_limit",
         "topics_max",
     }
 )

@@ -451,6 +451,12 @@ class Settings:
         "strict access rules (if unset: on with -authFile, in clusters created since 0.6.0)",
         "SPRAWL_STRICT_ACCESS",
     )
+    strict_disk_limit: bool = _option(
+        False,
+        "boolean",
+        "count the bucket's whole index towards -diskMaxSize (if unset: in clusters created since 0.6.0)",
+        "SPRAWL_STRICT_DISK_LIMIT",
+    )
     user_cache_ttl_s: float = _option(
         60.0,
         "duration",

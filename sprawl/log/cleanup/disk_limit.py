@@ -2,6 +2,7 @@
 
 import logging
 import sys
+from collections.abc import Callable
 from typing import Final
 
 from sprawl.limits import (
@@ -30,13 +31,17 @@ class DiskLimit:
 
         Reaching a configured limit does not count, since other nodes have the same limit.
         """
+        self.is_strict: Callable[[], bool] = lambda: False
+        """Returns whether the whole cloud catalogue counts towards the limit."""
+        self.exempt_bytes = 0
+        """The part of the cloud catalogue that did not count at the last measurement."""
         self.tier_name: Final = "memory" if log.store.is_volatile else "disk"
         self._log: Final = log
         self._engine: Final = log.engine
         self._configured_bytes: Final = configured_bytes
         self.is_configured: Final = configured_bytes > 0
         self._logged_state = "ok"
-        self._has_logged_exemption = False
+        self._has_warned_of_catalogue = False
         # The file system capacity available to the log at the last measurement.
         self._capacity_bytes = 1
         self._is_map_nearly_full = False
@@ -131,26 +136,27 @@ class DiskLimit:
         end_lsn, store = self._log.stored_lsn(), self._log.store
         self._capacity_bytes = max(1, store.capacity_bytes())
         self._is_map_nearly_full = store.environment.is_map_nearly_full()
-        used_bytes = max(0, store.used_bytes() - self._exempt_bytes())
+        self.exempt_bytes = self._measure_exempt_bytes()
+        used_bytes = max(0, store.used_bytes() - self.exempt_bytes)
         unwritten_bytes = max(0, self._engine.head_lsn() - end_lsn)
         store.limit_reclaimable_bytes(self.bytes_max - used_bytes - unwritten_bytes)
         return used_bytes, end_lsn
 
-    def _exempt_bytes(self) -> int:
-        """Return the size of the cloud catalogue beyond its share of a configured limit."""
+    def _measure_exempt_bytes(self) -> int:
+        """Return how much of the cloud catalogue does not count towards a configured limit."""
         if (catalogue := self._log.catalogue) is None or not self.is_configured:
             return 0
         share_bytes = self._configured_bytes * CATALOGUE_DISK_PERCENT // 100
-        exempt_bytes = max(0, catalogue.totals.local_bytes - share_bytes)
-        if exempt_bytes and not self._has_logged_exemption:
-            self._has_logged_exemption = True
+        excess_bytes = max(0, catalogue.totals.local_bytes - share_bytes)
+        if excess_bytes and not self._has_warned_of_catalogue:
+            self._has_warned_of_catalogue = True
             _log.warning(
-                "the index of the cloud tier needs more than %d %% of the disk limit of %d bytes; "
-                "the data directory can exceed the limit by the rest: raise -diskMaxSize",
+                "the index of the cloud tier needs more than %d %% of the disk limit of %d bytes, "
+                "and uploads cannot free it: raise -diskMaxSize",
                 CATALOGUE_DISK_PERCENT,
                 self._configured_bytes,
             )
-        return exempt_bytes
+        return 0 if self.is_strict() else excess_bytes
 
     def _log_usage(self, state: str, percent: float) -> None:
         if state == self._logged_state:

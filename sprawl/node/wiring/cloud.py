@@ -91,6 +91,11 @@ def build_cloud_tier(
     cloud.session.may_start_fenced = settings.start_fenced
     if remote.is_read_only:
         cloud.recorder.ownership.lock_out("this node is a rehearsal, which only reads the bucket")
+    disk.maintenance.limit.is_strict = lambda: (
+        settings.strict_disk_limit
+        if settings.is_given("strict_disk_limit")
+        else directory.created_level >= Feature.STRICT_DEFAULTS
+    )
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)
     disk.sealer.on_checkpointed = cloud.receipts.track_changes
