@@ -112,8 +112,9 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "corrupt_batch_omitted": (
         "warning",
         (
-            "Publish the messages again or restore a backup. Readers may get no gap, and a restart "
-            "clears this, until you finalize the upgrade with: sprawlctl cluster upgrade"
+            "Readers can see older values of its keys. Publish the values again or restore a backup. "
+            "A purge of those offsets clears this. Until an upgrade is finalized, so does a restart, "
+            "and readers may get no gap."
         ),
     ),
     "commit_discarded": (

@@ -140,7 +140,7 @@ class DiskTier(OpenLog):
         self.compactor: Final = Compactor(
             self,
             None if self.has_cloud else self.window_rewriter,
-            self.reader.page,
+            self.reader.stored_page,
             self.evict_memory,
         )
         self.slot_dropper: Final = SlotDropper(

@@ -6,10 +6,12 @@ import pytest
 from tests.cluster.corruption import flip, problems, read_all
 from tests.support.api.backups import move_to, sprawlctl
 from tests.support.api.calls import ask, call, store
+from tests.support.api.compaction import write
 from tests.support.api.tiers import tiers
 from tests.support.api.upgrades import finalize
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.sharded import partition_row, start_sharded, until_settled
+from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
@@ -53,13 +55,15 @@ def test_the_loss_is_reported_until_a_purge(nodes, tmp_path, count, policy):
     assert read_all(first, "t") == WITH_GAP
 
     restart(cluster)
-    report = sprawlctl("doctor", "-n", first.url, status=1).stdout
-    assert "omitted topic t partition 0 offset 1" in " ".join(report.split())
+    code = "corrupt_batch_omitted" if policy == "compact" else "data_lost"
+    until(lambda: code in problems(first))
+    report = " ".join(run_ctl("doctor", "-n", first.url).stdout.split())
+    assert "omitted topic t partition 0 offset 1" in report
     for node in cluster:
         assert read_all(node, "t") == WITH_GAP
 
     assert httpx.post(f"{first.url}/v1/topics/t:purge", timeout=60).is_success
-    until(lambda: "data_lost" not in problems(first))
+    until(lambda: code not in problems(first))
 
 
 def test_the_offsets_of_a_lost_last_batch_are_not_reused(nodes, tmp_path):
@@ -74,10 +78,15 @@ def test_the_offsets_of_a_lost_last_batch_are_not_reused(nodes, tmp_path):
 def test_compaction_continues_around_the_loss(nodes, tmp_path):
     node = nodes.start("a", **settings_of(tmp_path / "objects"))
     upload_with_a_corrupt_batch([node])
-    store(node, "t", "newer", headers={"Sprawl-Key": "k0"})
+    call(node, "PUT", "topics/t", cleanup_policy="compact", tombstone_retention_s=0)
+    write(node, "t", "k0", "k3=last")
     restart([node])
-    sprawlctl("tier", "compact", "-n", node.url)
-    assert read_all(node, "t") == ([SENT[2], "newer"], WITH_GAP[1])
+
+    def is_compacted():
+        sprawlctl("tier", "compact", "-n", node.url)
+        return read_all(node, "t") == ([SENT[2], "last"], WITH_GAP[1])
+
+    until(is_compacted, "the value of k0 and its tombstone are gone")
 
 
 def test_a_loss_during_an_upgrade_is_recorded_once_that_is_finalized(nodes, tmp_path):
@@ -87,5 +96,4 @@ def test_a_loss_during_an_upgrade_is_recorded_once_that_is_finalized(nodes, tmp_
     upload_with_a_corrupt_batch([node])
     assert "offset 1" in problems(node)["corrupt_batch_omitted"]
     finalize(node)
-    until(lambda: "corrupt_batch_omitted" not in problems(node), timeout_s=120)
-    assert read_all(node, "t") == WITH_GAP
+    until(lambda: read_all(node, "t") == WITH_GAP, timeout_s=120, interval_s=1)

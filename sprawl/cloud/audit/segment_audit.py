@@ -60,8 +60,8 @@ class SegmentAudit:
 
     async def run_round(self) -> None:
         """Check the known unreadable segments again, and audit the next day. Raises SprawlError."""
-        await self._lost_batches.refresh()
         await self._unreadable.save()
+        await self._lost_batches.refresh()
         if not self._is_connected():
             return
         await self._unreadable.refresh()

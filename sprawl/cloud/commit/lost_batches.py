@@ -1,4 +1,4 @@
-"""Record the corrupt batches that uploads omit, so that readers get a gap and ``doctor`` fails."""
+"""Record the corrupt batches that uploads omit, so that readers get a gap and ``doctor`` reports it."""
 
 import asyncio
 import logging
@@ -52,8 +52,12 @@ class LostBatches:
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield the problem codes and their details. Does not block."""
-        is_needed = self._local_log.engine.is_needed
-        by_code = {"data_lost": self._recorded, "corrupt_batch_omitted": self._unrecorded}
+        engine = self._local_log.engine
+        is_needed = engine.is_needed
+        # No retention ends the report for a compacted topic, so it must not block rolling restarts.
+        critical = {one for one in self._recorded if not engine.may_have_compacted(one.topic_id)}
+        advisory = (self._recorded | self._unrecorded) - critical
+        by_code = {"data_lost": critical, "corrupt_batch_omitted": advisory}
         for code, batches in by_code.items():
             if retained := [it for it in batches if is_needed(it.topic_id, it.partition, it.end)]:
                 yield code, f"an upload has omitted {_describe(retained)}"

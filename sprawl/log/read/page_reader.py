@@ -136,6 +136,13 @@ class PageReader:
         self.read(request, lambda page: None if result.done() else result.set_result(page))
         return await result
 
+    async def stored_page(self, request: ReadRequest) -> Page | None:
+        """Like ``page``, but a lost batch that no tier stores any more is not a gap."""
+        lost = await self._pool.run(partial(self._find_lost_batch, request))
+        if lost is None or lost.first > request.offset:
+            return await self.page(request)
+        return await self._read_remains(request._replace(end=min(lost.end, request.end)))
+
     def read_unverified(
         self, request: ReadRequest, bytes_max: int
     ) -> UnverifiedPage | CloudReadRequest:
@@ -179,14 +186,18 @@ class PageReader:
 
     async def _read_lost_batch(self, request: ReadRequest) -> _Result:
         """Return a gap, unless the batch was repaired before its upload was repeated."""
+        if (page := await self._read_remains(request)) is None or page.first_record < page.end:
+            return page
+        return Page(request, page.end, [], [(request.offset, page.end)])
+
+    async def _read_remains(self, request: ReadRequest) -> Page | None:
+        """Read what the tiers have at the offsets of a lost batch."""
         stored = await self._pool.run(partial(self._read_stored, request, is_last=True))
         result: asyncio.Future[Page | None] = self._loop.create_future()
         self._dispatch(
             request, stored, lambda page: None if result.done() else result.set_result(page)
         )
-        if (page := await result) is None or page.first_record < page.end:
-            return page
-        return Page(request, page.end, [], [(request.offset, page.end)])
+        return await result
 
     def _read_stored(self, request: ReadRequest, *, is_last: bool) -> _Result:
         report = self._report_corruption

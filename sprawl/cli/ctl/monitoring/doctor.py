@@ -38,7 +38,7 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``bucket_rule_harmful`` loses nothing while every topic's retention is shorter than the rule's.
 # ``disk_limit_exceeded`` is harmless while the volume has free space.
 # ``commit_discarded`` is normal after a power failure.
-# ``corrupt_batch_omitted`` lasts until a restart, which waits for this command.
+# ``corrupt_batch_omitted`` can last as long as its topic, and a restart waits for this command.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
     ("transaction_outlasted_ttl",),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
