@@ -53,6 +53,8 @@ from sprawl.native_types import ReadRequest
 _log: Final = logging.getLogger("sprawl.log")
 # With the leadership transfer and the drain, this has to fit in the 30 s of service managers.
 _METADATA_FLUSH_TIMEOUT_S: Final = 6.0
+# On a full disk, a write waits for space.
+_SAVE_TIMEOUT_S: Final = 1.0
 
 
 class CloudTier:
@@ -160,11 +162,13 @@ class CloudTier:
         )
 
     async def prepare_shutdown(self) -> None:
-        """On a replica, wait a few seconds at most until the metadata object is up to date.
+        """Store the audit's findings and, on a replica, bring the metadata object up to date.
 
-        Call this before transferring leadership. The upload needs the leaders of all slots, and
-        the other nodes may be shutting down too.
+        Call this before transferring leadership. It waits a few seconds at most, because the upload
+        needs the leaders of all slots, and the other nodes may be shutting down too.
         """
+        with suppress(SprawlError, TimeoutError):
+            await asyncio.wait_for(self._unreadable.save(), _SAVE_TIMEOUT_S)
         if not self._local_log.disk.is_replica or not self.session.is_connected:
             return
         reason = "timed out during shutdown"
