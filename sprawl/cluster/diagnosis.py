@@ -104,9 +104,9 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
-    "disk_limit_exceeded": (
+    "bucket_index_large": (
         "warning",
-        "Raise -diskMaxSize to at least four times the index, and then set -strictDiskLimit.",
+        "Uploads cannot free the index. Raise -diskMaxSize to at least four times its size.",
     ),
     "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
     "corrupt_batch_omitted": (

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.api.calls import ask, call, store
+from tests.cluster.corruption import problems
+from tests.support.api.calls import call, store
 from tests.support.api.tiers import metric
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import to_cloud
@@ -12,8 +13,8 @@ pytestmark = pytest.mark.long
 
 
 def is_exceeded(node):
-    problems = ask(node, "/v1/cluster?load=true")["problems"]
-    return "disk_limit_exceeded" in {one["code"] for one in problems}
+    """Wait for the warning, and return whether it says that the index is on top of the limit."""
+    return "-strictDiskLimit is off" in until(lambda: problems(node).get("bucket_index_large"))
 
 
 @pytest.mark.parametrize("program", ["sprawl", "unfinalized"])

@@ -33,8 +33,8 @@ class DiskLimit:
         """
         self.is_strict: Callable[[], bool] = lambda: False
         """Returns whether the whole cloud catalogue counts towards the limit."""
-        self.exempt_bytes = 0
-        """The part of the cloud catalogue that did not count at the last measurement."""
+        # The size of the cloud catalogue beyond its share of the limit, at the last measurement.
+        self._catalogue_excess_bytes = 0
         self.tier_name: Final = "memory" if log.store.is_volatile else "disk"
         self._log: Final = log
         self._engine: Final = log.engine
@@ -66,6 +66,20 @@ class DiskLimit:
     def headroom_bytes(self) -> int:
         """How much the log can grow before publishes are rejected."""
         return max(0, self._reject_lsn - self._engine.head_lsn())
+
+    def describe_large_catalogue(self) -> str:
+        """Return a warning if the cloud catalogue exceeds its share of the limit, or else ""."""
+        if not (excess_bytes := self._catalogue_excess_bytes):
+            return ""
+        effect = (
+            "leave that much less space for messages"
+            if self.is_strict()
+            else "are stored on top of the limit, because -strictDiskLimit is off"
+        )
+        return (
+            f"the bucket's index exceeds {CATALOGUE_DISK_PERCENT}% of -diskMaxSize by "
+            f"{excess_bytes} bytes, which {effect}"
+        )
 
     def are_windows_frozen(self) -> bool:
         """Return True if windows must not change: they are pinned, and space is sufficient."""
@@ -136,14 +150,14 @@ class DiskLimit:
         end_lsn, store = self._log.stored_lsn(), self._log.store
         self._capacity_bytes = max(1, store.capacity_bytes())
         self._is_map_nearly_full = store.environment.is_map_nearly_full()
-        self.exempt_bytes = self._measure_exempt_bytes()
-        used_bytes = max(0, store.used_bytes() - self.exempt_bytes)
+        self._catalogue_excess_bytes = excess_bytes = self._measure_catalogue_excess()
+        used_bytes = max(0, store.used_bytes() - (0 if self.is_strict() else excess_bytes))
         unwritten_bytes = max(0, self._engine.head_lsn() - end_lsn)
         store.limit_reclaimable_bytes(self.bytes_max - used_bytes - unwritten_bytes)
         return used_bytes, end_lsn
 
-    def _measure_exempt_bytes(self) -> int:
-        """Return how much of the cloud catalogue does not count towards a configured limit."""
+    def _measure_catalogue_excess(self) -> int:
+        """Return the size of the cloud catalogue beyond its share of a configured limit."""
         if (catalogue := self._log.catalogue) is None or not self.is_configured:
             return 0
         share_bytes = self._configured_bytes * CATALOGUE_DISK_PERCENT // 100
@@ -156,7 +170,7 @@ class DiskLimit:
                 CATALOGUE_DISK_PERCENT,
                 self._configured_bytes,
             )
-        return 0 if self.is_strict() else excess_bytes
+        return excess_bytes
 
     def _log_usage(self, state: str, percent: float) -> None:
         if state == self._logged_state:

@@ -409,10 +409,8 @@ class LazyCluster:
 
     def _problems(self) -> dict[str, str]:
         problems = {} if self._cloud is None else dict(self._cloud.problems())
-        if self._storage is not None and (exempt_bytes := self._storage.exempt_bytes):
-            problems["disk_limit_exceeded"] = (
-                f"{exempt_bytes} bytes of the bucket's index are stored on top of -diskMaxSize"
-            )
+        if self._storage is not None and (detail := self._storage.describe_large_catalogue()):
+            problems["bucket_index_large"] = detail
         if self.has_discarded_commit and self._view.uptime_s() < _DISCARDED_COMMIT_WARNING_S:
             problems["commit_discarded"] = (
                 "the last commit before the node's restart was incomplete or corrupt, "

@@ -168,10 +168,9 @@ class ReplicaStorage:
         """The state of the disk tier. Empty for a memory-only log, which is normally full."""
         return "" if self.is_volatile else self._disk.state
 
-    @property
-    def exempt_bytes(self) -> int:
-        """The bytes by which the data directory can exceed the disk limit."""
-        return self._disk.maintenance.limit.exempt_bytes
+    def describe_large_catalogue(self) -> str:
+        """Return a warning if the bucket's index takes much of the disk limit, or else ""."""
+        return self._disk.maintenance.limit.describe_large_catalogue()
 
     def lost_ranges(self) -> tuple[tuple[int, int, int, int], ...]:
         """Return (topic id, partition, first offset, end offset) of messages without a copy."""

@@ -36,13 +36,13 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``cloud_tier_pending`` lasts until the end of a rolling restart, which waits for this command.
 # ``auth_files_differ`` fails the separate ``rules`` check.
 # ``bucket_rule_harmful`` loses nothing while every topic's retention is shorter than the rule's.
-# ``disk_limit_exceeded`` is harmless while the volume has free space.
+# ``bucket_index_large`` is harmless until the disk is reported as full.
 # ``commit_discarded`` is normal after a power failure.
 # ``corrupt_batch_omitted`` can last as long as its topic, and a restart waits for this command.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
     ("transaction_outlasted_ttl",),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
-    ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted", "disk_limit_exceeded"),
+    ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted", "bucket_index_large"),
 )
 _NOT_STRICT: Final = (
     "-strictAccess is off, so any reader of a topic can use other applications' subscriptions "
