@@ -185,11 +185,3 @@ def test_every_node_of_a_restored_cluster_rejects_the_cursor(nodes):
 
     for node in cluster:
         until(lambda node=node: check(node))
-
-
-@pytest.mark.long
-def test_a_restore_says_when_ids_are_reused(nodes, tmp_path):
-    create_backup(nodes.start("one"), backup := tmp_path / "backup")
-    for flag, is_noted in (("--take-over", True), ("--rehearse", False)):
-        done = sprawlctl("backup", "restore", backup, flag, "--path", tmp_path / flag, "--quiet")
-        assert ("message ids are reused" in done.stderr) == is_noted

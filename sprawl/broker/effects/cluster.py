@@ -16,8 +16,8 @@ _SPLIT_BRAIN_WARNING: Final = (
     "and one side's messages would be lost"
 )
 _LAST_COPY_WARNING: Final = (
-    "messages stored only on {0} and other lost nodes are lost permanently and their offsets may "
-    "be reused; a removal without force checks for such messages"
+    "messages stored only on {0} and other lost nodes are lost permanently, and their offsets may "
+    "be reused if an upgrade is not finalized; a removal without force checks for such messages"
 )
 
 

@@ -100,8 +100,7 @@ def test_restore_creates_a_directory_and_prints_the_recovery_point(tmp_path: Pat
     done = tier("restore", "--from", made.url, "--bindPort", "7999", "-o", "json", cwd=tmp_path)
     assert done.returncode == 0
     # Like the builds of earlier releases, these have no transaction index.
-    warning, inexact, takeover, reuse = done.stderr.splitlines()
-    assert reuse.startswith("note: message ids are reused if")
+    warning, inexact, takeover = done.stderr.splitlines()
     assert inexact.startswith("warning: the bucket records no recovery point")
     assert takeover.startswith("This is not a rehearsal")
     assert warning.startswith("warning: transactions, if any, may be partially restored")

@@ -155,6 +155,7 @@ impl Log {
             &self.storage.topics,
             &self.storage.partitions,
         )?;
+        self.skip_before_first_write(handle, now_ns)?;
         let number = u32::from(self.storage.partitions[handle].number);
         let stored = |offset: u64, append_ms: i64, duplicate: bool| Receipt {
             topic,
@@ -351,6 +352,7 @@ impl Log {
             &self.storage.topics,
             &self.storage.partitions,
         )?;
+        self.skip_before_first_write(handle, now_ns)?;
         let count = u32::try_from(header.records_count).unwrap_or_default();
         let partition = u32::from(self.storage.partitions[handle].number);
         let receipt = |offset: u64, append_ms: i64, duplicate: bool| BatchReceipt {

@@ -1,16 +1,22 @@
 //! Skips the offsets that lost messages may have had, so that no message id is reused.
 //!
 //! The skipped offsets are hidden, like transaction markers. A restore writes them to the transaction
-//! checkpoint, and after a forced removal each leader appends a *skip entry*. See `docs/design/backup.md`.
+//! checkpoint. A leader appends a *skip entry* after a forced removal, and to a partition that was not
+//! writable when the messages were lost. See `docs/design/backup.md`.
 
-use super::{Log, LOST_TAIL_OFFSETS};
+use super::topics::Topic;
+use super::{Feature, Log, LOST_TAIL_OFFSETS};
 use crate::batch;
-use crate::envelope::{FLAG_CONTROL, FLAG_IMPORTED, FLAG_TRANSACTIONAL};
+use crate::envelope::{ENVELOPE_LEN, FLAG_CONTROL, FLAG_IMPORTED, FLAG_TRANSACTIONAL};
 use crate::import::ImportEntry;
+use crate::problem::Problem;
 use std::collections::BTreeSet;
 
 /// Assumes that a partition averages less than one message per microsecond.
 const NS_PER_OFFSET: u64 = 1_000;
+const SECOND_NS: i64 = 1_000_000_000;
+/// 2024-01-01. A restored cluster's first slot epoch is the number of seconds since then.
+const ORIGIN_NS: i64 = 1_704_067_200 * SECOND_NS;
 
 /// The slots that may have lost committed messages, and when that last happened.
 #[derive(Default)]
@@ -35,6 +41,21 @@ pub fn offset_after_skip(end: u64, age_ns: i64) -> u64 {
     LOST_TAIL_OFFSETS + if end < assigned { assigned } else { end + assigned }
 }
 
+fn has_mirror_setting(topic: &Topic) -> bool {
+    topic.config.as_deref().is_some_and(|config| config.mirror.is_some())
+}
+
+/// Returns the time for which a topic's offsets may have grown. Those of a mirror began in its source.
+fn offset_age_ns(topic: &Topic, at_ns: i64) -> i64 {
+    at_ns - if has_mirror_setting(topic) { topic.created_ns.min(ORIGIN_NS) } else { topic.created_ns }
+}
+
+/// Returns whether a slot's epoch shows a restore since `created_ns`. Each later election counts as a
+/// second, so this can also be true for a topic that was created just after the restore.
+fn is_restored_since(created_ns: i64, epoch: u32) -> bool {
+    (1..=i64::from(epoch)).contains(&((created_ns - ORIGIN_NS) / SECOND_NS))
+}
+
 impl Log {
     /// Appends a skip entry to each partition of the led `slots` that has had none since its loss.
     pub(super) fn skip_lost_offsets(&mut self, slots: &[(u16, u32)], now_ns: i64) {
@@ -47,24 +68,69 @@ impl Log {
         let mut skips = Vec::new();
         // A mirror imports the same records at the same offsets again.
         for topic in self.topics().created_after(None).filter(|topic| topic.active_mirror().is_none()) {
-            let age_ns = lost.at_ns - topic.created_ns;
+            let (existed, age_ns) = (topic.created_ns <= lost.at_ns, offset_age_ns(topic, lost.at_ns));
             for &handle in topic.handles.as_slice() {
                 let partition = self.partition(handle);
                 let has_skipped = partition.end >= LOST_TAIL_OFFSETS + assigned_max(age_ns);
-                if age_ns >= 0 && !has_skipped && slots.contains(&partition.slot) {
+                if existed && !has_skipped && slots.contains(&partition.slot) {
                     skips.push((handle, offset_after_skip(partition.end, age_ns)));
                 }
             }
         }
         for (handle, to) in skips {
-            let from = std::mem::replace(&mut self.storage.partitions[handle].end, to - 1);
-            self.storage.partitions.expiry.add_unreadable(handle, to - 1 - from);
-            let flags = FLAG_IMPORTED | FLAG_TRANSACTIONAL | FLAG_CONTROL;
-            let entry =
-                ImportEntry { batch: batch::encode_skip(from), flags, offsets: 1, records: 0, ttl_s: None };
-            self.append_imported(handle, &entry, now_ns);
-            self.storage.partitions[handle].apply_visible_transactions();
+            self.append_skip(handle, to, now_ns);
         }
+    }
+
+    /// Skips offsets before the first write to a led partition that could not skip them at the loss,
+    /// because it was added later or was still a mirror.
+    ///
+    /// # Errors
+    /// `no_leader`, `disk_behind` or `storage_full` if the write must be retried.
+    #[inline]
+    pub(super) fn skip_before_first_write(&mut self, handle: u32, now_ns: i64) -> Result<(), Problem> {
+        let partition = self.partition(handle);
+        // A mirror's partition has transaction state, unless it is empty apart from recovery's jumps.
+        if partition.end % LOST_TAIL_OFFSETS == 0 || partition.has_transactions() {
+            return self.skip_if_missed(handle, now_ns);
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn skip_if_missed(&mut self, handle: u32, now_ns: i64) -> Result<(), Problem> {
+        let (partition, lost) = (self.partition(handle), &self.replication.lost_slots);
+        let topic = self.topics().get(partition.topic);
+        let is_restored =
+            || is_restored_since(topic.created_ns, self.leadership().slots().epoch(partition.slot));
+        let has_missed = if has_mirror_setting(topic) {
+            (is_restored() || (topic.created_ns <= lost.at_ns && lost.slots.contains(&partition.slot)))
+                && topic.active_mirror().is_none()
+                && partition.end < assigned_max(offset_age_ns(topic, topic.created_ns))
+        } else {
+            partition.end == 0
+                && is_restored()
+                && self.topics().growth_times(partition.topic).next().is_some()
+        };
+        if has_missed && self.replication.features.supports(Feature::OFFSET_SKIPS) {
+            let to = offset_after_skip(partition.end, offset_age_ns(topic, now_ns));
+            let size = ENVELOPE_LEN + batch::encode_skip(partition.end).len();
+            self.storage.admit_marker(handle, size, &self.replication)?;
+            self.seal_partition(handle);
+            self.append_skip(handle, to, now_ns);
+        }
+        Ok(())
+    }
+
+    /// Makes a partition without an open batch continue at offset `to`.
+    fn append_skip(&mut self, handle: u32, to: u64, now_ns: i64) {
+        let from = std::mem::replace(&mut self.storage.partitions[handle].end, to - 1);
+        self.storage.partitions.expiry.add_unreadable(handle, to - 1 - from);
+        let flags = FLAG_IMPORTED | FLAG_TRANSACTIONAL | FLAG_CONTROL;
+        let entry =
+            ImportEntry { batch: batch::encode_skip(from), flags, offsets: 1, records: 0, ttl_s: None };
+        self.append_imported(handle, &entry, now_ns);
+        self.storage.partitions[handle].apply_visible_transactions();
     }
 }
 

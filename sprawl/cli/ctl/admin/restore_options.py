@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -14,11 +14,6 @@ from sprawl.cli.ctl.common.previews import is_interactive
 
 if TYPE_CHECKING:
     from sprawl.node.data.restore import RestoreMode
-
-_REUSED_IDS_NOTE: Final = (
-    "note: message ids are reused if you add partitions again that a topic gained after the recovery "
-    "point, or promote a restored mirror before it has caught up; use a new topic instead"
-)
 
 
 class RestoreTarget(NamedTuple):
@@ -51,8 +46,6 @@ class RestoreTarget(NamedTuple):
         yield
         if not (self.rehearse or asks):
             print_stderr(notice)
-        if not self.rehearse:
-            print_stderr(_REUSED_IDS_NOTE)
 
     def print_start_command(self) -> None:
         """Print the flags that a node needs to find the restored directory."""

@@ -25,6 +25,7 @@ impl Feature {
     pub const DIRECT_PULLS: Self = Self(12);
     pub const JOB_IDS: Self = Self(12);
     pub const JOB_STATE: Self = Self(12);
+    pub const OFFSET_SKIPS: Self = Self(12);
     pub const TAGGED_SETTINGS: Self = Self(12);
 }
 

@@ -51,3 +51,16 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_promoted_mirror_that_lost_its_replicas_continues_above_the_offsets_of_its_source() {
+    let created_ns = 1_800_000_000 * super::SECOND;
+    let mut log = log();
+    log.put_topic(b"t", &mirror(false), created_ns).unwrap();
+    log.put_topic(b"t", &mirror(true), created_ns).unwrap();
+    let slots = [crate::ids::slot_of(b"t", 0)].into();
+    log.replication.lost_slots = crate::log::LostSlots { slots, at_ns: created_ns + super::SECOND };
+    let first = put(&mut log, "t", 1, created_ns + 2 * super::SECOND).unwrap().offset;
+    assert!((1 << 46..1 << 53).contains(&first), "{first}");
+    assert_eq!(put(&mut log, "t", 1, created_ns + 3 * super::SECOND).unwrap().offset, first + 1);
+}

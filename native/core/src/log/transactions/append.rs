@@ -201,6 +201,7 @@ impl Log {
             // The transaction's batches were rejected, and the next offset belongs to the source.
             return Ok(self.partition(handle).end.saturating_sub(1));
         }
+        self.skip_before_first_write(handle, now_ns)?;
         let control =
             ControlRecord { is_commit: marker.is_commit, coordinator_epoch: marker.coordinator_epoch };
         let bytes = control.encode(marker.producer_id, marker.producer_epoch, millis(now_ns));
